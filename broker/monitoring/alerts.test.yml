@@ -90,6 +90,24 @@ tests:
           - { labels: 'ALERTS{alertname="CorelogReplicaMissing", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="too_few_replicas"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogTooFewReplicas", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="open_files_scarce"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogOpenFilesScarce", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'corelog_health_findings{job="corelog", instance="a", condition="replica_behind"}', values: 0x30 1x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }

@@ -46,6 +46,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A replica is missing. Run `corelog cluster status` for the next step." }
+      - alert: CorelogTooFewReplicas
+        expr: max by (job) (corelog_health_findings{condition="too_few_replicas"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "Lanes have fewer copies than the brokers allow. Run `corelog cluster status` for the next step." }
       - alert: CorelogReplicaBehind
         expr: max by (job) (corelog_health_findings{condition="replica_behind"}) > 0
         for: 5m
@@ -84,6 +89,11 @@ groups:
         expr: max by (job) (max_over_time(corelog_health_findings{condition="audit_dropped"}[5m])) > 0
         labels: { severity: warning }
         annotations: { summary: "A broker drops events of the audit log. Run `corelog cluster status` for the next step." }
+      - alert: CorelogOpenFilesScarce
+        expr: max by (job) (corelog_health_findings{condition="open_files_scarce"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A broker is close to its limit of open files. Run `corelog cluster status` for the next step." }
       - alert: CorelogConnectionsRefused
         expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
         labels: { severity: warning }

@@ -145,7 +145,7 @@ fn with_authorities(path: &Path, key: &ClusterKey) -> Result<Profile, StartError
     Ok(profile)
 }
 
-fn write_public(path: &Path, text: &str) -> Result<(), StartError> {
+pub(crate) fn write_public(path: &Path, text: &str) -> Result<(), StartError> {
     replace_file(path, text.as_bytes())?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
         .map_err(|error| StartError::Directory { path: path.to_owned(), action: "write", error })
@@ -167,14 +167,7 @@ fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
     let first = addresses
         .first()
         .ok_or_else(|| ConfigError("Name the host of at least one broker.".into()))?;
-    let port = first.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
-    let ip: IpAddr = match first.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_loopback() => address.ip(),
-        Ok(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        _ if first.starts_with("localhost:") => Ipv4Addr::LOCALHOST.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
-    };
-    let listen = SocketAddr::new(ip, port);
+    let listen = listen_for(first);
     let entries = (1..).zip(&addresses).map(|(number, address)| format!("\"{number}@{address}\""));
     let brokers = entries.collect::<Vec<_>>().join(", ");
     let id = random_u128();
@@ -195,8 +188,20 @@ fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
     ))
 }
 
+/// Where a broker listens that is reached at this `host:port`: on loopback if that is the host, else on all interfaces.
+pub(crate) fn listen_for(address: &str) -> SocketAddr {
+    let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
+    let ip: IpAddr = match address.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() => address.ip(),
+        Ok(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if address.starts_with("localhost:") => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    SocketAddr::new(ip, port)
+}
+
 /// Returns `host:port`, with the default port if `host` has none.
-fn with_port(host: &str) -> Result<String, ConfigError> {
+pub(crate) fn with_port(host: &str) -> Result<String, ConfigError> {
     let default_port = Config::default().listen.port();
     let address = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, default_port).to_string(),
@@ -213,17 +218,32 @@ fn with_port(host: &str) -> Result<String, ConfigError> {
 
 /// Returns the text of a configuration with `security.key` set, and without `security.insecure`. Comments stay.
 fn with_key(text: &str) -> String {
-    let table = format!("[security]\nkey = \"{KEY_FILE}\"\n");
-    let (mut result, mut is_inside, mut has_table) = (String::new(), false, false);
+    with_settings(text, "security", &[("key", Some(format!("\"{KEY_FILE}\""))), ("insecure", None)])
+}
+
+/// Returns the text of a configuration with these values in a table, or before the first table if `table` is empty. `None`
+/// removes a setting. Comments stay. The caller must parse the result: a value on several lines is not replaced.
+pub(crate) fn with_settings(
+    text: &str,
+    table: &str,
+    settings: &[(&str, Option<String>)],
+) -> String {
+    let lines =
+        settings.iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value.as_ref()?)));
+    let heading = if table.is_empty() { String::new() } else { format!("[{table}]\n") };
+    let new = heading + &lines.collect::<String>();
+    let (mut is_inside, mut has_table) = (table.is_empty(), table.is_empty());
+    let mut result = if has_table { new.clone() } else { String::new() };
     let is_replaced = |line: &str| {
-        line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "key" | "insecure"))
+        line.split_once('=')
+            .is_some_and(|(found, _)| settings.iter().any(|(key, _)| *key == found.trim()))
     };
     for line in text.lines() {
         if line.trim_start().starts_with('[') {
-            is_inside = line.trim_start().starts_with("[security]");
+            is_inside = line.trim_start().starts_with(&format!("[{table}]"));
             if is_inside {
                 has_table = true;
-                result += &table;
+                result += &new;
                 continue;
             }
         }
@@ -231,7 +251,7 @@ fn with_key(text: &str) -> String {
             result += &format!("{line}\n");
         }
     }
-    if has_table { result } else { format!("{result}\n{table}") }
+    if has_table { result } else { format!("{result}\n{new}") }
 }
 
 #[cfg(test)]

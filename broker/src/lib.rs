@@ -3,6 +3,7 @@
 //! [`Broker`] is one broker in this process, and [`LocalCluster`] several. The program `corelogd` starts either. The
 //! crates in the folders beside this one do the work: `docs/internals/CONTRIBUTING.md` has their map.
 
+pub mod add_brokers;
 mod admin;
 mod audit;
 mod broker;
@@ -15,6 +16,6 @@ pub use admin::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
-    Counters, Delays, Inspection, ShardCounters, StartError, StopRequest, StopSignal, config,
-    fatal, keys,
+    Counters, Delays, ExportedRecord, Inspection, Recovery, ShardCounters, StartError, StopRequest,
+    StopSignal, config, export, fatal, keys,
 };

@@ -21,6 +21,7 @@ pub mod access;
 pub mod batch;
 pub mod checksum;
 pub mod compression;
+pub mod disk_balance;
 pub mod durability;
 pub mod entry;
 pub mod error_code;

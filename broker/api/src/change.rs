@@ -168,7 +168,7 @@ fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> 
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::TopicCheck(_)
         | AdminRequest::AccessDescribe(_)
-        | AdminRequest::ClusterStatus
+        | AdminRequest::ClusterStatus(_)
         | AdminRequest::LiveView
         | AdminRequest::Health
         | AdminRequest::Status(_)

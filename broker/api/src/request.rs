@@ -8,9 +8,9 @@ use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
-    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, DeleteRecords, Fetch, GroupRequest,
-    OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status, TopicAlter, TopicCreate,
-    TopicDelete, TopicDescribe, TopicList,
+    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, ClusterStatus, DeleteRecords, Fetch,
+    GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::produce::Produce;
 
@@ -106,7 +106,7 @@ pub enum AdminRequest {
     AccessChange(AccessChange),
     /// Lists users, roles or rules, or explains a decision.
     AccessDescribe(AccessDescribe),
-    ClusterStatus,
+    ClusterStatus(ClusterStatus),
     /// Asks for the current view, and for the brokers that are alive. Has no native frame.
     LiveView,
     Health,

@@ -226,7 +226,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         | AdminRequest::TopicDescribe(_)
         | AdminRequest::TopicDeleteById(_)
         | AdminRequest::AccessDescribe(_)
-        | AdminRequest::ClusterStatus
+        | AdminRequest::ClusterStatus(_)
         | AdminRequest::LiveView
         | AdminRequest::Health
         | AdminRequest::Status(_)

@@ -82,8 +82,15 @@ pub const PORT_DEFAULT: u16 = 7420;
 pub const REPLICAS_DEFAULT: u8 = 3;
 pub const REPLICAS_MAX: u8 = 7;
 
-/// Brokers of a cluster.
-pub const BROKERS_MAX: usize = 64;
+pub use corelog_protocol::message::BROKERS_MAX;
+
+/// The highest cluster version that this program supports. It grows with each release that writes a new format on disk
+/// or between brokers. Such a format is used only once the metadata has reached its version.
+pub const CLUSTER_VERSION: u16 = 1;
+
+/// Speed at which a replica is copied to another broker or disk: default and minimum.
+pub const COPY_BYTES_PER_SECOND_DEFAULT: u64 = 100 << 20;
+pub use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 
 /// A broker without contact for this long counts as failed.
 pub const DETECT_MS_DEFAULT: u64 = 500;

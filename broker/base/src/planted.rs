@@ -210,6 +210,20 @@ pub enum Bug {
     EntriesSentBeforeEpochDurable,
     /// A leader is elected without a quorum of the replica set before the last reassignment.
     PreviousReplicasNotAsked,
+    /// A lane with one copy opens as such although it has other replicas, or is about to get them.
+    SingleCopyDespiteReplicas,
+    /// The only replica of a lane truncates its log at an unreadable entry.
+    SoleReplicaTruncates,
+    /// A replica is switched to another disk before its copy there is flushed.
+    CopyNotFlushed,
+    /// A move to another disk omits what was appended after the last round of copying.
+    CopyLacksTail,
+    /// A broker opens its lanes by metadata that it had left behind before its restart.
+    LanesOpenedByOldView,
+    /// A broker deletes the files of a replica that is still assigned to it, while its log is closed for a move.
+    SourceFreedBeforeSwitch,
+    /// An erasure skips the files that were reused, and so keep old bytes behind their commits.
+    ErasureSkipsReusedFiles,
     /// A leader is elected by the entries that replicas can read, not by the upper bound of what they have
     /// acknowledged.
     ElectedByReadableEnd,
@@ -404,6 +418,14 @@ impl Bug {
     pub const READERS: &[Bug] = &[Bug::FollowerServesUncommitted, Bug::FollowerServesStaleEpoch];
     /// Bugs in the election of a lane's leader, caught by the random test of `metadata::fence`.
     pub const LEADERS: &[Bug] = &[Bug::PreviousReplicasNotAsked, Bug::ElectedByReadableEnd];
+    /// Bugs in changes of the replica count, in moves between disks, and in erasure. Caught by `simulate --growth`.
+    pub const GROWTH: &[Bug] = &[
+        Bug::SingleCopyDespiteReplicas,
+        Bug::CopyNotFlushed,
+        Bug::CopyLacksTail,
+        Bug::SourceFreedBeforeSwitch,
+        Bug::ErasureSkipsReusedFiles,
+    ];
     /// Bugs that give an outdated final answer (I19).
     pub const STALE_ANSWERS: &[Bug] = &[Bug::LeadershipNotConfirmed, Bug::ViewNotConfirmed];
 

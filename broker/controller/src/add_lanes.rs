@@ -6,22 +6,55 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corelog_base::io::disk::DirectoryId;
 use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::Operation;
 
-use super::boot::directory_for;
 use super::broker::BrokerRecord;
 use super::lane::LaneReplica;
 use super::state::State;
+use super::usage::Usage;
 
-/// Replication factor of the cluster: the highest replica count of any lane.
-pub fn replication_factor(state: &State) -> usize {
-    state.lanes().iter().map(|lane| lane.replicas.len()).max().unwrap_or(1)
+/// Replicas of a new lane: the wanted number, but no more than the largest replica set has now.
+pub(crate) fn replication_factor(state: &State) -> usize {
+    let most = usize::from(state.new_topic_replicas());
+    let wanted = state.settings().replicas.map_or(most, usize::from);
+    // Rounds down to an odd number, because a lane with one copy has two replicas while it moves to another broker.
+    crate::replicas_possible(wanted, most)
+}
+
+/// The operation that gives each shard of the broker a lane to lead, if the broker has got more shards.
+///
+/// Nothing is added once there are as many lanes as shards, however the leaders are spread. A broker without replicas is
+/// new or about to be removed, and is left to the operator.
+pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
+    let has_replicas = |id| state.lanes().iter().any(|lane| lane.replica(id).is_some());
+    let mut idle: Vec<bool> = vec![true; usize::from(broker.shards)];
+    let shard_of = |lane: LaneId| usize::from(lane.shard(broker.shards).0);
+    for lane in state.lanes().iter().filter(|lane| lane.preferred_leader() == broker.id) {
+        idle[shard_of(lane.id)] = false;
+    }
+    if !idle.contains(&true) || !has_replicas(broker.id) {
+        return None;
+    }
+    let others = state.brokers().filter(|other| other.id != broker.id && has_replicas(other.id));
+    let shards: usize = others.chain([broker]).map(|it| usize::from(it.shards)).sum();
+    let mut up_to = LaneId(state.lanes().len() as u32);
+    if up_to.0 as usize >= shards {
+        return None;
+    }
+    while idle.contains(&true) {
+        up_to = LaneId(up_to.0 + 1);
+        idle[shard_of(up_to)] = false;
+    }
+    Some(Operation::AddLanes { broker: broker.id, up_to })
 }
 
 /// Chooses replicas for all missing lanes through `up_to`, the leader first. `None` if there are too few other
 /// brokers.
-pub fn new_replica_sets(
+pub(crate) fn new_replica_sets(
     state: &State,
+    usage: &Usage,
     leader: &BrokerRecord,
     others: &[&BrokerRecord],
     up_to: LaneId,
@@ -31,6 +64,7 @@ pub fn new_replica_sets(
     for replica in state.lanes().iter().flat_map(|lane| lane.replicas.iter()) {
         *copies.entry(replica.broker).or_default() += 1;
     }
+    let mut disks = BTreeMap::new();
     let first = state.lanes().len() as u32 + 1;
     (first..=up_to.0)
         .map(|lane| {
@@ -50,12 +84,13 @@ pub fn new_replica_sets(
             for member in &set {
                 *copies.entry(member.id).or_default() += 1;
             }
-            // `boot.rs` chooses directories by lane numbers from 0.
-            let replica = |member: &&BrokerRecord| LaneReplica {
-                broker: member.id,
-                directory: directory_for(member, lane - 1),
+            let replica = |member: &&BrokerRecord| {
+                let disks = disks.entry(member.id).or_insert_with(|| usage.disks(state, member));
+                let disk = disks.best_for(0)?.number;
+                disks.place(LaneId(lane), 0, disk);
+                Some(LaneReplica { broker: member.id, directory: DirectoryId(disk) })
             };
-            Some(set.iter().map(replica).collect())
+            set.iter().map(replica).collect()
         })
         .collect()
 }
@@ -83,7 +118,7 @@ mod tests {
     fn grown(state: &State, leader: u32, up_to: u32) -> Option<String> {
         let record = state.broker(BrokerId(leader)).expect("known");
         let others: Vec<&BrokerRecord> = state.brokers().filter(|it| it.id != record.id).collect();
-        let sets = new_replica_sets(state, record, &others, LaneId(up_to))?;
+        let sets = new_replica_sets(state, &Usage::default(), record, &others, LaneId(up_to))?;
         let text = |set: &Arc<[LaneReplica]>| set.iter().map(|it| it.broker.to_string()).collect();
         Some(sets.iter().map(text).collect::<Vec<String>>().join(" "))
     }
@@ -98,11 +133,23 @@ mod tests {
     }
 
     #[test]
+    fn broker_with_more_shards_gets_lanes_until_each_shard_leads_one() {
+        let mut state = State::default();
+        let broker = |shards| BrokerRecord::for_test(BrokerId(1), shards);
+        state.apply(&boot_command(&[&broker(1)], 2, 3));
+        assert_eq!(for_idle_shards(&state, &broker(2)), None);
+        let add = Operation::AddLanes { broker: BrokerId(1), up_to: LaneId(4) };
+        assert_eq!(for_idle_shards(&state, &broker(4)), Some(add));
+        let joined = BrokerRecord::for_test(BrokerId(2), 8);
+        assert_eq!(for_idle_shards(&state, &joined), None);
+    }
+
+    #[test]
     fn lanes_are_not_added_with_too_few_brokers() {
         let state = state("---", 3);
         let record = state.broker(BrokerId(1)).expect("known");
         let other = state.broker(BrokerId(2)).expect("known");
-        assert_eq!(new_replica_sets(&state, record, &[other], LaneId(4)), None);
+        assert_eq!(new_replica_sets(&state, &Usage::default(), record, &[other], LaneId(4)), None);
         assert_eq!(grown(&state, 1, 3).as_deref(), Some(""), "they are there");
     }
 }

@@ -3,12 +3,12 @@
 //! ```text
 //! brokers 1, 2, 3 with 2 shards each, 2 lanes led per shard: replicas of each lane, the preferred leader first
 //! lane   1   2   3   4 │  5   6   7   8 │  9  10  11  12
-//!       123 123 132 132│ 231 231 213 213│ 312 312 321 321
+//!       123 132 123 132│ 231 213 231 213│ 312 321 312 321
 //! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     `lane_shard` on each broker
 //! ```
 //! Each broker leads one block of consecutive lanes. The length of a block is a multiple of the broker's shard count,
-//! so all its shards lead the same number. The second replica changes from row to row: when a broker fails, its lanes
-//! get leaders on all remaining brokers.
+//! so all its shards lead the same number. The other replicas go to the brokers that follow this leader least so far. So the
+//! lanes of a broker that fails get leaders on as many brokers as possible.
 
 use std::sync::Arc;
 
@@ -16,56 +16,70 @@ use corelog_base::io::disk::DirectoryId;
 
 use super::broker::BrokerRecord;
 use super::command::Command;
-use super::lane::{LaneReplica, REPLICAS_MAX};
+use super::lane::LaneReplica;
+use super::settings::replicas_possible;
 
 /// Builds the command for these brokers, which are sorted by id. Each broker leads `lanes_per_shard` lanes per shard.
 /// Each lane gets `replicas` replicas, limited by the number of brokers, and rounded down to an odd number.
 pub fn boot_command(brokers: &[&BrokerRecord], lanes_per_shard: u16, replicas: usize) -> Command {
-    let count = replicas.clamp(1, REPLICAS_MAX).min(brokers.len().max(1));
-    let count = count - usize::from(count.is_multiple_of(2));
+    let count = replicas_possible(replicas, brokers.len());
     let mut lanes: Vec<Arc<[LaneReplica]>> = Vec::new();
     for (at, leader) in brokers.iter().enumerate() {
-        let others: Vec<&BrokerRecord> =
-            brokers[at + 1..].iter().chain(&brokers[..at]).copied().collect();
-        for row in 0..usize::from(lanes_per_shard) {
-            let set = choose(leader, &others, row, count);
-            for _ in 0..leader.shards {
-                let lane = lanes.len() as u32;
-                let replica = |broker: &&BrokerRecord| LaneReplica {
-                    broker: broker.id,
-                    directory: directory_for(broker, lane),
-                };
-                lanes.push(set.iter().map(replica).collect());
-            }
+        let others = brokers[at + 1..].iter().chain(&brokers[..at]);
+        let mut followers: Vec<Follower<'_>> =
+            others.map(|broker| Follower { broker, replicas: 0, seconds: 0 }).collect();
+        for _ in 0..u32::from(lanes_per_shard) * u32::from(leader.shards) {
+            let lane = lanes.len() as u32;
+            let replica = |broker: &BrokerRecord| LaneReplica {
+                broker: broker.id,
+                directory: directory_for(broker, lane),
+            };
+            lanes.push(choose(leader, &mut followers, count).into_iter().map(replica).collect());
         }
     }
     Command::Boot { lanes }
 }
 
-/// Chooses the replicas of a lane: the leader, then brokers in racks that have no replica yet, then any broker. `row`
-/// rotates the order in which they are tried.
+/// A broker, and its share in the lanes of one leader.
+struct Follower<'a> {
+    broker: &'a BrokerRecord,
+    replicas: u32,
+    /// Lanes in which it is the second replica, which leads next if the logs are equal.
+    seconds: u32,
+}
+
+/// Chooses the replicas of a lane: the leader, then brokers in racks with the fewest replicas of the lane. Among those,
+/// the broker with the fewest of this leader's lanes per core comes first.
 fn choose<'a>(
     leader: &'a BrokerRecord,
-    others: &[&'a BrokerRecord],
-    row: usize,
+    followers: &mut [Follower<'a>],
     count: usize,
 ) -> Vec<&'a BrokerRecord> {
     let mut set = vec![leader];
-    let mut left: Vec<&BrokerRecord> = others.to_vec();
-    left.rotate_left(row % others.len().max(1));
-    while set.len() < count && !left.is_empty() {
-        let is_apart = |broker: &&BrokerRecord| set.iter().all(|member| member.rack != broker.rack);
-        let next = left.iter().position(is_apart).unwrap_or(0);
-        set.push(left.remove(next));
+    while set.len() < count {
+        let is_second = set.len() == 1;
+        let free =
+            followers.iter_mut().filter(|it| set.iter().all(|member| member.id != it.broker.id));
+        let next = free.min_by_key(|Follower { broker, replicas, seconds }| {
+            let in_rack =
+                set.iter().filter(|member| !member.rack.is_empty() && member.rack == broker.rack);
+            let per_core = (u64::from(*replicas) << 16) / u64::from(broker.shards);
+            (in_rack.count(), per_core, if is_second { *seconds } else { 0 })
+        });
+        let Some(next) = next else { break };
+        next.replicas += 1;
+        next.seconds += u32::from(is_second);
+        set.push(next.broker);
     }
     set
 }
 
-/// Directory of a new replica, by the number of its lane from 0. Lanes of one shard are `shards` apart; this formula
+/// Directory of a first replica, by the number of its lane from 0. Lanes of one shard are `shards` apart; this formula
 /// spreads them over the directories.
-pub(super) fn directory_for(broker: &BrokerRecord, lane: u32) -> DirectoryId {
-    let directory = (lane / u32::from(broker.shards) + lane) % u32::from(broker.directories);
-    DirectoryId(directory as u16)
+fn directory_for(broker: &BrokerRecord, lane: u32) -> DirectoryId {
+    let shards = u32::from(broker.shards);
+    let turn = lane / shards + lane % shards;
+    broker.directories[turn as usize % broker.directories.len()]
 }
 
 #[cfg(test)]
@@ -79,6 +93,7 @@ mod tests {
 
     fn broker(id: u32, shards: u16, directories: u16, rack: &str) -> BrokerRecord {
         let plain = BrokerRecord::for_test(BrokerId(id), shards);
+        let directories = (0..directories).map(DirectoryId).collect();
         BrokerRecord { rack: rack.into(), directories, ..plain }
     }
 
@@ -99,7 +114,7 @@ mod tests {
         let brokers = [1, 2, 3].map(|id| broker(id, 2, 1, ""));
         assert_eq!(
             as_text(&lanes(&brokers, 2, 3)),
-            "123 123 132 132 231 231 213 213 312 312 321 321"
+            "123 132 123 132 231 213 231 213 312 321 312 321"
         );
         assert_eq!(as_text(&lanes(&brokers[..2], 1, 3)), "1 1 2 2", "two replicas are no gain");
         assert_eq!(as_text(&lanes(&brokers, 1, 2)), "1 1 2 2 3 3");
@@ -118,6 +133,27 @@ mod tests {
         let racks = ["a", "a", "b", "b", "c"];
         let brokers: Vec<_> = (1..).zip(racks).map(|(id, rack)| broker(id, 1, 1, rack)).collect();
         assert_eq!(as_text(&lanes(&brokers, 1, 3)), "135 235 351 451 513");
+    }
+
+    #[test]
+    fn no_two_of_sixty_brokers_share_more_than_one_lane_of_a_leader() {
+        for racks in [1, 3, 60] {
+            let rack = |id: u32| if racks == 1 { String::new() } else { (id % racks).to_string() };
+            let brokers: Vec<_> = (1..=60).map(|id| broker(id, 4, 1, &rack(id))).collect();
+            let (mut pairs, mut copies) = (BTreeMap::new(), BTreeMap::new());
+            for set in lanes(&brokers, 2, 3) {
+                let mut in_racks: Vec<_> = set.iter().map(|it| rack(it.broker.0)).collect();
+                in_racks.sort();
+                in_racks.dedup();
+                assert!(racks == 1 || in_racks.len() == 3, "{set:?}");
+                for follower in &set[1..] {
+                    *pairs.entry((set[0].broker, follower.broker)).or_insert(0) += 1;
+                    *copies.entry(follower.broker).or_insert(0) += 1;
+                }
+            }
+            assert!(pairs.values().all(|count| *count == 1), "{racks} racks");
+            assert!(copies.values().all(|count| *count == 16), "{racks} racks: {copies:?}");
+        }
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! The registration of one broker.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_base::io::disk::DirectoryId;
 pub use corelog_base::limits::BROKERS_MAX;
-use corelog_base::limits::SHARDS_MAX;
+use corelog_base::limits::{CLUSTER_VERSION, SHARDS_MAX};
 use corelog_protocol::ids::{BrokerId, Incarnation};
 /// Upper limit of a rack name.
 pub use corelog_protocol::message::RACK_BYTES_MAX;
+use corelog_protocol::message::{DISKS_MAX, FailedPrecondition};
 
 use crate::nodes::KafkaEndpoint;
 
@@ -28,16 +31,14 @@ pub struct BrokerRecord {
     pub kafka: Option<KafkaEndpoint>,
     /// 1 to `SHARDS_MAX`. Can change when the process restarts.
     pub shards: u16,
-    /// 1 to `DIRECTORIES_MAX`, fixed at the first registration: replicas were placed on that many.
-    pub directories: u16,
+    /// The broker's data directories, sorted. 1 to `DISKS_MAX`. Replicas may be in one that it has lost.
+    pub directories: Arc<[DirectoryId]>,
     /// Generation of its disks, to detect a disk restored from an old copy. The broker increases it by one from time
-    /// to time, only after the metadata has the previous value. 0: registered by an older version.
+    /// to time, only after the metadata has the previous value.
     pub age: u32,
+    /// The highest cluster version that its program supports.
+    pub cluster_version: u16,
 }
-
-/// The highest bit of the encoded field tells whether an `age` follows.
-pub const DIRECTORIES_MAX: u16 = HAS_AGE - 1;
-const HAS_AGE: u16 = 1 << 15;
 
 impl BrokerRecord {
     /// A broker with default settings, at its first start.
@@ -51,8 +52,9 @@ impl BrokerRecord {
             rack: "".into(),
             kafka: None,
             shards,
-            directories: 1,
+            directories: [DirectoryId(0)].into(),
             age: 0,
+            cluster_version: CLUSTER_VERSION,
         }
     }
 
@@ -62,11 +64,24 @@ impl BrokerRecord {
         life != self.life && age < self.age
     }
 
+    /// Checks that the broker's program supports this cluster version.
+    pub(crate) fn check_supports(&self, version: u16) -> Result<(), FailedPrecondition> {
+        match self.cluster_version >= version {
+            true => Ok(()),
+            false => Err(FailedPrecondition::BrokerTooOld {
+                broker: self.id,
+                version: self.cluster_version.into(),
+            }),
+        }
+    }
+
     pub fn is_valid(&self) -> bool {
         self.id.0 > 0
             && self.rack.len() <= RACK_BYTES_MAX
             && (1..=SHARDS_MAX).contains(&self.shards)
-            && (1..=DIRECTORIES_MAX).contains(&self.directories)
+            && (1..=DISKS_MAX).contains(&self.directories.len())
+            && self.directories.is_sorted_by(|one, next| one < next)
+            && self.cluster_version > 0
             && self.kafka.as_ref().is_none_or(|kafka| kafka.check(self.id, self.shards).is_ok())
     }
 }
@@ -80,17 +95,13 @@ impl Field for BrokerRecord {
         writer.text(&self.rack);
         KafkaEndpoint::write(self.kafka.as_ref(), writer);
         writer.u16(self.shards);
-        match self.age {
-            0 => writer.u16(self.directories),
-            age => {
-                writer.u16(self.directories | HAS_AGE);
-                writer.u32(age);
-            }
-        }
+        writer.put(&self.directories);
+        writer.u32(self.age);
+        writer.u16(self.cluster_version);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut record = Self {
+        let record = Self {
             id: BrokerId(reader.u32()?),
             incarnation: Incarnation(reader.u64()?),
             life: reader.u64()?,
@@ -98,13 +109,10 @@ impl Field for BrokerRecord {
             rack: reader.text()?.into(),
             kafka: KafkaEndpoint::read(reader)?,
             shards: reader.u16()?,
-            directories: reader.u16()?,
-            age: 0,
+            directories: reader.get()?,
+            age: reader.u32()?,
+            cluster_version: reader.u16()?,
         };
-        if record.directories & HAS_AGE != 0 {
-            record.directories &= DIRECTORIES_MAX;
-            record.age = Some(reader.u32()?).filter(|age| *age > 0).ok_or(DecodeError)?;
-        }
         if record.is_valid() { Ok(record) } else { Err(DecodeError) }
     }
 }

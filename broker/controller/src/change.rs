@@ -1,7 +1,7 @@
 //! A change of the metadata as it travels from any broker to the controller leader, and the reply.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
+//! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 TopicCreate:    name, partitions u32, configs
 //! tag 2 TopicDelete:    name
 //! tag 3 TopicAlter:     name, changes, edits
@@ -21,6 +21,7 @@
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! tag 19 TopicSetQueues: topic u32, digest u32
 //! tag 20 GroupAlter:    group, count u32, count x edit
+//! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8
@@ -39,11 +40,11 @@ use super::broker::BrokerRecord;
 use super::command::{Command, read_creator, read_group, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
 use super::group_configs::GroupConfigEdit;
-use super::operation::{self, LiveCluster};
+use super::operation::{self, Observed};
 use super::state::{Outcome, State};
 use super::topic::{KeyConflict, TopicChanges};
 
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 /// A change that a user, an operator or a broker requests. The leader turns it into a [`Command`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,15 +130,14 @@ pub enum ChangeResult {
 }
 
 impl Change {
-    /// Builds the command for this change. `live` has what the leader knows about live brokers and lanes; a broker
-    /// without a cluster has `None`.
+    /// Builds the command for this change. Only an operator's command needs `observed`.
     ///
     /// # Errors
     /// The result, if it is certain without proposing a command.
     pub fn command(
         &self,
         state: &State,
-        live: Option<LiveCluster<'_>>,
+        observed: Option<Observed<'_>>,
     ) -> Result<Command, Outcome> {
         match self {
             Self::TopicCreate { name, partitions, configs, creator } => {
@@ -182,7 +182,7 @@ impl Change {
                 Err(error) => Err(Outcome::AccessRefused(error)),
             },
             Self::Operate { operation, check_only } => {
-                match operation::command(operation, state, live) {
+                match operation::command(operation, state, observed) {
                     Err(precondition) => Err(Outcome::PreconditionFailed(precondition)),
                     Ok(_) if *check_only => Err(Outcome::CheckPassed),
                     Ok(command) => Ok(command),

@@ -1,7 +1,7 @@
 //! Commands of the replicated state machine, and their encoding in an entry of the Raft log.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 4 | tag u8 | 0 u16 | fields
+//! crc32c u32 (of all that follows) | format u8 = 5 | tag u8 | 0 u16 | fields
 //! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
 //! tag 2 TopicCreate:        name, configs, count u32, count x lane u32
 //! tag 3 TopicDelete:        name
@@ -24,13 +24,21 @@
 //! tag 23 TopicCreateAs:     creator, then as tag 2
 //! tag 24 TopicSetQueues: topic u32, digest u32
 //! tag 25 GroupAlter:        group, count u32, count x edit      see `group_configs.rs`
+//! tag 26 LaneMoveDisk:      lane u32, broker u32, directory u16
+//! tag 27 LaneEndDiskMove:   lane u32, number u64, life u64, is_complete u8
+//! tag 28 LanesErase:        count u32, count x lane u32
+//! tag 29 LaneErased:        lane u32, number u64
+//! tag 30 SetReplicas:       count u8
+//! tag 31 SetCopyRate:       bytes per second u64
+//! tag 32 Upgrade:           version u16
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
 //!           retention_ms u64, retention_bytes u64, policy u8, lag_ms_min u64, lag_ms_max u64, tombstone_ms u64
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
-//! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, directories u16 (bit 15: an age follows), age u32
+//! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, count u8, count x directory u16,
+//!           age u32, cluster version u16
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
@@ -39,6 +47,7 @@
 use std::sync::Arc;
 
 use corelog_base::codec::{self, DecodeError, Reader, variants};
+use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
@@ -50,7 +59,7 @@ use super::group_configs::GroupConfigEdit;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, is_valid_name};
 
-pub const FORMAT: u8 = 4;
+pub const FORMAT: u8 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
@@ -165,6 +174,40 @@ pub enum Command {
         epoch: Epoch,
         replicas: Arc<[LaneReplica]>,
     },
+    /// Starts to move the broker's replica to this directory, in place of any other move of the lane. The replica's present
+    /// directory only cancels that move.
+    LaneMoveDisk {
+        lane: LaneId,
+        broker: BrokerId,
+        to: DirectoryId,
+    },
+    /// Ends the move with this number. If its copy is complete, that is the replica from now on. Refused if the broker has
+    /// registered another process than `life`, which may have written to the old files.
+    LaneEndDiskMove {
+        lane: LaneId,
+        number: u64,
+        life: u64,
+        is_complete: bool,
+    },
+    /// Begins an erasure of deleted topics in these lanes, or in all if none is given.
+    LanesErase {
+        lanes: Vec<LaneId>,
+    },
+    /// All replicas have finished the erasure with this number.
+    LaneErased {
+        lane: LaneId,
+        number: u64,
+    },
+    SetReplicas {
+        count: u8,
+    },
+    SetCopyRate {
+        bytes_per_second: u64,
+    },
+    /// Raises the cluster version. Refused while a registered broker does not support it.
+    Upgrade {
+        version: u16,
+    },
     /// Drains a broker, or ends that: a draining broker hands its lanes over and should lead none.
     BrokerDrain {
         id: BrokerId,
@@ -227,6 +270,13 @@ variants!(Command {
     23 => TopicCreateAs { creator(read_creator), name(read_name), configs, lanes },
     24 => TopicSetQueues { topic, digest },
     25 => GroupAlter { group(read_group), edits },
+    26 => LaneMoveDisk { lane, broker, to },
+    27 => LaneEndDiskMove { lane, number, life, is_complete },
+    28 => LanesErase { lanes },
+    29 => LaneErased { lane, number },
+    30 => SetReplicas { count },
+    31 => SetCopyRate { bytes_per_second },
+    32 => Upgrade { version },
 });
 
 fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
@@ -255,7 +305,6 @@ pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError
 #[cfg(test)]
 mod tests {
     use corelog_base::codec::Writer;
-    use corelog_base::io::disk::DirectoryId;
     use corelog_base::io::random::Random;
     use corelog_protocol::ids::{Incarnation, Lsn};
 
@@ -305,6 +354,13 @@ mod tests {
             Command::BrokerRegister { record: broker("10.0.0.7:7421") },
             Command::BrokerRegister { record: broker("[fe80::1%3]:7421") },
             Command::BrokerRemove { id: BrokerId(2) },
+            Command::LaneMoveDisk { lane, broker: BrokerId(2), to: DirectoryId(1) },
+            Command::LaneEndDiskMove { lane, number: 77, life: 12, is_complete: true },
+            Command::LanesErase { lanes: vec![lane] },
+            Command::LaneErased { lane, number: 77 },
+            Command::SetReplicas { count: 3 },
+            Command::SetCopyRate { bytes_per_second: 1 << 20 },
+            Command::Upgrade { version: 2 },
             Command::LaneFence { lane, epoch },
             Command::LaneLeader { lane, epoch, broker: BrokerId(2), position },
             Command::LaneReassigned { lane, epoch },
@@ -332,8 +388,9 @@ mod tests {
                 layout: NodeLayout::Shards,
             }),
             shards: 2,
-            directories: 3,
+            directories: [0, 2].map(DirectoryId).into(),
             age: 70_000,
+            cluster_version: 1,
         }
     }
 
@@ -349,19 +406,13 @@ mod tests {
             BrokerRecord { shards: 0, ..good.clone() },
             BrokerRecord { shards: u16::MAX, ..good.clone() },
             BrokerRecord { shards: 1001, ..good.clone() },
-            BrokerRecord { directories: 0, ..good.clone() },
-            BrokerRecord { directories: 1 << 15, ..good.clone() },
+            BrokerRecord { directories: [].into(), ..good.clone() },
+            BrokerRecord { directories: [1, 1].map(DirectoryId).into(), ..good.clone() },
             BrokerRecord { rack: "x".repeat(300).into(), ..good.clone() },
         ] {
             let command = Command::BrokerRegister { record };
             assert_eq!(Command::decode(&command.encode()), Err(DecodeError), "{command:?}");
         }
-        // An explicit age of 0 is refused: each command has one encoding only.
-        let mut bytes = Command::BrokerRegister { record: good }.encode();
-        let end = bytes.len();
-        bytes[end - 4..].fill(0);
-        corelog_protocol::checksum::seal_body(&mut bytes);
-        assert_eq!(Command::decode(&bytes), Err(DecodeError));
     }
 
     #[test]

@@ -84,8 +84,8 @@ impl Failover {
         }
     }
 
-    /// A replica reports about its lane. [`LaneReport::Reassigned`] changes nothing here, see
-    /// [`State::lane_reassigned`].
+    /// A replica reports about its lane. Reports about files and [`LaneReport::Reassigned`] change nothing here, see
+    /// `usage.rs` and [`State::lane_reassigned`].
     pub fn on_report(&mut self, from: BrokerId, report: LaneReport, now: Monotonic) {
         self.brokers.on_contact(from, now);
         match report {
@@ -102,7 +102,10 @@ impl Failover {
                 }
                 return;
             }
-            LaneReport::Reassigned { .. } => return,
+            LaneReport::Reassigned { .. }
+            | LaneReport::Files(_)
+            | LaneReport::Disks(_)
+            | LaneReport::DiskMoveEnded { .. } => return,
             LaneReport::FenceAnswered(answer) => {
                 self.lanes.entry(answer.lane).or_default().on_fence_answer(from, &answer, now);
             }
@@ -144,7 +147,7 @@ impl Failover {
         let lanes = state.lanes().iter().filter_map(|lane| self.progress(lane, now).cloned());
         let lanes: Vec<LaneProgress> = lanes.collect();
         let loads = lanes.iter().filter_map(|progress| self.load(progress.lane)).collect();
-        ReplicationStatus { reachable, lanes, loads }
+        ReplicationStatus { reachable, lanes, loads, ..ReplicationStatus::default() }
     }
 
     /// A command of [`Self::tick`] was not proposed, or will never be committed. It is due again.

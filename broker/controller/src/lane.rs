@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::codec::{DecodeError, Reader, Writer, fields, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
@@ -10,7 +10,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
 /// Upper limit of replicas per lane.
 pub const REPLICAS_MAX: usize = limits::REPLICAS_MAX as usize;
 
-/// Broker and data directory of a replica. The directory of a replica never changes.
+/// Broker and data directory of a replica. Only a [`DiskMove`] changes the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneReplica {
     pub broker: BrokerId,
@@ -37,9 +37,34 @@ pub struct LeaderTransfer {
     pub makes_preferred: bool,
 }
 
+/// A replica on its way to another data directory of its broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskMove {
+    pub broker: BrokerId,
+    pub to: DirectoryId,
+    /// Unique per move, so that a late report about an earlier move is ignored.
+    pub number: u64,
+}
+
+/// Where and how a broker has to open its replica of a lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Placement {
+    pub directory: DirectoryId,
+    pub is_replicated: bool,
+    pub disk_move: Option<DiskMove>,
+}
+
 /// A lane. Lane 0, which stores the metadata itself, has no record.
 ///
-/// A lane with one replica keeps `epoch` 0 and its leader forever; that broker numbers the epochs of its log itself.
+/// A lane with *one copy* has one replica and no reassignment. Its leader never changes, and numbers the epochs of its log
+/// itself. A reassignment makes the lane replicated at once, and the lane has one copy again if that is cancelled:
+///
+/// ```text
+/// one copy on A ──reassign──► A is elected, B and C learn ──finish──► A, B, C ──reassign──► A, previous A, B, C
+///       ▲  ▲                              │ cancelled, or A fails                                     │
+///       │  └──────────────────────────────┘                                                           │
+///       └────────────────────────────── A has committed its epoch start ──────────────────────────────┘
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LaneRecord {
     pub id: LaneId,
@@ -57,6 +82,10 @@ pub struct LaneRecord {
     /// Replica set after the reassignment in progress; `transfer` then has the leader as its target. Its new replicas
     /// are learners until then: they receive all entries but do not count towards the quorum.
     pub target_replicas: Option<Arc<[LaneReplica]>>,
+    /// One replica at a time moves, since it pauses for the switch.
+    pub disk_move: Option<DiskMove>,
+    /// Number of the erasure in progress: all replicas remove the bytes of deleted topics from their files.
+    pub erasure: Option<u64>,
 }
 
 impl LaneRecord {
@@ -77,12 +106,64 @@ impl LaneRecord {
             previous_replicas: None,
             transfer: None,
             target_replicas: None,
+            disk_move: None,
+            erasure: None,
         }
     }
 
-    /// True if the lane has several replicas. Only then the metadata appoints its leaders.
+    /// False for a lane with one copy. Only in a replicated lane the metadata appoints leaders.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1
+            || self.previous_replicas.is_some()
+            || self.target_replicas.is_some()
+    }
+
+    /// True while the new replicas of a lane that had one copy are learners.
+    pub fn is_leaving_one_copy(&self) -> bool {
+        self.replicas.len() == 1 && self.target_replicas.is_some()
+    }
+
+    /// `None` if the broker has no replica in any set.
+    pub fn placement(&self, broker: BrokerId) -> Option<Placement> {
+        Some(Placement {
+            directory: self.replica_in_any_set(broker)?.directory,
+            is_replicated: self.is_replicated(),
+            disk_move: self.disk_move.filter(|disk_move| disk_move.broker == broker),
+        })
+    }
+
+    /// Ends the transfer or reassignment in progress. A lane that has one copy again gets its leader back.
+    pub(super) fn cancel_transfer(&mut self) {
+        (self.transfer, self.target_replicas) = (None, None);
+        if !self.is_replicated() {
+            let broker = self.preferred_leader();
+            self.leader = Some(LaneLeader { broker, position: Position::default() });
+        }
+    }
+
+    /// Begins an epoch with other replicas. The present ones count until the reassignment is complete.
+    pub(super) fn switch_replicas(&mut self, epoch: Epoch, next: &[LaneReplica]) {
+        let next = self.with_present_directories(next);
+        (self.epoch, self.leader, self.target_replicas) = (epoch, None, None);
+        self.disk_move.take_if(|disk_move| next.iter().all(|it| it.broker != disk_move.broker));
+        self.previous_replicas = Some(std::mem::replace(&mut self.replicas, next));
+    }
+
+    /// These replicas, each in the directory that it has now. One may have moved since the set was built.
+    pub(super) fn with_present_directories(&self, set: &[LaneReplica]) -> Arc<[LaneReplica]> {
+        set.iter().map(|new| *self.replica(new.broker).unwrap_or(new)).collect()
+    }
+
+    /// Puts the broker's replica into this directory, in all sets.
+    pub(super) fn set_directory(&mut self, broker: BrokerId, directory: DirectoryId) {
+        let others = [&mut self.previous_replicas, &mut self.target_replicas].into_iter().flatten();
+        for set in others.chain([&mut self.replicas]) {
+            let moved = |it: &LaneReplica| match it.broker == broker {
+                true => LaneReplica { broker, directory },
+                false => *it,
+            };
+            *set = set.iter().map(moved).collect();
+        }
     }
 
     /// The replica on this broker, if it belongs to the current set.
@@ -132,22 +213,28 @@ impl LaneRecord {
 
     /// False if [`super::State::apply`] can never produce this record, as far as the record alone shows.
     pub(super) fn is_consistent(&self) -> bool {
-        let is_several = |set: &[LaneReplica]| set.len() > 1 && is_valid_replica_set(set);
         let are_sets = is_valid_replica_set(&self.replicas)
-            && self.previous_replicas.as_deref().is_none_or(is_several);
+            && self.previous_replicas.as_deref().is_none_or(is_valid_replica_set);
         let leads_one_of_them = self.leader_id().is_none_or(|id| self.replica(id).is_some());
-        let is_one = *self == Self::new(self.id, Arc::clone(&self.replicas));
-        let is_epoch = self.epoch > Epoch(0) && self.is_replicated();
+        let has_epoch_or_leader = match self.is_replicated() {
+            true => self.epoch > Epoch(0),
+            false => self.leader.is_some() && self.transfer.is_none(),
+        };
         // A transfer targets the current leader if, and only if, it is a reassignment.
         let is_move = self.transfer.is_none_or(|transfer| {
-            let is_to_leader = self.leader_id() == Some(transfer.to);
+            let is_to_leader = self.leader_id() == Some(transfer.to) || self.is_leaving_one_copy();
             self.replica(transfer.to).is_some() && is_to_leader == self.target_replicas.is_some()
         });
         let is_change = self.target_replicas.as_deref().is_none_or(|next| {
             let stays = |transfer: LeaderTransfer| next.iter().any(|it| it.broker == transfer.to);
-            is_several(next) && self.previous_replicas.is_none() && self.transfer.is_some_and(stays)
+            is_valid_replica_set(next)
+                && self.previous_replicas.is_none()
+                && self.transfer.is_some_and(stays)
         });
-        are_sets && leads_one_of_them && is_move && is_change && (is_one || is_epoch)
+        let is_disk_move = self.disk_move.is_none_or(|disk_move| {
+            self.replica(disk_move.broker).is_some_and(|replica| replica.directory != disk_move.to)
+        });
+        are_sets && leads_one_of_them && has_epoch_or_leader && is_move && is_change && is_disk_move
     }
 
     /// The id is not encoded: it follows from the position in the image.
@@ -158,6 +245,8 @@ impl LaneRecord {
         writer.put(&self.previous_replicas);
         writer.put(&self.transfer);
         writer.put(&self.target_replicas);
+        write_optional(writer, &self.disk_move);
+        write_optional(writer, &self.erasure);
     }
 
     pub(super) fn read(id: LaneId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -169,6 +258,8 @@ impl LaneRecord {
             previous_replicas: reader.get()?,
             transfer: reader.get()?,
             target_replicas: reader.get()?,
+            disk_move: read_optional(reader)?,
+            erasure: read_optional(reader)?,
         };
         if record.is_consistent() { Ok(record) } else { Err(DecodeError) }
     }
@@ -185,5 +276,6 @@ pub(super) fn is_valid_replica_set(replicas: &[LaneReplica]) -> bool {
 }
 
 fields!(LaneReplica { broker, directory });
+fields!(DiskMove { broker, to, number });
 fields!(LaneLeader { broker, position });
 fields!(LeaderTransfer { to, number, makes_preferred });

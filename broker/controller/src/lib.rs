@@ -13,7 +13,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
-mod add_lanes;
+pub mod add_lanes;
 pub mod balance;
 pub mod boot;
 mod broker;
@@ -32,11 +32,13 @@ pub mod nodes;
 mod operation;
 pub mod placement;
 pub mod raft;
+mod settings;
 pub mod state;
 pub mod status;
 mod supervision;
 pub mod supervisor;
 pub mod topic;
+pub mod usage;
 pub mod view;
 
 pub use access::{AccessTable, Credential, CredentialId, Credentials, Decision};
@@ -45,8 +47,9 @@ pub use change::{Change, ChangeReply, ChangeRequest, ChangeResult};
 pub use command::Command;
 pub use config::{ConfigEdit, ConfigError, ConfigKey, ConfigType, TopicConfigs};
 pub use group_configs::{GroupConfigEdit, GroupConfigKey, GroupConfigs, OffsetReset};
-pub use lane::{LaneLeader, LaneRecord, LaneReplica, REPLICAS_MAX};
-pub use operation::LiveCluster;
+pub use lane::{DiskMove, LaneLeader, LaneRecord, LaneReplica, Placement, REPLICAS_MAX};
+pub use operation::{LiveCluster, Observed};
+pub use settings::{ClusterSettings, replicas_possible};
 pub use state::{Outcome, State};
 pub use topic::{
     KeyConflict, LaneAssignment, PartitionRange, TimestampType, Topic, TopicChanges, TopicSettings,

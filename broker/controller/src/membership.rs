@@ -6,8 +6,8 @@
 //!                   ▲  └──────────────── removed ──► no member ◄── removed ──┘
 //!                   └─── more voters than wanted, all of them reachable ─────┘
 //! ```
-//! One or two brokers: all are voters. Three or four: three voters. More: five. An even number of voters survives no
-//! more failures than the odd number below it.
+//! Three or four brokers have three voters, and more have five. An even number of voters survives no more failures
+//! than the odd number below it. Two voters stay two, but a sole voter waits for a third broker.
 //!
 //! An unreachable voter stays a voter until its broker is removed, because it may come back. A removed voter and its
 //! successor change in one step, through a joint majority.
@@ -71,8 +71,8 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
         return Some(MembershipStep::Change(vec![MemberChange::Remove(member_id(*gone))]));
     }
     if voters.len() < wanted {
-        // Keeps the number of voters odd, if there are enough brokers.
-        let count = if voters.len().is_multiple_of(2) { 1 } else { 2.min(wanted - voters.len()) };
+        // Keeps the number of voters odd. With a second voter alone, the stop of either one would stop the cluster.
+        let count = if voters.len().is_multiple_of(2) { 1 } else { 2 };
         let next = facts.candidates(&learners, &voters);
         let changes: Vec<MemberChange> =
             next.iter().take(count).map(|id| MemberChange::AddVoter(member_id(*id))).collect();

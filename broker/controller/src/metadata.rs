@@ -1,9 +1,10 @@
 //! The metadata state of this broker, and the views that its shards get of it.
 
+use corelog_base::limits::CLUSTER_VERSION;
 use corelog_protocol::ids::{BrokerId, TopicId};
 
 use super::command::Command;
-use super::raft::{LogReplay, Payload};
+use super::raft::{LogReplay, Payload, Recovered};
 use super::state::{Outcome, State};
 use super::view::View;
 
@@ -20,6 +21,8 @@ pub struct Metadata {
     changed_topics: Vec<TopicId>,
     /// Version of the last view.
     published_version: u64,
+    /// See [`View::may_have_stale_placement`].
+    placement_version_min: u64,
 }
 
 impl Metadata {
@@ -32,6 +35,7 @@ impl Metadata {
             has_changed: false,
             changed_topics: Vec::new(),
             published_version: 0,
+            placement_version_min: 0,
         }
     }
 
@@ -57,11 +61,32 @@ impl Metadata {
     }
 
     /// Starts from the image of a recovered snapshot. Without one, this broker has not joined yet.
-    pub fn recover(&mut self, image: Option<&[u8]>) {
+    pub fn recover(&mut self, recovered: &Recovered) {
+        let image = recovered.snapshot.as_ref().map(|snapshot| &snapshot.image[..]);
         match image.map_or(Ok(State::default()), State::from_image) {
             Ok(state) => self.state = state,
             Err(_) => self.is_failed = true,
         }
+        self.placement_version_min = self.last_uncommitted_placement(recovered);
+    }
+
+    /// Version of the last command that changes this broker's replicas and is not known to be committed. 0: there is none.
+    fn last_uncommitted_placement(&self, recovered: &Recovered) -> u64 {
+        let placements = |state: &State| -> Vec<_> {
+            let lanes = state.lanes().iter();
+            lanes.filter_map(|lane| Some((lane.id, lane.placement(self.me)?))).collect()
+        };
+        let (mut state, mut version) = (self.state.clone(), 0);
+        for entry in &recovered.log {
+            let Payload::Command(command) = &entry.payload else { continue };
+            let Ok(command) = Command::decode(command) else { break };
+            let before = (entry.index > recovered.hard.commit).then(|| placements(&state));
+            state.apply(&command);
+            if before.is_some_and(|before| before != placements(&state)) {
+                version = state.version();
+            }
+        }
+        version
     }
 
     /// Starts from corrupt records, with everything that can be read.
@@ -113,13 +138,17 @@ impl Metadata {
 
     /// Creates the next view for all shards.
     pub fn next_view(&mut self) -> View {
+        if self.state.settings().version > CLUSTER_VERSION {
+            self.is_failed = true;
+        }
         let state = self.state.clone();
         let previous = std::mem::replace(&mut self.published_version, state.version());
         let changed = std::mem::take(&mut self.changed_topics);
         match (self.is_removed, self.is_failed) {
             (true, _) => View::removed(self.me, state),
             (false, true) => View::incomplete(self.me, state),
-            (false, false) => View::new(self.me, state, previous, changed),
+            (false, false) => View::new(self.me, state, previous, changed)
+                .with_placement_version_min(self.placement_version_min),
         }
     }
 }

@@ -192,7 +192,7 @@ impl View {
 
     /// The leader epoch to report for the partitions of this lane.
     ///
-    /// A lane with one replica has epoch 0 in the metadata for ever, while the epoch in its batches grows with each start.
+    /// The epoch of a lane with one copy stands still in the metadata, while the epoch in its batches grows with each start.
     /// A Java consumer remembers the epochs of batches, and ignores metadata with a lower one. So such a lane reports
     /// [`NO_LEADER_EPOCH`], and the epochs in requests for it must not be checked.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {

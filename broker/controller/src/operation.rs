@@ -4,7 +4,9 @@
 //! A precondition may no longer hold when the command is applied. What safety needs is checked there again. What
 //! cannot be checked there, such as a target that fails meanwhile, cancels the operation by itself.
 
+use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{COPY_BYTES_PER_SECOND_MIN, REPLICAS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{FailedPrecondition, LANES_MAX, Operation};
 
@@ -14,9 +16,47 @@ use super::failover::Failover;
 use super::lane::{LaneRecord, LaneReplica};
 use super::raft::Members;
 use super::state::State;
+use super::usage::Usage;
 use super::{add_lanes, membership};
 
 /// Facts beside the state that only the controller leader has.
+#[derive(Clone, Copy, Debug)]
+pub struct Observed<'a> {
+    pub usage: &'a Usage,
+    /// The record of this broker. The state has none for a broker without a cluster.
+    pub own: &'a BrokerRecord,
+    /// `None` for a broker without a cluster.
+    pub cluster: Option<LiveCluster<'a>>,
+}
+
+impl Observed<'_> {
+    /// The record of a reachable broker.
+    fn reachable<'s>(
+        &'s self,
+        state: &'s State,
+        broker: BrokerId,
+    ) -> Result<&'s BrokerRecord, FailedPrecondition> {
+        let unknown = FailedPrecondition::UnknownBroker { broker };
+        let Some(LiveCluster { failover, now, .. }) = self.cluster else {
+            return Some(self.own).filter(|own| own.id == broker).ok_or(unknown);
+        };
+        let record = state.broker(broker).ok_or(unknown)?;
+        failover
+            .brokers
+            .is_reachable(broker, now)
+            .then_some(record)
+            .ok_or(FailedPrecondition::BrokerUnreachable { broker })
+    }
+
+    /// The brokers that may get replicas: reachable, and not draining.
+    fn candidates<'s>(&self, state: &'s State) -> impl Iterator<Item = &'s BrokerRecord> {
+        state
+            .brokers()
+            .filter(|it| self.reachable(state, it.id).is_ok() && !state.is_draining(it.id))
+    }
+}
+
+/// The state of the other brokers.
 #[derive(Clone, Copy, Debug)]
 pub struct LiveCluster<'a> {
     pub failover: &'a Failover,
@@ -28,44 +68,113 @@ pub struct LiveCluster<'a> {
 /// The command that carries out an operation, or the precondition that fails.
 type Decision = Result<Command, FailedPrecondition>;
 
-/// Returns the command for this operation, or the precondition that fails. A broker without a cluster has no `live`
-/// facts.
+/// Returns the command for this operation, or the precondition that fails.
 pub(super) fn command(
     operation: &Operation,
     state: &State,
-    live: Option<LiveCluster<'_>>,
+    observed: Option<Observed<'_>>,
 ) -> Decision {
-    let live = live.ok_or(FailedPrecondition::NoCluster)?;
-    let LiveCluster { failover, now, .. } = live;
-    match operation {
-        Operation::Transfer { lane, to } => transfer(state, *lane, *to, failover, now),
-        Operation::Replace { lane, replicas } => replace(state, *lane, replicas, failover, now),
-        Operation::Drain { broker } => drain(state, *broker, failover, now),
-        &Operation::Undrain { broker } => match state.broker(broker) {
-            Some(_) => Ok(Command::BrokerDrain { id: broker, is_draining: false }),
-            None => Err(FailedPrecondition::UnknownBroker { broker }),
-        },
-        &Operation::Remove { broker } => remove(state, broker, live),
-        &Operation::AddLanes { broker, up_to } => {
-            add_lanes(state, broker, up_to, |id| failover.brokers.is_reachable(id, now))
+    let observed = observed.ok_or(FailedPrecondition::NoCluster)?;
+    let cluster = observed.cluster.ok_or(FailedPrecondition::NoCluster);
+    match *operation {
+        Operation::Transfer { lane, to } => {
+            let LiveCluster { failover, now, .. } = cluster?;
+            transfer(state, lane, to, failover, now)
+        }
+        Operation::Replace { lane, ref replicas } => {
+            replace(state, lane, replicas, cluster?, observed.usage)
+        }
+        Operation::Drain { broker } => {
+            let LiveCluster { failover, now, .. } = cluster?;
+            drain(state, broker, failover, now)
+        }
+        Operation::Undrain { broker } => {
+            cluster?;
+            state.broker(broker).ok_or(FailedPrecondition::UnknownBroker { broker })?;
+            Ok(Command::BrokerDrain { id: broker, is_draining: false })
+        }
+        Operation::Remove { broker } => remove(state, broker, cluster?),
+        Operation::AddLanes { broker, up_to } => add_lanes(state, broker, up_to, observed),
+        Operation::SetReplicas { count } => set_replicas(state, count, observed),
+        Operation::MoveReplica { lane, broker, disk } => {
+            move_replica(state, lane, broker, DirectoryId(disk), observed)
+        }
+        Operation::Erase { ref lanes } => {
+            match lanes.iter().find(|id| state.lane(**id).is_none()) {
+                Some(&lane) => Err(FailedPrecondition::UnknownLane { lane }),
+                None => Ok(Command::LanesErase { lanes: lanes.clone() }),
+            }
+        }
+        Operation::SetCopyRate { bytes_per_second } => Ok(Command::SetCopyRate {
+            bytes_per_second: bytes_per_second.max(COPY_BYTES_PER_SECOND_MIN),
+        }),
+        Operation::Upgrade { version } => {
+            observed.own.check_supports(version)?;
+            state.check_upgrade(version).map(|()| Command::Upgrade { version })
         }
     }
 }
 
-/// Adds lanes on reachable brokers that are not draining: a new lane needs a quorum at once.
-fn add_lanes(
+fn set_replicas(state: &State, count: u8, observed: Observed<'_>) -> Decision {
+    if count.is_multiple_of(2) || count > REPLICAS_MAX {
+        return Err(FailedPrecondition::BadReplicaCount);
+    }
+    if usize::from(count) > observed.candidates(state).count().max(1) {
+        return Err(FailedPrecondition::TooFewBrokers { count: count.into() });
+    }
+    state.check_quorum(count.into(), |_| true)?;
+    Ok(Command::SetReplicas { count })
+}
+
+/// Moves a replica to another disk of its broker, or cancels that.
+fn move_replica(
     state: &State,
+    lane: LaneId,
     broker: BrokerId,
-    up_to: LaneId,
-    is_reachable: impl Fn(BrokerId) -> bool,
+    to: DirectoryId,
+    observed: Observed<'_>,
 ) -> Decision {
-    let leader = state.broker(broker).ok_or(FailedPrecondition::UnknownBroker { broker })?;
+    let record = state.lane(lane).ok_or(FailedPrecondition::UnknownLane { lane })?;
+    let from =
+        record.replica(broker).ok_or(FailedPrecondition::NoReplica { lane, broker })?.directory;
+    let command = Command::LaneMoveDisk { lane, broker, to };
+    match record.disk_move {
+        Some(running) if running.broker == broker && to == from => return Ok(command),
+        // The move of a broker that is down must not block the moves of other brokers.
+        Some(running) if observed.reachable(state, running.broker).is_ok() => {
+            return Err(FailedPrecondition::MoveInProgress { lane });
+        }
+        _ if to == from => return Err(FailedPrecondition::SameReplicas { lane }),
+        _ => {}
+    }
+    let disks = observed.usage.disks(state, observed.reachable(state, broker)?);
+    let working = |directory: DirectoryId| disks.0.iter().find(|disk| disk.number == directory.0);
+    let target =
+        working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
+    let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|it| it.accepts_loss);
+    // The replica starts empty, so another one must have the records. Only a serving leader proves that.
+    let is_served =
+        |cluster: LiveCluster<'_>| cluster.failover.progress(record, cluster.now).is_some();
+    let is_led_elsewhere =
+        record.leader_id() != Some(broker) && observed.cluster.is_some_and(is_served);
+    if working(from).is_none() && !is_led_elsewhere && !accepts_loss {
+        return Err(match record.replicas.len() {
+            1 => FailedPrecondition::OnlyCopyLost { lane, broker },
+            _ => FailedPrecondition::NoLeader { lane },
+        });
+    }
+    match target.lacks(observed.usage.lane_bytes(record)) {
+        0 => Ok(command),
+        bytes => Err(FailedPrecondition::NoRoom { lane, broker, bytes }),
+    }
+}
+
+/// Adds lanes on reachable brokers that are not draining: a new lane needs a quorum at once.
+fn add_lanes(state: &State, broker: BrokerId, up_to: LaneId, observed: Observed<'_>) -> Decision {
     if state.is_draining(broker) {
         return Err(FailedPrecondition::Draining { broker });
     }
-    if !is_reachable(broker) {
-        return Err(FailedPrecondition::BrokerUnreachable { broker });
-    }
+    let leader = observed.reachable(state, broker)?;
     let last = state.lanes().len();
     if up_to.0 as usize <= last {
         return Err(FailedPrecondition::LaneExists { lane: up_to });
@@ -73,14 +182,12 @@ fn add_lanes(
     if up_to.0 as usize > LANES_MAX {
         return Err(FailedPrecondition::TooManyLanes { lane: up_to });
     }
-    let others: Vec<&BrokerRecord> = state
-        .brokers()
-        .filter(|it| it.id != broker && is_reachable(it.id) && !state.is_draining(it.id))
-        .collect();
-    let lanes = add_lanes::new_replica_sets(state, leader, &others, up_to).ok_or_else(|| {
-        let count = add_lanes::replication_factor(state) as u64;
-        FailedPrecondition::BadReplicas { lane: up_to, count }
-    })?;
+    let others: Vec<&BrokerRecord> =
+        observed.candidates(state).filter(|it| it.id != broker).collect();
+    let lanes = add_lanes::new_replica_sets(state, observed.usage, leader, &others, up_to)
+        .ok_or_else(|| FailedPrecondition::TooFewBrokers {
+            count: add_lanes::replication_factor(state) as u64,
+        })?;
     Ok(Command::LanesAdd { first: LaneId(last as u32 + 1), lanes })
 }
 
@@ -133,7 +240,7 @@ pub(super) fn transfer(
     Ok(Command::LanePreferLeader { lane, epoch: record.epoch, to })
 }
 
-/// Reassigns the replicas of a lane while it stays available. So the leader stays, and a quorum of the new set must
+/// Reassigns the replicas of a lane while it stays available. So the leader stays, and so does a quorum of the smaller set, which must
 /// be caught up already. Added replicas must be reachable, because they copy the log first.
 ///
 /// A request for the current replicas cancels the reassignment in progress.
@@ -141,8 +248,8 @@ fn replace(
     state: &State,
     lane: LaneId,
     brokers: &[BrokerId],
-    failover: &Failover,
-    now: Monotonic,
+    LiveCluster { failover, now, .. }: LiveCluster<'_>,
+    usage: &Usage,
 ) -> Decision {
     let is_as_now = |record: &&LaneRecord| {
         let has_it = |it: &LaneReplica| brokers.contains(&it.broker);
@@ -161,7 +268,36 @@ fn replace(
     {
         return Err(FailedPrecondition::BrokerUnreachable { broker: *broker });
     }
-    let quorum = brokers.len() / 2 + 1;
+    if brokers.len() < record.replicas.len() {
+        state.check_quorum(brokers.len(), |id| id == lane)?;
+        // The replicas that leave may be the ones that can repair it.
+        let is_damaged =
+            |id: &&BrokerId| usage.replica(lane, **id).is_some_and(|files| files.is_damaged);
+        if let Some(&broker) = brokers.iter().find(is_damaged) {
+            return Err(FailedPrecondition::ReplicaDamaged { lane, broker });
+        }
+    }
+    for &broker in brokers.iter().filter(is_new) {
+        let disks = state.broker(broker).map(|added| usage.disks(state, added)).unwrap_or_default();
+        let needed = usage.lane_bytes(record);
+        let bytes = disks.best_for(needed).map_or(needed.max(1), |disk| disk.lacks(needed));
+        if bytes > 0 {
+            return Err(FailedPrecondition::NoRoom { lane, broker, bytes });
+        }
+    }
+    let replicas = usage.replicas_on(state, lane, brokers).ok_or(not_led)?;
+    let command = Command::LaneReassign { lane, epoch: record.epoch, replicas };
+    if !record.is_replicated() {
+        let broker = record.preferred_leader();
+        if usage.replica(lane, broker).is_some_and(|it| it.is_damaged) {
+            return Err(FailedPrecondition::OnlyCopyDamaged { lane, broker });
+        }
+        let is_reachable = failover.brokers.is_reachable(broker, now);
+        return is_reachable
+            .then_some(command)
+            .ok_or(FailedPrecondition::BrokerUnreachable { broker });
+    }
+    let quorum = brokers.len().min(record.replicas.len()) / 2 + 1;
     let stays: Vec<BrokerId> =
         brokers.iter().copied().filter(|id| record.replica(*id).is_some()).collect();
     if stays.len() < quorum {
@@ -186,8 +322,7 @@ fn replace(
     {
         return Err(*first);
     }
-    let replicas = state.replicas_on(lane, brokers).ok_or(not_led)?;
-    Ok(Command::LaneReassign { lane, epoch: record.epoch, replicas })
+    Ok(command)
 }
 
 /// Drains a broker. Each of its lanes needs another replica that could lead, or the drain would never end.
@@ -207,7 +342,6 @@ fn drain(state: &State, broker: BrokerId, failover: &Failover, now: Monotonic) -
 
 #[cfg(test)]
 mod tests {
-    use corelog_base::io::disk::DirectoryId;
     use corelog_base::io::time::Nanos;
     use corelog_protocol::ids::{Epoch, Lsn, Position};
     use corelog_replica::{FollowerProgress, LaneProgress, LaneReport};
@@ -333,7 +467,12 @@ mod tests {
     ) -> Decision {
         let members = Members::of_voters(&[1, 2, 3].map(ReplicaId));
         let live = LiveCluster { failover, now: at, members: &members };
-        command(operation, state, Some(live))
+        let own = BrokerRecord::for_test(BrokerId(1), 1);
+        command(
+            operation,
+            state,
+            Some(Observed { usage: &Usage::default(), own: &own, cluster: Some(live) }),
+        )
     }
 
     #[test]
@@ -378,7 +517,7 @@ mod tests {
         state.apply(&command);
         assert_eq!(state.lanes().len(), 4);
         state.apply(&Command::BrokerDrain { id: BrokerId(3), is_draining: true });
-        let too_few = FailedPrecondition::BadReplicas { lane: LaneId(5), count: 3 };
+        let too_few = FailedPrecondition::TooFewBrokers { count: 3 };
         assert_eq!(refused(&state, add(2, 5)), too_few);
         let broker = BrokerId(3);
         assert_eq!(refused(&state, add(3, 5)), FailedPrecondition::Draining { broker });

@@ -1,10 +1,11 @@
 //! The replicated state of the metadata. [`State::apply`] is the only way to change it.
 //!
-//! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, and
-//! `creators.rs` the quota of partitions. `image.rs` encodes the state for snapshots.
+//! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, `files.rs` those
+//! for disks and erasure, and `creators.rs` the quota of partitions. `image.rs` encodes the state for snapshots.
 
 mod brokers;
 mod creators;
+mod files;
 mod image;
 mod lanes;
 
@@ -20,8 +21,9 @@ use super::broker::BrokerRecord;
 use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
 use super::group_configs::{GroupConfigEdit, GroupConfigs};
-use super::lane::{LaneRecord, LaneReplica};
+use super::lane::LaneRecord;
 use super::placement;
+use super::settings::ClusterSettings;
 use super::topic::{
     DEAD_LETTER_SUFFIX, KeyConflict, LaneAssignment, PartitionRange, Topic, TopicChanges,
     TopicSettings, is_valid_name,
@@ -66,9 +68,9 @@ pub struct State {
     brokers: Arc<Vec<BrokerRecord>>,
     /// Removed brokers, sorted. Their ids can never register again.
     removed_brokers: Vec<BrokerId>,
-    /// Former replicas of lanes, at most one per lane and broker. A replica that returns must use the same directory,
-    /// because its vote is stored there.
-    former_replicas: Vec<(LaneId, LaneReplica)>,
+    /// Number of the lanes with which the cluster began. Their files existed before the first topic.
+    first_lanes: u32,
+    settings: ClusterSettings,
     /// Registered brokers that should not lead any lane, sorted.
     draining: Vec<BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
@@ -102,6 +104,13 @@ impl State {
     #[inline]
     pub fn security_version(&self) -> u64 {
         self.access.version()
+    }
+    pub fn settings(&self) -> &ClusterSettings {
+        &self.settings
+    }
+    /// True if the cluster began with this lane.
+    pub fn is_first_lane(&self, id: LaneId) -> bool {
+        id.0 <= self.first_lanes
     }
     pub fn lanes(&self) -> &[LaneRecord] {
         &self.lanes
@@ -182,6 +191,27 @@ impl State {
     /// Number of replicas that have a record when a quorum acknowledges it, in the lane with the fewest replicas.
     pub fn smallest_quorum(&self) -> usize {
         self.lanes.iter().map(|lane| lane.replicas.len() / 2 + 1).min().unwrap_or(1)
+    }
+
+    /// Checks that no topic in one of these lanes asks for more copies than a quorum of `replicas`.
+    ///
+    /// # Errors
+    /// The precondition that fails.
+    pub fn check_quorum(
+        &self,
+        replicas: usize,
+        is_affected: impl Fn(LaneId) -> bool,
+    ) -> Result<(), FailedPrecondition> {
+        for topic in self.topics.values() {
+            let count =
+                u64::try_from(topic.configs.integer(ConfigKey::MIN_INSYNC_REPLICAS)).unwrap_or(0);
+            if count > replicas as u64 / 2 + 1
+                && topic.assignments.iter().any(|it| is_affected(it.lane))
+            {
+                return Err(FailedPrecondition::QuorumTooSmall { count });
+            }
+        }
+        Ok(())
     }
 
     fn has_quorum_for(&self, configs: &TopicConfigs) -> bool {
@@ -334,11 +364,32 @@ impl State {
                 self.finish_transfer(*lane, *epoch, *number)
             }
             Command::BrokerDrain { id, is_draining } => self.set_draining(*id, *is_draining),
+            Command::LaneMoveDisk { lane, broker, to } => self.begin_disk_move(*lane, *broker, *to),
+            Command::LaneEndDiskMove { lane, number, life, is_complete } => {
+                self.end_disk_move(*lane, *number, *life, *is_complete)
+            }
+            Command::LanesErase { lanes } => self.begin_erasure(lanes),
+            Command::LaneErased { lane, number } => self.end_erasure(*lane, *number),
+            &Command::SetReplicas { count } => {
+                self.set_settings(ClusterSettings { replicas: Some(count), ..self.settings })
+            }
+            &Command::SetCopyRate { bytes_per_second: copy_bytes_per_second } => {
+                self.set_settings(ClusterSettings { copy_bytes_per_second, ..self.settings })
+            }
+            Command::Upgrade { version } => self.upgrade(*version),
             Command::FirstAdmin { name, verifiers } => {
                 self.set_access(self.access.with_first_admin(name, verifiers))
             }
             Command::Access { now, edits } => self.set_access(self.access.edited(edits, *now)),
         }
+    }
+
+    fn set_settings(&mut self, settings: ClusterSettings) -> Outcome {
+        if !settings.is_valid() {
+            return Outcome::Invalid;
+        }
+        self.settings = settings;
+        Outcome::Applied
     }
 
     fn set_access(&mut self, next: Result<AccessTable, AccessError>) -> Outcome {

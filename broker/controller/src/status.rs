@@ -5,10 +5,9 @@
 //! and planning; no decision of the cluster depends on them.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 1 | tag u8 | 0 u16 | token u64 | fields
+//! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 request
-//! tag 2 reply of an older broker, without loads
-//! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load
+//! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load | use of the disks, see `usage.rs`
 //! tag 4 query for the applied version, tag 5 its report: version u64          see `AppliedMessage`; the token is 0
 //! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
 //! load: lane u32, epoch u64; per second: bytes received u64, records received u64, bytes served u64, requests u64
@@ -18,7 +17,9 @@ use corelog_base::codec::{self, DecodeError, Reader, Writer, variants};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_replica::{LaneLoad, LaneProgress, Rates};
 
-const FORMAT: u8 = 1;
+use crate::usage::Usage;
+
+const FORMAT: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicationStatus {
@@ -28,6 +29,7 @@ pub struct ReplicationStatus {
     pub lanes: Vec<LaneProgress>,
     /// Loads of these lanes as far as measured, sorted by lane.
     pub loads: Vec<LaneLoad>,
+    pub usage: Usage,
 }
 
 impl ReplicationStatus {
@@ -48,6 +50,7 @@ impl ReplicationStatus {
         writer.put(&self.reachable);
         writer.put(&self.lanes);
         writer.put(&self.loads);
+        writer.put(&self.usage);
         writer.finish()
     }
 
@@ -57,14 +60,14 @@ impl ReplicationStatus {
     /// If `encode` cannot have written this.
     pub fn decode(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
-        if tag != 2 && tag != 3 {
+        if tag != 3 {
             return Err(DecodeError);
         }
         let token = reader.u64()?;
         let (reachable, lanes) = reader.get()?;
-        let loads = if tag == 3 { reader.get()? } else { Vec::new() };
+        let (loads, usage) = reader.get()?;
         reader.finish()?;
-        let status = Self { reachable, lanes, loads };
+        let status = Self { reachable, lanes, loads, usage };
         let are_sorted = status.lanes.is_sorted_by(|one, next| one.lane < next.lane)
             && status.loads.is_sorted_by(|one, next| one.lane < next.lane);
         if are_sorted { Ok((token, status)) } else { Err(DecodeError) }
@@ -118,7 +121,7 @@ impl AppliedMessage {
 #[cfg(test)]
 mod tests {
     use corelog_protocol::ids::{Epoch, Lsn};
-    use corelog_replica::FollowerProgress;
+    use corelog_replica::{DiskUsage, FollowerProgress};
 
     use super::*;
 
@@ -141,7 +144,10 @@ mod tests {
             reachable: vec![BrokerId(1), BrokerId(3)],
             lanes: vec![lane(1), lane(4)],
             loads: vec![load(4), load(5)],
+            usage: Usage::default(),
         };
+        let directory = corelog_base::io::disk::DirectoryId(1);
+        status.usage.on_disks(BrokerId(1), vec![DiskUsage { directory, free_bytes: Some(0) }]);
         let bytes = status.encode(7);
         assert_eq!(ReplicationStatus::decode(&bytes), Ok((7, status.clone())));
         assert_eq!(decode_request(&encode_request(9)), Ok(9));
@@ -154,17 +160,5 @@ mod tests {
         status.lanes.reverse();
         status.loads.reverse();
         assert_eq!(ReplicationStatus::decode(&status.encode(7)), Err(DecodeError));
-    }
-
-    #[test]
-    fn reply_without_loads_from_an_older_broker_is_accepted() {
-        let mut writer = Writer::new(FORMAT, 2);
-        writer.u64(7);
-        writer.u32(1);
-        writer.u32(3);
-        writer.u32(0);
-        let status =
-            ReplicationStatus { reachable: vec![BrokerId(3)], ..ReplicationStatus::default() };
-        assert_eq!(ReplicationStatus::decode(&writer.finish()), Ok((7, status)));
     }
 }

@@ -365,6 +365,16 @@ impl LaneSupervision {
     /// Appoints a leader if the answers of the replicas allow one. Begins another epoch if they will not.
     fn check_election(&mut self, lane: &LaneRecord, round: &Round<'_>) -> Check {
         self.phase = Phase::Electing;
+        if lane.is_leaving_one_copy()
+            && let Some(Leadership { epoch, .. }) =
+                self.reports.stepped_down.filter(|it| it.epoch >= lane.epoch)
+        {
+            // The log has had this epoch while it was the only copy.
+            return Check::propose(
+                Command::LaneFence { lane: lane.id, epoch: epoch.next() },
+                round.now,
+            );
+        }
         // A fence of a later epoch belongs to a command that is not applied here yet.
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
@@ -391,6 +401,11 @@ impl LaneSupervision {
         let retry_at = fence.changed_at() + backoff(FENCE_RETRY_AFTER, self.failures.elections);
         if round.now < retry_at {
             return Check::wait(wait_until.min(retry_at));
+        }
+        if lane.is_leaving_one_copy() {
+            // The only replica is damaged. It serves again as the only copy.
+            let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };
+            return Check::propose(cancel, round.now);
         }
         self.failures.elections = self.failures.elections.saturating_add(1);
         Check::propose(fence_next_epoch(lane), round.now)

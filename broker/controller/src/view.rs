@@ -25,6 +25,8 @@ pub struct View {
     is_notified_of_removal: bool,
     /// The record of a broker without a cluster, which never registers. It comes from the configuration.
     single_broker: Option<BrokerRecord>,
+    /// See [`Self::may_have_stale_placement`].
+    placement_version_min: u64,
 }
 
 /// Lane, broker and shard that serve a partition.
@@ -56,6 +58,17 @@ impl View {
     /// Adds the record of this broker, which has no cluster.
     pub fn with_single_broker(self, own: BrokerRecord) -> Self {
         Self { single_broker: Some(own), ..self }
+    }
+
+    /// Sets the version of the last change to this broker's replicas that an earlier process may have applied.
+    pub fn with_placement_version_min(self, placement_version_min: u64) -> Self {
+        Self { placement_version_min, ..self }
+    }
+
+    /// True if an earlier process of this broker may have moved, converted or deleted replicas by a later version than this.
+    /// Raft keeps the commands across a restart, but not the knowledge that the last ones are committed.
+    pub fn may_have_stale_placement(&self) -> bool {
+        self.version() < self.placement_version_min
     }
 
     pub(crate) fn single_broker(&self) -> Option<&BrokerRecord> {

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,6 +23,7 @@ use crate::accept::{AcceptConfig, Protocol};
 use crate::command::{Command, ShardHandle, ShardReport};
 use crate::config::{Config, ConfigError};
 use crate::counters::{Counters, ShardCounters};
+use crate::directories::Directories;
 use crate::executor::Setup;
 use crate::gate::{Gate, GateConfig};
 use crate::housekeeping::HousekeepingPin;
@@ -32,12 +33,14 @@ use crate::machine::Machine;
 use crate::mail::ShardChannels;
 use crate::monitor::Monitor;
 use crate::name_resolution::{self, BrokerAddresses};
+use crate::open_files::ConnectionLimits;
 use crate::periodic_thread::PeriodicThread;
 use crate::reclaim::Reclaimer;
 use crate::shard_thread::{End, ShardThread};
 use crate::start::{Prepared, Resources};
 use crate::start_error::StartError;
 use crate::{file_watch, port, security, watchdog};
+use crate::{recover, space};
 
 /// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
 /// unnoticed.
@@ -45,9 +48,6 @@ const AGE_INTERVAL: Duration = Duration::from_secs(600);
 /// First interval for checking whether the cluster has registered the current age. It doubles after each check without
 /// success.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Interval at which the free space of the data directories is measured.
-const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long [`Driver::counters`] waits for a shard.
 const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -101,8 +101,16 @@ impl Driver {
         // Each shard's thread moves on to its own core.
         let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let shard_configs = shard_configs(config, &prepared)?;
-        let Prepared { resources, identity, addresses, connection_limits, keyring } = prepared;
-        let Resources { sizing, directories, locks, listeners, address, kafka } = resources;
+        let Prepared {
+            resources,
+            identity,
+            directories,
+            addresses,
+            connection_limits,
+            keyring,
+            ..
+        } = prepared;
+        let Resources { sizing, locks, listeners, address, kafka, .. } = resources;
         let shards = sizing.cores.len();
         // A shard that is not pinned would inherit the housekeeping cores.
         let is_pinned = sizing.should_pin || !config.runtime.housekeeping_cores.is_empty();
@@ -129,9 +137,8 @@ impl Driver {
             locks,
         };
         let channels = ShardChannels::connect_all(shards);
-        let handles: io::Result<(Vec<_>, Vec<_>)> =
-            (0..shards).map(|_| ShardHandle::new()).collect();
-        let (handles, receivers) = handles.map_err(StartError::thread)?;
+        let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
+        let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
         if let Some(keyring) = broker.keyring() {
             let gate_config = GateConfig::new(config, connection_limits.preambles * shards);
             let gate = Gate::start(gate_config, keyring, handles.clone());
@@ -168,16 +175,15 @@ impl Driver {
         let watchdog = watchdog::start(heartbeats, patience).map_err(StartError::thread)?;
         broker.watchdog = Some(watchdog);
         broker.wait_until_ready()?;
-        let space_thread = broker.start_space_thread(directories.clone());
-        broker.space_thread = Some(space_thread.map_err(StartError::thread)?);
-        let file_thread = file_watch::start(&directories, broker.handles());
-        broker.file_thread = Some(file_thread.map_err(StartError::thread)?);
+        recover::forget_metadata(directories.path(identity.metadata_directory))?;
+        broker
+            .watch_files(&directories, &monitor, connection_limits)
+            .map_err(StartError::thread)?;
         broker.serve(listeners, kafka)?;
         broker.names = broker.start_name_thread(config, &addresses).map_err(StartError::thread)?;
-        if !addresses.brokers.is_empty() {
-            let age_thread = broker.start_age_thread(directories, config.cluster.broker);
-            broker.age_thread = Some(age_thread.map_err(StartError::thread)?);
-        }
+        let number = (!addresses.brokers.is_empty()).then_some(config.cluster.broker);
+        broker.age_thread =
+            broker.start_age_thread(directories, number).map_err(StartError::thread)?;
         log_layout(config, &sizing, is_pinned);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             "broker ready");
@@ -185,6 +191,20 @@ impl Driver {
             monitor.start(broker.handles(), broker.keyring(), config.admin.series_max as usize);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
+    }
+
+    /// Starts the threads that measure the data directories, and that check the names of open files.
+    fn watch_files(
+        &mut self,
+        directories: &Directories,
+        monitor: &Arc<Monitor>,
+        limits: ConnectionLimits,
+    ) -> io::Result<()> {
+        let monitor = Arc::clone(monitor);
+        let on_file_count = move |files| monitor.on_file_count(files, limits.log_files);
+        self.space_thread = Some(space::start(directories.clone(), self.handles(), on_file_count)?);
+        self.file_thread = Some(file_watch::start(directories, self.handles())?);
+        Ok(())
     }
 
     /// Lets each shard accept connections on its sockets.
@@ -219,46 +239,40 @@ impl Driver {
         })
     }
 
-    /// Reports the free space of the data directories to all shards: now, and then regularly from a thread.
-    fn start_space_thread(&self, directories: Vec<PathBuf>) -> io::Result<PeriodicThread> {
-        let shards = self.handles();
-        let measure = move || {
-            let free = directories.iter().map(|path| corelog_tuning::free_bytes(path).unwrap_or(0));
-            let free: Vec<u64> = free.collect();
-            shards.iter().for_each(|shard| shard.send(Command::SpaceMeasured(free.clone())));
-            SPACE_INTERVAL
-        };
-        PeriodicThread::start("corelog-space", measure(), measure)
-    }
-
     /// Starts the thread that regularly increases the age of the data directories. An outdated copy of a directory can
     /// then be recognized by its lower age.
     ///
     /// The age only grows while the cluster has registered the current one. A broker that runs on an outdated copy
-    /// therefore never catches up with the registered age.
+    /// therefore never catches up with the registered age. A broker without a cluster has no `number`, and compares its
+    /// directories with each other only.
     fn start_age_thread(
         &self,
-        directories: Vec<PathBuf>,
-        number: u32,
-    ) -> io::Result<PeriodicThread> {
+        directories: Directories,
+        number: Option<u32>,
+    ) -> io::Result<Option<PeriodicThread>> {
+        if number.is_none() && directories.count() == 1 {
+            return Ok(None);
+        }
         let (first, mut identity) = (self.shards[0].handle.clone(), self.identity);
         let mut pause = AGE_CHECK_INTERVAL;
         PeriodicThread::start("corelog-age", pause, move || {
             let (sender, counters) = mpsc::channel();
             first.send(Command::Counters(sender));
             let counters = counters.recv_timeout(AGE_CHECK_INTERVAL).unwrap_or_default();
-            if counters.get("age_registered") != u64::from(identity.age) {
+            if number.is_some() && counters.get("age_registered") != u64::from(identity.age) {
                 // The cluster may never register it, so checks become rarer.
                 pause = (pause * 2).min(AGE_INTERVAL);
                 return pause;
             }
             pause = AGE_CHECK_INTERVAL;
+            let number = number.unwrap_or(identity.number);
             match identity::increase_age(&directories, &mut identity, number) {
                 Ok(()) => first.send(Command::Aged(identity.age)),
                 Err(error) => tracing::warn!("{error}"),
             }
             AGE_INTERVAL
         })
+        .map(Some)
     }
 
     /// Address for clients: the configured one, with the port that the kernel chose.
@@ -444,18 +458,31 @@ fn log_layout(config: &Config, sizing: &Sizing, is_pinned: bool) {
 
 /// Builds and checks the configuration of each shard.
 fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig>, StartError> {
-    let Prepared { resources, identity, addresses, connection_limits, keyring } = prepared;
+    let Prepared {
+        resources,
+        identity,
+        directories,
+        addresses,
+        connection_limits,
+        keyring,
+        recovered_metadata,
+    } = prepared;
     let shards = resources.sizing.cores.len();
     let process = random_u128() as u64;
-    let volume = |path: &PathBuf| Volume {
+    let volume = |path: &Path| Volume {
         path: path.display().to_string(),
         total_bytes: rustix::fs::statvfs(path)
             .ok()
             .map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize)),
     };
-    let volumes: Vec<_> = resources.directories.iter().map(volume).collect();
+    let volumes: Vec<_> =
+        directories.all_paths().map(|path| volume(path.unwrap_or(Path::new("")))).collect();
     let shard_config = |shard: usize| ShardConfig {
-        directories: resources.directories.len() as u16,
+        files_cluster: identity.files_cluster,
+        recovered_metadata: recovered_metadata.clone(),
+        directories: directories.count(),
+        missing_directories: directories.missing().collect(),
+        metadata_directory: identity.metadata_directory,
         volumes: volumes.clone(),
         lanes_per_shard: config.log.lanes_per_shard as u16,
         segment_bytes: config.log.segment_bytes,

@@ -46,7 +46,7 @@ pub enum Command {
     ClockAhead(std::time::Duration),
     Delays(super::Delays),
     /// Free bytes of each data directory.
-    SpaceMeasured(Vec<u64>),
+    SpaceMeasured(Vec<corelog_shard::event::DirectoryMeasure>),
     /// Asks for the open files whose names are due for a check. The answer repeats the number.
     ListFiles(usize, mpsc::Sender<(usize, Vec<(FileId, NamedFile)>)>),
     /// The name of a listed file does not lead to it. The shard itself may have changed that meanwhile.

@@ -365,7 +365,8 @@ mod tests {
     /// Returns whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
     fn becomes_idle(other_task: impl AsyncFnOnce(&Core) + 'static) -> bool {
         glommio::LocalExecutor::default().run(async {
-            let disks = Disks::new(Vec::new(), FlushMethod::Fdatasync, Reclaimer::start(), None);
+            let disks =
+                Disks::new(Default::default(), FlushMethod::Fdatasync, Reclaimer::start(), None);
             let core = Core::new(
                 Box::new(IgnoresEvents),
                 Rc::new(Readiness::new().unwrap()),

@@ -11,6 +11,7 @@ use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::commit_ring::CommitRing;
 use crate::config::FlushMethod;
+use crate::directories::Directories;
 use crate::file_watch::NamedFile;
 use crate::log_limit::LogLimit;
 use crate::reclaim::Reclaimer;
@@ -37,7 +38,7 @@ impl OpenFile {
 
 /// The queue of orders, and the open files.
 pub struct Disks {
-    directories: Vec<PathBuf>,
+    directories: Directories,
     pub flush: FlushMethod,
     /// None if the operator has turned it off, or the kernel has refused it.
     pub commit_ring: Option<Rc<CommitRing>>,
@@ -59,7 +60,7 @@ pub struct Disks {
 
 impl Disks {
     pub fn new(
-        directories: Vec<PathBuf>,
+        directories: Directories,
         flush: FlushMethod,
         reclaimer: Reclaimer,
         commit_ring: Option<CommitRing>,
@@ -202,10 +203,10 @@ impl Disks {
     }
 
     pub fn directory(&self, id: DirectoryId) -> PathBuf {
-        self.directories[usize::from(id.0)].clone()
+        self.directories.path(id).to_owned()
     }
 
     pub fn path(&self, place: &DiskPath) -> PathBuf {
-        self.directories[usize::from(place.directory.0)].join(&*place.path)
+        self.directories.path(place.directory).join(&*place.path)
     }
 }

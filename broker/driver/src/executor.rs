@@ -3,7 +3,6 @@
 
 use std::future::poll_fn;
 use std::os::fd::{FromRawFd, IntoRawFd};
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +26,7 @@ use crate::core::{Core, Inner, Life};
 use crate::core_sampler::sample_loop;
 use crate::counters::ShardCounters;
 use crate::dial::dial_loop;
+use crate::directories::Directories;
 use crate::disk;
 use crate::disks::Disks;
 use crate::gate::GateHandle;
@@ -52,7 +52,7 @@ pub struct Setup {
     pub shard: usize,
     /// Creates the state machine on the executor's thread.
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
-    pub directories: Vec<PathBuf>,
+    pub directories: Directories,
     pub flush: FlushMethod,
     /// Longest wait on the commit ring. Zero: the shard has none.
     pub disk_wait: Duration,
@@ -72,7 +72,7 @@ pub struct Setup {
 pub async fn run(setup: Setup) {
     let Setup { shard, machine, directories, accept_config, channels, command_receiver, .. } =
         setup;
-    for directory in &directories {
+    for (_, directory) in directories.iter() {
         if let Err(error) = disk::probe(directory).await {
             let text = format!("cannot read {} directly: {error}", directory.display());
             _ = setup.reports.send((shard, ShardReport::Failed(text)));
@@ -145,7 +145,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Stop => core.deliver(Event::Stop),
         Command::Exit => {}
         Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
-        Command::SpaceMeasured(free_bytes) => core.deliver(Event::SpaceMeasured { free_bytes }),
+        Command::SpaceMeasured(directories) => core.deliver(Event::SpaceMeasured { directories }),
         Command::ListFiles(index, reply) => {
             _ = reply.send((index, core.with(|inner| inner.disks.files_to_check())));
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use corelog_base::io::disk::{DirectoryId, FileId};
 
 use crate::command::{Command, ShardHandle};
+use crate::directories::Directories;
 use crate::identity;
 use crate::periodic_thread::PeriodicThread;
 
@@ -48,18 +49,13 @@ impl NamedFile {
 }
 
 /// Starts the thread. It checks the identity of each directory, and the files that the shards have open.
-pub fn start(directories: &[PathBuf], shards: Vec<ShardHandle>) -> io::Result<PeriodicThread> {
-    let identity_of = |(directory, path): (u16, &PathBuf)| {
+pub fn start(directories: &Directories, shards: Vec<ShardHandle>) -> io::Result<PeriodicThread> {
+    let identity_of = |(directory, path): (DirectoryId, &Path)| {
         let path = path.join(identity::FILE);
         let found: Metadata = fs::metadata(&path)?;
-        Ok(NamedFile {
-            path,
-            directory: DirectoryId(directory),
-            inode: found.ino(),
-            bytes: found.len(),
-        })
+        Ok(NamedFile { path, directory, inode: found.ino(), bytes: found.len() })
     };
-    let mut identities = (0..).zip(directories).map(identity_of).collect::<io::Result<Vec<_>>>()?;
+    let mut identities = directories.iter().map(identity_of).collect::<io::Result<Vec<_>>>()?;
     PeriodicThread::start("corelog-files", INTERVAL, move || {
         for lost in identities.extract_if(.., |file| !file.is_in_place()) {
             lost.log_loss();

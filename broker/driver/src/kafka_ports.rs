@@ -29,7 +29,7 @@ pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
 const RANGE_ATTEMPTS: usize = 32;
 
 /// Holds the automatic port as text, if the broker has served on it.
-const CLAIM_FILE: &str = "kafka.port";
+pub(crate) const CLAIM_FILE: &str = "kafka.port";
 
 /// The bound ports of a broker. They do not listen yet.
 #[derive(Debug)]

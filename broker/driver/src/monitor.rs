@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use corelog_base::io::time::Nanos;
 use corelog_controller::view::View;
 use corelog_health::observation::Depth;
+use corelog_health::report::Fault;
 use corelog_health::report::Membership;
 use corelog_health::{Change, Condition, Evaluator, Reporter};
 use corelog_keys::Keyring;
@@ -51,6 +52,7 @@ pub struct Results {
     /// Changes with their Unix time in ms, newest first.
     pub changes: VecDeque<(i64, Change)>,
     evaluated_at: Option<Instant>,
+    open_files_fault: Option<Fault>,
 }
 
 /// Why there is no current result.
@@ -64,9 +66,8 @@ pub enum NoResult {
 
 impl Monitor {
     pub fn new(config: &Config) -> Arc<Self> {
-        let paths = config.data.iter().map(|path| path.display().to_string());
         let results = Mutex::new(Results {
-            reporter: Reporter::new(paths, config.free_bytes_min),
+            reporter: Reporter::new(config.free_bytes_min),
             evaluator: Evaluator::new(Nanos::from_millis(config.cluster.detect_ms)),
             ..Results::default()
         });
@@ -76,6 +77,12 @@ impl Monitor {
     /// The broker's audit log. The monitor reports its losses.
     pub fn audit(&self) -> &Arc<AuditLog> {
         &self.audit
+    }
+
+    /// The data directories have this many files, and the logs may have `files_max` open.
+    pub(crate) fn on_file_count(&self, files: u64, files_max: u64) {
+        self.lock().open_files_fault =
+            (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
     }
 
     /// Evaluates now, and then regularly from a thread.
@@ -126,11 +133,12 @@ impl Monitor {
         let facts = observations.first_mut()?.cluster.take()?;
         let mut results = self.lock();
         let mut report = results.reporter.report(&facts, observations);
+        report.faults.extend(results.open_files_fault.clone());
         if let Some(keyring) = &results.keyring {
             report.faults.extend(security::faults(keyring, SystemTime::now()));
             report.faults.extend(self.audit.fault());
-            report.truncate();
         }
+        report.truncate();
         if !facts.linked.is_empty() {
             shards[0].send(Command::HealthReport(report.encode()));
         }

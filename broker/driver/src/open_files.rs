@@ -29,6 +29,8 @@ pub struct ConnectionLimits {
     /// Connections that have not sent their preamble yet. All shards together may use an eighth of the descriptors for
     /// them.
     pub preambles: usize,
+    /// Descriptors that the connections of all shards leave for the logs.
+    pub log_files: u64,
 }
 
 impl ConnectionLimits {
@@ -52,8 +54,11 @@ impl ConnectionLimits {
         let shards = (shards as u64).max(1);
         let connections = (open_files_max - open_files_max / 4) / shards;
         let preambles = open_files_max / 8 / shards;
+        let connections =
+            u32::try_from(connections).unwrap_or(u32::MAX).clamp(1, configured.max(1));
         Self {
-            connections: u32::try_from(connections).unwrap_or(u32::MAX).clamp(1, configured.max(1)),
+            connections,
+            log_files: open_files_max.saturating_sub(u64::from(connections) * shards),
             preambles: usize::try_from(preambles).unwrap_or(usize::MAX).max(1),
         }
     }
@@ -72,6 +77,7 @@ mod tests {
         assert_eq!(limits(10_000, 1_024, 8).connections, 96);
         assert_eq!(limits(10_000, 0, 2).connections, 1);
         assert_eq!(limits(3, u64::MAX, 2).connections, 3);
+        assert_eq!(limits(10_000, 1 << 20, 4).log_files, (1 << 20) - 40_000);
         assert_eq!(limits(10_000, 4_096, 8).preambles, 64);
         assert_eq!(limits(10_000, 0, 8).preambles, 1);
     }

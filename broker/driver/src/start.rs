@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
+use corelog_controller::State;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
 use corelog_tuning::{Cgroup, Finding, Sizing, Topic, Wanted};
@@ -18,13 +19,14 @@ use socket2::Socket;
 
 use crate::broker::random_u128;
 use crate::config::{Config, ConfigError};
+use crate::directories::{self, Directories, Expected};
 use crate::fatal::FatalReason;
-use crate::identity::{self, Expected, Identity};
+use crate::identity::{self, Identity};
 use crate::kafka_ports::KafkaPorts;
 use crate::name_resolution::{self, BrokerAddresses};
 use crate::open_files::ConnectionLimits;
 use crate::start_error::StartError;
-use crate::{file_watch, port, security};
+use crate::{file_watch, port, recover, security};
 
 /// File with the id of a local cluster, beside the folders of its brokers.
 pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
@@ -36,6 +38,9 @@ const _: () = assert!(corelog_tuning::SHARD_BYTES_DEFAULT == SHARD_MEMORY_BYTES_
 pub struct Prepared {
     pub(crate) resources: Resources,
     pub(crate) identity: Identity,
+    pub(crate) directories: Directories,
+    /// Left by `corelogd recover`, for the first start after it.
+    pub(crate) recovered_metadata: Option<State>,
     pub(crate) addresses: BrokerAddresses,
     pub(crate) connection_limits: ConnectionLimits,
     pub(crate) keyring: Option<Arc<Keyring>>,
@@ -84,10 +89,14 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
         accepts_outdated_copy: config.accepts_outdated_copy,
+        accepts_missing_disk: config.accepts_missing_disk,
+        may_copy_metadata: config.cluster.brokers.len() >= 3,
         has_key: keyring.is_some(),
     };
     let addresses = name_resolution::resolve(&config.cluster, resources.address)?;
-    let identity = identity::establish(&resources.directories, expected, random_u128)?;
+    let (identity, directories) =
+        directories::establish(&resources.directories, expected, random_u128)?;
+    let recovered_metadata = recover::read_metadata(directories.path(identity.metadata_directory))?;
     if config.accepts_outdated_copy {
         tracing::warn!(
             "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
@@ -98,7 +107,15 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     }
     let connections = config.network.connections_max;
     let connection_limits = ConnectionLimits::new(connections, resources.sizing.cores.len());
-    Ok(Prepared { resources, identity, addresses, connection_limits, keyring })
+    Ok(Prepared {
+        resources,
+        identity,
+        directories,
+        recovered_metadata,
+        addresses,
+        connection_limits,
+        keyring,
+    })
 }
 
 fn acquire(config: &Config) -> Result<Resources, StartError> {

@@ -36,7 +36,7 @@ pub enum StartError {
     DirectoryInUse { path: PathBuf },
     #[error(
         "Data directory {path} belongs to {found}, not to {expected}: set `data` to the \
-         directories of one broker, in their order."
+         directories of one broker."
     )]
     ForeignDirectory { path: PathBuf, found: String, expected: String },
     #[error(
@@ -61,6 +61,29 @@ pub enum StartError {
          number, or start it with --accept-copy if no newer copy exists."
     )]
     OutdatedCopy { path: PathBuf },
+    /// An empty directory may be the mount point of the missing disk.
+    #[error(
+        "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the disk. If the directory replaces it, \
+         start once with --accept-missing-disk."
+    )]
+    DiskReplaced { path: PathBuf, disk: u16 },
+    /// The configuration still names the cluster that a recovery has left.
+    #[error(
+        "Data directory {path} was recovered from this cluster, and is a single broker now: remove the table [cluster] from the configuration."
+    )]
+    RecoveredFromCluster { path: PathBuf },
+    /// A recovery was not given all directories of the broker.
+    #[error(
+        "Disk {disk} of this broker is not among the directories: name all of them. If that disk is lost, give its lanes up with --accept-missing-disk."
+    )]
+    DiskNotNamed { disk: u16 },
+    #[error(
+        "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start once with it at the end of \
+         `data`. If it is lost, start a broker whose `cluster.brokers` lists three or more once with --accept-missing-disk."
+    )]
+    MetadataDiskMissing { disk: u16 },
+    #[error("`corelogd recover` was interrupted in {path}: run it again.")]
+    RecoveryUnfinished { path: PathBuf },
     #[error(
         "Data directory {path} has an identity, but its folders `lanes` and `manifests` are gone: put them back. \
          To give all data up, empty the directory; a broker of a cluster then needs a new number."
@@ -113,12 +136,17 @@ impl StartError {
             | Self::DirectoryOfLocalCluster { .. }
             | Self::DirectoryOfSingleBroker { .. }
             | Self::BrokerNumberMismatch { .. }
+            | Self::DiskReplaced { .. }
+            | Self::DiskNotNamed { .. }
+            | Self::RecoveredFromCluster { .. }
+            | Self::MetadataDiskMissing { .. }
             | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
             Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
             Self::Directory { .. }
             | Self::DataGone { .. }
             | Self::MetadataGone { .. }
+            | Self::RecoveryUnfinished { .. }
             | Self::NotMounted { .. } => FatalReason::Directory,
             Self::Runtime { .. } => FatalReason::Runtime,
         }

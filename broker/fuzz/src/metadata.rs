@@ -130,7 +130,8 @@ fn cluster() -> Vec<Command> {
             kafka: None,
             shards: 1,
             age: 9,
-            directories: 1,
+            directories: [0, 1].map(DirectoryId).into(),
+            cluster_version: 1,
         },
     };
     let mut commands: Vec<Command> = (1..=4).map(register).collect();

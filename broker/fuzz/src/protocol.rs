@@ -13,16 +13,16 @@ use corelog_protocol::ids::{
 use corelog_protocol::message::{
     AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, AccessSubject,
     AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords,
-    DeleteRecordsReply, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition, FetchReply,
-    FetchedPartition, GroupChanged, GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply,
-    GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets,
-    GroupOffsetsReply, GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply,
-    LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply, Operation,
-    QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueEdit, QueueFetch,
-    QueueFetchReply, QueueWatch, Reauthenticate, ReplicaStatus, SlowRequests, SlowRequestsReply,
-    Space, SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate,
-    TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList,
-    TopicListReply, TopicSettings,
+    DeleteRecordsReply, DiskStatus, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition,
+    FetchReply, FetchedPartition, GroupChanged, GroupCommit, GroupDelete, GroupDescribe,
+    GroupDescribeReply, GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply,
+    GroupOffsets, GroupOffsetsReply, GroupRemoveMember, GroupReset, Health, HealthReply, Hello,
+    HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
+    Operation, QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueEdit,
+    QueueFetch, QueueFetchReply, QueueWatch, Reauthenticate, ReplicaFiles, ReplicaStatus,
+    SlowRequests, SlowRequestsReply, Space, SpaceReply, Status, StatusReply, TopicAlter,
+    TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
+    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -280,7 +280,7 @@ fn status_seeds() -> Vec<Vec<u8>> {
     vec![
         message_seed(Status { prefix: "log".into() }),
         message_seed(StatusReply { uptime_ms: 4, names: vec!["steps".into()], shards: Vec::new() }),
-        message_seed(ClusterStatus),
+        message_seed(ClusterStatus { lanes_after: LaneId(2) }),
         message_seed(ClusterStatusReply {
             version: 9,
             me: BrokerId(1),
@@ -294,6 +294,8 @@ fn status_seeds() -> Vec<Vec<u8>> {
                 is_alive: Some(true),
                 is_draining: false,
                 kafka: "host:9092".into(),
+                disks: vec![DiskStatus { disk: 1, free_bytes: Some(7), has_failed: false }],
+                cluster_version: 1,
             }],
             lanes: vec![LaneStatus {
                 lane: LaneId(1),
@@ -305,7 +307,14 @@ fn status_seeds() -> Vec<Vec<u8>> {
                     broker: BrokerId(1),
                     behind: Some(5),
                     is_caught_up: true,
+                    files: ReplicaFiles {
+                        bytes: Some(8),
+                        moving_to_disk: Some(1),
+                        ..ReplicaFiles::default()
+                    },
                 }],
+                adding: vec![ReplicaStatus::default()],
+                is_erasing: true,
                 before: vec![BrokerId(2)],
                 load: Some(LaneLoad {
                     load: 9,
@@ -317,6 +326,7 @@ fn status_seeds() -> Vec<Vec<u8>> {
             }],
             voters: vec![BrokerId(1), BrokerId(2)],
             learners: vec![BrokerId(3)],
+            ..ClusterStatusReply::default()
         }),
     ]
 }

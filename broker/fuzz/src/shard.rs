@@ -111,7 +111,7 @@ impl Play {
                 self.ask(tape, &Status { prefix });
             }
             18 => match tape.u8() % 3 {
-                0 => self.ask(tape, &ClusterStatus),
+                0 => self.ask(tape, &ClusterStatus::default()),
                 1 => {
                     let (lane, to) = (LaneId(tape.u32()), BrokerId(tape.u32()));
                     let operation = Operation::Transfer { lane, to };

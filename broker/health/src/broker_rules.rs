@@ -47,6 +47,24 @@ fn check_disk(
         _ => None,
     });
     let failed: Vec<_> = failed.collect();
+    let rebuild = format!(
+        "move its replicas to the other disks with `corelog cluster drain {id} --disk {directory}`"
+    );
+    if disk.path.is_empty() {
+        if !failed.is_empty() {
+            let summary = format!(
+                "disk {directory} of {} is missing, with {}",
+                round.broker(id),
+                round.lanes(&failed)
+            );
+            let advice = format!("put it back into `data` and restart the broker, or {rebuild}");
+            round.add(Condition::DirectoryFailed, format!("{id}/{directory}"), summary, &advice);
+        }
+        return;
+    }
+    let repair = "check the disk and the broker's log, save the records that only this broker has, then restart or replace it";
+    let repair =
+        if report.disks.len() > 1 { format!("{repair}; or {rebuild}") } else { repair.into() };
     // Free space is low below a tenth of used plus free space, or below the size of the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
@@ -65,11 +83,7 @@ fn check_disk(
     );
     let (condition, state, advice) = if !failed.is_empty() {
         let state = format!("has failed, and takes no writes for {}", round.lanes(&failed));
-        (
-            Condition::DirectoryFailed,
-            state,
-            "check the disk and the broker's log, save the records that only this broker has, then restart or replace it",
-        )
+        (Condition::DirectoryFailed, state, repair.as_str())
     } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
         let lanes = round.facts.view.state().lanes().iter();
         let lanes = lanes.filter(|it| it.replica(id).is_some_and(|it| it.directory.0 == directory));
@@ -95,7 +109,7 @@ fn check_disk(
 /// Trimming topics helps only if their records are a good part of the space.
 fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
-        "add space, or find large topics with `corelog topic list` and trim them or shorten their retention"
+        "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"
     } else {
         "records take little of this disk: see with `corelog cleaner` whether dead bytes wait for the cleaner; otherwise add space, \
          remove other files, or lower `free_bytes_min` and `log.segment_bytes`"
@@ -240,6 +254,14 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "find the flood with `corelog audit --since -10m` and block its addresses, or make the topic __audit writable again";
             round.add(Condition::AuditDropped, id, summary, advice);
+        }
+        Fault::OpenFilesScarce { files, files_max } => {
+            let summary = format!(
+                "{} keeps {files} files open, and its limit leaves {files_max} for them",
+                round.broker(id)
+            );
+            let advice = "raise the limit of open files (`LimitNOFILE`, `ulimit -n`) and restart the broker, before it can create no segment";
+            round.add(Condition::OpenFilesScarce, id, summary, advice);
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Nanos;
-use corelog_controller::LaneRecord;
+use corelog_controller::{LaneRecord, replicas_possible};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
 use super::Condition;
@@ -34,6 +34,7 @@ pub fn apply(round: &mut Round<'_>) {
         report_unreachable(round);
         let absent = check_replicas(round, &unreachable);
         check_quorums(round, &absent);
+        check_replica_count(round);
     }
     check_clocks(round);
 }
@@ -218,6 +219,28 @@ fn check_replicas(
     absent
 }
 
+/// Reports lanes with fewer copies than are wanted and possible: brokers have joined, or a change was interrupted.
+fn check_replica_count(round: &mut Round<'_>) {
+    let state = round.facts.view.state();
+    let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
+    let count = replicas_possible(usize::from(round.facts.replicas_wanted), brokers);
+    let short: Vec<&LaneRecord> =
+        state.lanes().iter().filter(|lane| lane.replicas.len() < count).collect();
+    let Some(fewest) = short.iter().map(|lane| lane.replicas.len()).min() else { return };
+    let lanes: Vec<LaneId> = short.iter().map(|lane| lane.id).collect();
+    let copies = if fewest == 1 { "1 copy".into() } else { format!("{fewest} copies") };
+    let summary = format!(
+        "only {copies} of {}, although {brokers} brokers could keep {count}",
+        round.lanes(&lanes)
+    );
+    round.add(
+        Condition::TooFewReplicas,
+        "",
+        summary,
+        &format!("run `corelog cluster replicas {count}`"),
+    );
+}
+
 /// Lanes in the same state, and the brokers that they lack.
 #[derive(Default)]
 struct Affected {
@@ -250,9 +273,10 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         affected.lanes.push(lane);
         affected.lacking.extend(brokers);
     }
-    for (affected, subject, consequence) in [
-        (metadata, LaneId::METADATA.to_string(), "topics and leaders cannot change"),
-        (lost, String::new(), "writes are not acknowledged"),
+    let recover = "; if that is impossible for good, see `corelogd recover --help`";
+    for (affected, subject, consequence, last_resort) in [
+        (metadata, LaneId::METADATA.to_string(), "topics and leaders cannot change", recover),
+        (lost, String::new(), "writes are not acknowledged", ""),
     ] {
         if affected.lanes.is_empty() {
             continue;
@@ -261,7 +285,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         let advice = match affected.lacking.is_empty() {
             true => "the replicas are reachable, but no leader serves: check their disks and logs"
                 .into(),
-            false => format!("bring back {}", round.name_brokers(affected.lacking)),
+            false => format!("bring back {}{last_resort}", round.name_brokers(affected.lacking)),
         };
         round.add(Condition::QuorumLost, subject, summary, &advice);
     }

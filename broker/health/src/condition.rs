@@ -35,8 +35,10 @@ conditions! {
     BrokerUnreachable: "broker_unreachable", Degraded;
     QuorumAtRisk: "quorum_at_risk", Degraded;
     ReplicaMissing: "replica_missing", Degraded;
+    TooFewReplicas: "too_few_replicas", Degraded;
     ReplicaBehind: "replica_behind", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;
+    OpenFilesScarce: "open_files_scarce", Degraded;
     DataRepairing: "data_repairing", Degraded;
     ClockOff: "clock_off", Degraded;
     CertificateExpiring: "certificate_expiring", Degraded;

@@ -56,6 +56,10 @@ pub struct ClusterFacts {
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     pub voters: Vec<BrokerId>,
     pub knows_controller: bool,
+    /// Paths of the data directories by their numbers. Empty for one that the broker no longer has.
+    pub directories: Vec<String>,
+    /// Replicas that each lane should have, if there are enough brokers.
+    pub replicas_wanted: u8,
     /// Other brokers with an established link.
     pub linked: Vec<BrokerId>,
     /// Brokers whose host refuses connections. Any other silent broker may be running.

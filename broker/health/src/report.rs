@@ -156,6 +156,11 @@ pub enum Fault {
         dropped: u64,
         unstored: u64,
     },
+    /// The logs keep each of their files open, and have nearly as many as the limit of open files leaves them.
+    OpenFilesScarce {
+        files: u64,
+        files_max: u64,
+    },
 }
 
 impl Fault {
@@ -247,4 +252,5 @@ variants!(Fault {
     40 => CertificateEnds { setting, seconds_left },
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },
+    43 => OpenFilesScarce { files, files_max },
 });

@@ -27,6 +27,7 @@ pub struct Reporter {
     pub followers: Vec<Follower>,
     /// The latest inventory of each shard.
     pub inventories: Arc<[Inventory]>,
+    reserve_bytes: u64,
     disks: Vec<Disk>,
     /// The topics with queues whose first partition this broker leads. A report has only the first ones.
     pub queue_topics: Vec<TopicId>,
@@ -40,9 +41,8 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    pub fn new(paths: impl Iterator<Item = String>, reserve_bytes: u64) -> Self {
-        let disk = |path: String| Disk { path: path.into(), reserve_bytes, ..Disk::default() };
-        Self { disks: paths.map(disk).collect(), ..Self::default() }
+    pub fn new(reserve_bytes: u64) -> Self {
+        Self { reserve_bytes, ..Self::default() }
     }
 
     /// `shards`: in their order. The first call needs inventories.
@@ -84,6 +84,10 @@ impl Reporter {
     }
 
     fn on_inventories(&mut self, facts: &ClusterFacts, all: Arc<[Inventory]>) {
+        let reserve_bytes = self.reserve_bytes;
+        let disk =
+            |path: &String| Disk { path: path.as_str().into(), reserve_bytes, ..Disk::default() };
+        self.disks = facts.directories.iter().map(disk).collect();
         for (at, disk) in self.disks.iter_mut().enumerate() {
             let parts = || all.iter().filter_map(|it| it.directories.get(at));
             let free = parts().map(|it| it.free).min().unwrap_or(0);

@@ -46,6 +46,8 @@ impl Rig {
             down: Vec::new(),
             voters: ids,
             knows_controller: true,
+            directories: vec!["/data".into()],
+            replicas_wanted: replicas as u8,
             reports: Vec::new(),
         };
         let mut rig = Self { facts, reports, evaluator: Evaluator::new(Nanos(0)), changes: 0 };
@@ -187,6 +189,7 @@ fn disk_at_the_threshold_does_not_flap_and_a_short_burst_is_no_finding() {
         (500, Some(600), 1, true),
     ] {
         rig.reports[1].disks = vec![Disk {
+            path: "/data".into(),
             used_bytes: 1_000 - free_bytes,
             free_bytes,
             seconds_until_full,
@@ -259,9 +262,12 @@ fn overlong_lists_are_rejected_and_never_sent() {
     faults.push(Fault::LogFull { directory: 0 });
     let overlong = BrokerReport { faults: faults.clone(), ..BrokerReport::default() };
     assert!(BrokerReport::decode(&overlong.encode()).is_err());
-    let mut reporter = Reporter::new((0..300).map(|it| format!("/{it}")), 0);
-    let report = reporter
-        .report(&Rig::new(3, 3).facts, vec![Observation { faults, ..Observation::default() }]);
+    let mut reporter = Reporter::new(0);
+    let directories = (0..300).map(|number| format!("/{number}")).collect();
+    let report = reporter.report(
+        &ClusterFacts { directories, ..Rig::new(3, 3).facts },
+        vec![Observation { faults, ..Observation::default() }],
+    );
     assert_eq!(report.faults[0], Fault::LogFull { directory: 0 });
     assert_eq!(BrokerReport::decode(&report.encode()), Ok(report));
 }

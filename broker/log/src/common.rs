@@ -25,10 +25,15 @@ pub enum Purpose {
     /// Sequence of the segment file, which is removed next.
     CloseSpare(u64),
     RemoveSpare,
+    /// Makes the removal of a spare file durable, during an erasure.
+    SyncSpareRemoval,
     Recover,
     Manifest,
     Read(ReadId),
     Repair,
+    /// An order of the copy to another disk, and its read from the segment with this sequence.
+    Copy,
+    CopyRead(u64),
     Close,
 }
 

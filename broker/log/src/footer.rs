@@ -37,15 +37,16 @@ impl Segments {
         durable_end: Lsn,
         pipeline: &Pipeline,
     ) {
-        if self.footer.is_some() {
+        if self.footer.is_some() || !self.may_lack_footers {
             return;
         }
-        let due = self.sealed.iter_mut().find(|sealed| {
-            matches!(sealed.index_location, IndexLocation::Memory)
-                && sealed.end_lsn <= durable_end
-                && !pipeline.is_in_flight(sealed.file)
-                && !sealed.is_empty()
-        });
+        let lacks_footer = |sealed: &&mut SealedSegment| {
+            matches!(sealed.index_location, IndexLocation::Memory) && !sealed.is_empty()
+        };
+        let mut lacking = self.sealed.iter_mut().filter(lacks_footer).peekable();
+        self.may_lack_footers = lacking.peek().is_some();
+        let due = lacking
+            .find(|sealed| sealed.end_lsn <= durable_end && !pipeline.is_in_flight(sealed.file));
         let Some(sealed) = due else { return };
         let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;

@@ -45,7 +45,9 @@ mod compact;
 mod config;
 mod counters;
 mod damage;
+mod disk_copy;
 mod epochs;
+mod erase;
 mod event;
 mod flush;
 mod footer;
@@ -89,6 +91,9 @@ use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
 use corelog_protocol::produce::PreviousSequence;
 pub use counters::LogCounters;
 use damage::{Damage, GapState};
+pub use disk_copy::CopyState;
+use disk_copy::DiskCopy;
+pub use erase::ErasureState;
 pub use event::{
     AppendError, Appended, Body, CopyError, LaneRead, Located, LogEvent, LogFailure, LogSpace,
     Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read,
@@ -144,6 +149,8 @@ pub struct Log {
     damage: Damage,
     upkeep: Upkeep,
     manifest: ManifestFile,
+    /// The last copy to another disk that was begun.
+    copy: Option<Box<DiskCopy>>,
     /// The first file whose loss recovery has found.
     lost_file: Option<LostFile>,
     /// The recovery in progress, or the one that has failed.
@@ -171,6 +178,7 @@ impl Log {
             damage: Damage::default(),
             upkeep: Upkeep::default(),
             manifest: ManifestFile::new(),
+            copy: None,
             lost_file: None,
             recovery: None,
             is_recovered: false,
@@ -253,7 +261,7 @@ impl Log {
             upkeep: recovered.upkeep,
             ..Tail::new()
         };
-        self.segments.sealed = recovered.sealed.into();
+        (self.segments.sealed, self.segments.may_lack_footers) = (recovered.sealed.into(), true);
         self.segments.next_sequence = recovered.next_sequence;
         self.segments.is_from_snapshot = recovered.is_from_snapshot;
         self.replica.accepted = recovered.accepted;
@@ -287,7 +295,9 @@ impl Log {
     pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
         let purpose = common.on_order_done(op);
-        if let DiskDone::Space { free_bytes } = done {
+        if let DiskDone::Space { free_bytes } = done
+            && purpose != Purpose::Copy
+        {
             common.free_bytes = Some(free_bytes);
         }
         let has_failed = matches!(done, DiskDone::Failed(_)) && !is_planted(Bug::WriteErrorIgnored);
@@ -321,9 +331,11 @@ impl Log {
             }
             Purpose::Removal => {
                 let reusable = self.upkeep.cleaner.removals.on_done(common, io, &done);
-                if let Some(surplus) =
-                    reusable.and_then(|file| self.segments.preparer.offer_spare(file))
-                {
+                let surplus = match self.upkeep.cleaner.erasure {
+                    Some(_) => reusable,
+                    None => reusable.and_then(|file| self.segments.preparer.offer_spare(file)),
+                };
+                if let Some(surplus) = surplus {
                     common.discard_spare(io, surplus);
                 }
                 if self.upkeep.cleaner.is_idle() {
@@ -336,11 +348,15 @@ impl Log {
                 let place = format::name::preparation(directory, lane, sequence);
                 common.order(io, Purpose::RemoveSpare, DiskOrder::Remove { place });
             }
-            Purpose::RemoveSpare | Purpose::Close => {}
+            Purpose::RemoveSpare | Purpose::SyncSpareRemoval => {
+                self.on_spare_removal_step(io, purpose, has_failed)
+            }
+            Purpose::Close => {}
             Purpose::Recover => self.on_recovery_order_done(io, done),
             Purpose::Manifest => self.on_manifest_order_done(io, &done),
             Purpose::Read(read) => self.on_read_done(io, read, &done),
             Purpose::Repair => self.on_repair_done(io, &done),
+            Purpose::Copy | Purpose::CopyRead(_) => self.on_copy_done(io, &done),
         }
         self.advance(io);
     }
@@ -458,6 +474,9 @@ impl Log {
             if self.upkeep.retention.has_wanted() {
                 self.upkeep.tick_before(io.now.monotonic);
             }
+        }
+        if self.copy.is_some() {
+            self.advance_copy(io);
         }
         self.advance_stop(io);
     }
@@ -636,7 +655,7 @@ impl Log {
             if can_write {
                 self.write_last_manifest(io);
             }
-            if self.common.has_orders() {
+            if self.common.has_orders() || !self.finish_copy(io) {
                 return;
             }
             self.state = State::Closing;

@@ -248,11 +248,18 @@ impl Log {
 
     #[cold]
     fn write_manifest(&mut self, io: &mut Io<'_>) {
+        self.manifest.content = self.current_manifest();
+        (self.manifest.are_segments_changed, self.manifest.due_at) = (false, Monotonic::NEVER);
+        self.manifest.store(&mut self.common, io, false);
+    }
+
+    /// The manifest as its next write would store it.
+    pub(super) fn current_manifest(&self) -> Manifest {
         let Self { manifest, segments, tail, .. } = self;
-        let (content, active) = (&mut manifest.content, segments.active.as_ref());
+        let (mut content, active) = (manifest.content.clone(), segments.active.as_ref());
         // Lost files stay listed until the header of a new segment records how the log goes on without them.
         let keeps_lost_files = self.lost_file.is_some() && active.is_none();
-        if std::mem::take(&mut manifest.are_segments_changed) && !keeps_lost_files {
+        if manifest.are_segments_changed && !keeps_lost_files {
             let used = segments.sealed.iter().filter(|sealed| !sealed.is_unused);
             content.first_lsn = segments.first_lsn();
             content.rewrites = used.clone().map(|sealed| u64::from(sealed.rewrites)).sum();
@@ -264,8 +271,7 @@ impl Log {
             let is_replicated = self.common.config.replicated;
             content.accepted = if is_replicated { self.replica.accepted } else { tail.epoch };
         }
-        manifest.due_at = Monotonic::NEVER;
-        manifest.store(&mut self.common, io, false);
+        content
     }
 
     /// Returns true once a new replica has a manifest, and begins to write it. Its vote is created only then, so that a
@@ -302,6 +308,12 @@ impl Log {
             self.manifest.content.promised = promised;
             self.manifest.on_progress(&self.common.config, now);
         }
+    }
+
+    /// The highest epoch that a vote of this log has promised, as far as the manifest knows. 0 if the log had one copy so far,
+    /// or has come from another disk.
+    pub fn promised(&self) -> Epoch {
+        self.manifest.content.promised
     }
 
     /// True if the replica has voted more than this: its vote file is an old copy. Only for a recovered log.

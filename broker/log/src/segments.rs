@@ -36,6 +36,8 @@ pub struct Segments {
     pub reserved_bytes: u64,
     /// The footer that is being written.
     pub(super) footer: Option<FooterJob>,
+    /// False if no sealed segment needs a footer. Spares each step a search through thousands of segments.
+    pub(super) may_lack_footers: bool,
     /// Expired bytes are counted in the segments below this sequence.
     counted_end: u64,
     spare_points: SparePoints,
@@ -53,6 +55,7 @@ impl Segments {
             is_from_snapshot: false,
             reserved_bytes: 0,
             footer: None,
+            may_lack_footers: false,
             counted_end: 0,
             spare_points: SparePoints::default(),
             random,
@@ -190,6 +193,7 @@ impl Segments {
         if let Some(active) = self.active.take() {
             let (sealed, spare_points) = active.seal(partitions, &tail.epochs, tail.next_lsn);
             self.sealed.push_back(sealed);
+            self.may_lack_footers = true;
             self.spare_points = spare_points;
         }
     }

@@ -20,6 +20,7 @@ use super::format::upkeep::{ClockStep, Tombstones};
 use super::partitions::Partition;
 use super::reserve::ReserveAccess;
 use super::retention::{LaneTime, Retainer};
+use super::segment::SealedSegment;
 use super::{Io, Log, State, Thinning};
 
 /// Ticks between two lane checkpoints, at least, unless the clock jumps.
@@ -191,6 +192,12 @@ impl Log {
         partition.bytes.saturating_sub(partition.expiry.bytes + in_active + superseded)
     }
 
+    /// Bytes that were written to the segments of this log.
+    pub fn stored_bytes(&self) -> u64 {
+        let sealed: u64 = self.segments.sealed.iter().map(SealedSegment::written_bytes).sum();
+        sealed + self.segments.active.as_ref().map_or(0, |active| active.position)
+    }
+
     /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
     pub fn space(&self) -> LogSpace {
         let live = self.partitions.list.iter().map(|partition| self.live_bytes(partition)).sum();
@@ -287,7 +294,7 @@ impl Log {
     fn seal_for_cleaner(&mut self, io: &mut Io<'_>) {
         let Some(first) = self.segments.active_first_lsn() else { return };
         let is_strict = self.upkeep.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
-        let is_needed = is_strict && !self.upkeep.cleaner.is_paused
+        let is_needed = (is_strict || self.is_active_tainted()) && !self.upkeep.cleaner.is_paused
             || self.damage.needs_rewrite.is_some_and(|(lsn, _)| lsn >= first);
         let may_roll = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
         if is_needed && may_roll && self.writer.has_room(&self.common.config) {
@@ -332,6 +339,8 @@ impl Log {
             || uncovered
                 .any(|it| !is_full || it.expired_bytes > 0 || 2 * it.batch_bytes <= it.file_bytes)
             || points != image.compactions
+            // Each replica seals its last tainted segment at a time of its own.
+            || !is_full && self.upkeep.cleaner.erasure.is_some()
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
         if is_due && self.may_have_room_for_checkpoint(io) {
             let mut image = self.checkpoint_image();

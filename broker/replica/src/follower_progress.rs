@@ -30,6 +30,8 @@ pub struct Progress {
     /// Round of compaction in the last `Purged` message since the follower confirmed its position.
     pub purged_round: Lsn,
     in_flight: InFlight,
+    /// Bytes that a learner may get until the next tick. Negative after an entry that was larger. `None`: no limit.
+    allowance: Option<i64>,
     /// Which batches the follower's disk has room for, by its last message.
     pub disk: DiskState,
     /// Fields of the last `Append` message to the follower.
@@ -83,6 +85,7 @@ impl Progress {
             durable: Lsn(0),
             purged_round: Lsn(0),
             in_flight: InFlight::new(now),
+            allowance: None,
             disk: DiskState::HasRoom,
             last_append: LastAppend { committed: Lsn(0), may_use_reserve: false, sent_at: now },
             last_contact: now,
@@ -131,14 +134,28 @@ impl Progress {
     pub fn sendable_bytes(&self) -> usize {
         let is_blocked_by_disk = self.disk.is_full() && !self.last_append.may_use_reserve;
         match self.state {
-            ProgressState::Replicating if !is_blocked_by_disk => self.in_flight.room(),
+            ProgressState::Replicating if !is_blocked_by_disk => match self.allowance {
+                None => self.in_flight.room(),
+                Some(allowance) => {
+                    self.in_flight.room().min(usize::try_from(allowance).unwrap_or(0))
+                }
+            },
             _ => 0,
         }
+    }
+
+    /// Limits the follower to this many more bytes. Unused bytes of the tick before are kept, older ones are not.
+    pub(crate) fn allow(&mut self, bytes: u64) {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.allowance = Some(self.allowance.unwrap_or(0).min(bytes).saturating_add(bytes));
     }
 
     /// A message with the entries below `end` was sent.
     pub fn on_sent(&mut self, end: Lsn, bytes: u32, now: Monotonic) {
         self.sent = end;
+        if let Some(allowance) = &mut self.allowance {
+            *allowance -= i64::from(bytes);
+        }
         self.in_flight.push(end, bytes, now);
     }
 

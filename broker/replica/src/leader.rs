@@ -126,15 +126,17 @@ impl Leader {
     /// Replaces the learners: replicas that get all entries but do not count towards a quorum. None are left when a
     /// reassignment has ended.
     pub fn set_learners(&mut self, learners: &[BrokerId], now: Monotonic) {
-        if learners.is_empty() {
-            self.append_pause = AppendPause::None;
-        }
         self.followers.retain(|it| !it.is_learner || learners.contains(&it.broker));
         for &broker in learners {
             if self.follower(broker).is_none() {
                 self.followers.push(Progress::new(broker, true, now));
             }
         }
+    }
+
+    /// On a tick: lets each learner get this many more bytes.
+    pub fn allow_learners(&mut self, bytes: u64) {
+        self.followers.iter_mut().filter(|it| it.is_learner).for_each(|it| it.allow(bytes));
     }
 
     /// The followers that count towards a quorum.

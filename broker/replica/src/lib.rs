@@ -24,6 +24,7 @@ mod order;
 mod position;
 mod progress;
 mod report;
+mod usage;
 mod vote;
 
 #[cfg(test)]
@@ -42,4 +43,5 @@ pub use order::Order;
 pub use position::FenceAnswer;
 pub use progress::{FollowerProgress, LaneProgress};
 pub use report::LaneReport;
+pub use usage::{DiskUsage, ErasureProgress, ReplicaUsage};
 pub use vote::{VOTE_BYTES, Vote, VoteRecord};

@@ -108,6 +108,8 @@ pub struct Replica {
     declined_epoch: Epoch,
     /// The broker is draining: this replica offers to transfer its leadership.
     is_draining: bool,
+    /// The replica is about to pause for a move to another disk, so it offers to transfer its leadership too.
+    is_switching_disk: bool,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
 }
@@ -128,6 +130,7 @@ impl Replica {
             last_answer: None,
             declined_epoch: Epoch(0),
             is_draining: false,
+            is_switching_disk: false,
             transfer_reported: None,
         }
     }
@@ -332,6 +335,12 @@ impl Replica {
                 self.on_leader_confirmed(from, epoch, round, log)
             }
             LaneMessage::Deposed => self.on_deposed(epoch),
+            LaneMessage::NotFollowing => {
+                let follower = self.leader_in(epoch).and_then(|leader| leader.follower(from));
+                if let Some(follower) = follower.filter(|follower| !follower.is_probing()) {
+                    follower.become_probing();
+                }
+            }
             // Handled elsewhere, see above.
             LaneMessage::Append(_)
             | LaneMessage::InstallSnapshot { .. }
@@ -409,6 +418,13 @@ impl Replica {
         }
         match self.announced.take_if(|it| it.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
+            // A lane with one copy has numbered its epochs itself, so the metadata may have to skip some.
+            _ if self.is_sole_replica()
+                && self.view.leader.is_none()
+                && (accepted >= self.view.epoch || promised > self.view.epoch) =>
+            {
+                self.decline(promised)
+            }
             _ if self.view.epoch != promised => {}
             _ => match self.view.leader {
                 Some((broker, position)) if broker == self.me => {
@@ -470,13 +486,16 @@ impl Replica {
         let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
-        if !is_new_epoch || !has_entries || !self.view.members.contains(&self.me) {
-            if self.declined_epoch < epoch {
-                self.declined_epoch = epoch;
-                let report = LaneReport::SteppedDown { lane: self.lane, epoch };
-                self.orders.push_back(Order::Report(report));
-            }
-            return;
+        // No other replica has the entries above an unreadable one. The lane goes back to one copy, whose recovery keeps them.
+        let would_lose_entries = self.is_sole_replica()
+            && log.unreadable_end().is_some()
+            && !is_planted(Bug::SoleReplicaTruncates);
+        if !is_new_epoch
+            || !has_entries
+            || would_lose_entries
+            || !self.view.members.contains(&self.me)
+        {
+            return self.decline(epoch);
         }
         self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
         let resume = Resume::new(log.readable_end().end, epoch, None);
@@ -490,6 +509,20 @@ impl Replica {
                 self.complete_transition(log, now);
             }
         }
+    }
+
+    /// Tells the controller, once a tick, that this replica will not lead this epoch.
+    fn decline(&mut self, epoch: Epoch) {
+        if self.declined_epoch < epoch {
+            self.declined_epoch = epoch;
+            let report = LaneReport::SteppedDown { lane: self.lane, epoch };
+            self.orders.push_back(Order::Report(report));
+        }
+    }
+
+    /// Whether this is the only replica that counts: the lane had one copy, and its new replicas are learners.
+    fn is_sole_replica(&self) -> bool {
+        self.view.members == [self.me] && !self.view.previous_set_counts
     }
 
     /// Starts to follow the announced leader: truncates the log where it differs, and records the epoch as accepted.

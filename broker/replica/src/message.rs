@@ -28,6 +28,7 @@
 //! tag 12 ConfirmLeader:   round u64
 //! tag 13 LeaderConfirmed: round u64
 //! tag 14 Deposed:         no fields
+//! tag 15 NotFollowing:    no fields
 //! ```
 
 use corelog_base::codec::{self, DecodeError, Reader, fields, variants};
@@ -73,6 +74,8 @@ pub enum LaneMessage {
     LeaderConfirmed { round: u64 },
     /// The sender has promised this epoch, which is higher than the one in which the receiver leads.
     Deposed,
+    /// The sender has reopened its log within this epoch, on another disk for example. The leader must announce itself again.
+    NotFollowing,
 }
 
 /// Fields of an `Append` message. The entries are the payload.
@@ -118,6 +121,7 @@ variants!(LaneMessage {
     12 => ConfirmLeader { round },
     13 => LeaderConfirmed { round },
     14 => Deposed,
+    15 => NotFollowing,
 });
 
 fields!(Append { first, committed, wants_memory_acks, may_use_reserve, may_linger });
@@ -148,6 +152,7 @@ mod tests {
             LaneMessage::ConfirmLeader { round: 3 },
             LaneMessage::LeaderConfirmed { round: 3 },
             LaneMessage::Deposed,
+            LaneMessage::NotFollowing,
             LaneMessage::LogStarts { cleanable_end: Lsn(7) },
             LaneMessage::Purged { round: Lsn(7) },
             LaneMessage::InstallSnapshot { first: Lsn(7), end: Lsn(90) },

@@ -6,6 +6,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
 use super::load::LaneLoad;
 use super::position::FenceAnswer;
 use super::progress::LaneProgress;
+use super::usage::{DiskUsage, ReplicaUsage};
 
 const FORMAT: u8 = 1;
 
@@ -14,8 +15,8 @@ const FORMAT: u8 = 1;
 pub enum LaneReport {
     /// Answer to a fence: how much of the log this replica has.
     FenceAnswered(FenceAnswer),
-    /// The replica was appointed leader of this epoch, and does not lead it or leads it no longer. Another epoch is
-    /// needed.
+    /// The replica was appointed leader of this epoch, and does not lead it or leads it no longer. Or it is the only
+    /// replica, and its log has had this epoch. A higher epoch is needed.
     SteppedDown { lane: LaneId, epoch: Epoch },
     /// The epoch start is committed by the new replica set: the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },
@@ -30,6 +31,13 @@ pub enum LaneReport {
     /// A leadership transfer is ready: appends are paused, every entry is committed, and the target has flushed them
     /// all.
     TransferReady { lane: LaneId, epoch: Epoch, number: u64 },
+    /// The files of a replica, sent every few seconds.
+    Files(ReplicaUsage),
+    /// The broker's data directories, sent every few seconds.
+    Disks(Vec<DiskUsage>),
+    /// The move with this number to another disk has failed, or its copy is complete and the replica waits for the switch.
+    /// `life`: the sender's process.
+    DiskMoveEnded { lane: LaneId, number: u64, life: u64, is_complete: bool },
 }
 
 impl LaneReport {
@@ -38,7 +46,10 @@ impl LaneReport {
             Self::FenceAnswered(answer) => answer.lane,
             Self::Progress(progress) => progress.lane,
             Self::Load(load) => load.lane,
+            Self::Files(usage) => usage.lane,
+            Self::Disks(_) => LaneId::METADATA,
             Self::SteppedDown { lane, .. }
+            | Self::DiskMoveEnded { lane, .. }
             | Self::Reassigned { lane, .. }
             | Self::TransferOffered { lane, .. }
             | Self::TransferReady { lane, .. } => *lane,
@@ -68,6 +79,9 @@ variants!(LaneReport {
     5 => TransferReady { lane, epoch, number },
     6 => Progress(progress),
     7 => Load(load),
+    8 => Files(usage),
+    9 => Disks(disks),
+    10 => DiskMoveEnded { lane, number, life, is_complete },
 });
 
 #[cfg(test)]

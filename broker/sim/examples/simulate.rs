@@ -86,6 +86,10 @@ struct Options {
     /// One broker loses a file or folder: it is removed, emptied, or replaced by an old copy.
     #[arg(long)]
     lost_files: bool,
+    /// An operator changes the number of replicas, moves replicas between disks and erases topics, with power cuts at each
+    /// step. With --planted: plants the bugs of these operations.
+    #[arg(long)]
+    growth: bool,
     /// Adds consumer groups to the workload. With --planted: plants the bugs of groups.
     #[arg(long)]
     groups: bool,
@@ -123,6 +127,7 @@ impl Options {
             Self { blackout: true, .. } => (" --blackout", Plan::blackout),
             Self { silence: true, .. } => (" --silence", Plan::silence),
             Self { lost_files: true, .. } => (" --lost-files", Plan::lost_files),
+            Self { growth: true, .. } => (" --growth", Plan::growth),
             Self { decay: true, .. } => (" --decay", Plan::decay),
             Self { month: true, .. } => (" --month", Plan::month),
             _ => ("", Plan::draw),
@@ -146,6 +151,8 @@ impl Options {
     fn minimum(&self) -> Vec<&'static str> {
         match self.silence || self.lost_files || self.calm || self.blackout || self.month {
             true => Vec::new(),
+            false if self.growth && self.brokers == 1 => coverage::GROWTH.to_vec(),
+            false if self.growth => [coverage::GROWTH, coverage::GROWING_CLUSTER].concat(),
             false => {
                 let groups = if self.groups { coverage::GROUPS } else { &[] };
                 let queues = if self.queues { coverage::QUEUES } else { &[] };
@@ -238,6 +245,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::QUEUES,
         Bug::SHARE_GROUPS,
         Bug::ACCESS,
+        Bug::GROWTH,
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
         Bug::LEADERS,
@@ -410,6 +418,7 @@ fn planted(options: &Options) -> ExitCode {
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
+        _ if options.growth => Bug::GROWTH,
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,
         _ if options.kafka => KAFKA_BUGS,

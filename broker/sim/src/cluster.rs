@@ -29,6 +29,8 @@ pub struct Cluster {
     cuts: BTreeSet<(usize, usize)>,
     /// Frames that went from one broker to another, greetings excepted, in order.
     pub said: Vec<Said>,
+    /// Timers fire this much later, together with all that are due by then. That saves a large cluster most of its rounds.
+    pub timer_slack: Nanos,
     config: Rc<dyn Fn(&mut ShardConfig)>,
 }
 
@@ -120,8 +122,14 @@ impl Cluster {
             Member::new(at, shards, all.clone(), false, Rc::clone(&config))
         };
         let brokers = shards.iter().enumerate().map(make).collect();
-        let mut cluster =
-            Self { brokers, wires: Vec::new(), cuts: BTreeSet::new(), said: Vec::new(), config };
+        let mut cluster = Self {
+            brokers,
+            wires: Vec::new(),
+            cuts: BTreeSet::new(),
+            said: Vec::new(),
+            timer_slack: Nanos(0),
+            config,
+        };
         for broker in 0..cluster.brokers.len() {
             cluster.brokers[broker].world.start();
         }
@@ -310,11 +318,23 @@ impl Cluster {
             let alive = self.brokers.iter().enumerate().filter(|(_, member)| member.is_alive);
             let wakes = alive.filter_map(|(at, member)| Some((member.world.next_wake()?, at)));
             let Some((at, broker)) = wakes.min().filter(|(at, _)| *at <= end) else { break };
-            self.advance(at - self.now());
+            self.advance(at + self.timer_slack - self.now());
             self.brokers[broker].world.wake();
+            if self.timer_slack > Nanos(0) {
+                self.wake_all_due();
+            }
             self.run();
         }
         self.advance(end - self.now());
+    }
+
+    fn wake_all_due(&mut self) {
+        let now = self.now();
+        for member in self.brokers.iter_mut().filter(|member| member.is_alive) {
+            while member.world.next_wake().is_some_and(|at| at <= now) {
+                member.world.wake();
+            }
+        }
     }
 
     fn now(&self) -> Monotonic {

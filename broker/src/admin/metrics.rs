@@ -97,7 +97,10 @@ fn write_disks(page: &mut Exposition, disks: &[Disk]) {
     ];
     for (name, help, value) in columns {
         page.family(name, help);
-        disks.iter().for_each(|disk| page.sample(&[("directory", &disk.path)], value(disk)));
+        disks
+            .iter()
+            .filter(|disk| !disk.path.is_empty())
+            .for_each(|disk| page.sample(&[("directory", &disk.path)], value(disk)));
     }
     page.family(
         "disk_until_full_seconds",

@@ -42,7 +42,7 @@ pub fn health(results: &Results) -> Value {
 pub fn brokers(results: &Results) -> Value {
     let state = results.view.state();
     let brokers = results.evaluator.brokers.iter().map(|(&id, broker)| {
-        let disks = broker.report.iter().flat_map(|it| &it.disks).map(|it| {
+        let disks = broker.report.iter().flat_map(|it| &it.disks).filter(|it| !it.path.is_empty()).map(|it| {
             json!({ "path": it.path, "used": it.used_bytes, "free": it.free_bytes, "seconds_until_full": it.seconds_until_full })
         });
         json!({

@@ -39,7 +39,9 @@ pub fn prepared<const N: usize>() -> [Broker; N] {
         let data = folder.path().join("data");
         let mut command = Command::new("sh");
         // Ignores the signal, so that a limit on the size of files makes writes fail.
-        command.args(["-c", "trap '' XFSZ; exec \"$0\""]).arg(program("corelogd"));
+        command
+            .args(["-c", "trap '' XFSZ; ulimit -n ${OPEN_FILES:-$(ulimit -Hn)}; exec \"$0\""])
+            .arg(program("corelogd"));
         command.env("CORELOG_DATA", &data).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut broker =
             Broker { address, admin, data, command, process: None, log: Arc::default(), folder };
@@ -93,6 +95,11 @@ impl Broker {
     pub fn set(&mut self, name: &str, value: impl ToString) -> &mut Self {
         self.command.env(format!("CORELOG_{name}"), value.to_string());
         self
+    }
+
+    /// Applies from the next start on.
+    pub fn set_open_files_max(&mut self, count: u32) {
+        self.command.env("OPEN_FILES", count.to_string());
     }
 
     pub fn start(&mut self) {

@@ -441,3 +441,31 @@ fn healthy_load_causes_no_finding_and_no_warning() {
         );
     }
 }
+
+#[test]
+fn single_copies_on_three_brokers_are_reported_until_they_are_replicated() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
+    brokers.iter_mut().for_each(|broker| _ = broker.set("CLUSTER_REPLICAS", 1));
+    let client = start(&mut brokers);
+    // As if `cluster replicas 3` had been interrupted after its first step.
+    client.admin().operate(&corelog::cluster::Operation::SetReplicas { count: 3 }).unwrap();
+    operator.sees(&brokers[0], DEGRADED, "too_few_replicas", "only 1 copy of lanes 1, 2, 3");
+    assert_eq!(brokers[0].json(&["cluster", "replicas", "3"])["done"], true);
+    operator.sees_the_end(&brokers[0]);
+}
+
+#[test]
+fn files_near_the_limit_of_open_files_are_reported() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
+    start(&mut brokers);
+    let [broker] = &mut brokers;
+    let files = broker.data.join("many");
+    fs::create_dir(&files).unwrap();
+    (0..300).for_each(|number| _ = File::create(files.join(number.to_string())).unwrap());
+    broker.kill();
+    broker.set_open_files_max(1_024);
+    broker.start();
+    operator.sees(broker, DEGRADED, "open_files_scarce", "its limit leaves 256 for them");
+    fs::remove_dir_all(files).unwrap();
+    operator.sees_the_end(broker);
+}

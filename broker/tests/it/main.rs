@@ -10,6 +10,7 @@ mod kafka_batches;
 mod kafka_nodes;
 mod lost_files;
 mod nearest;
+mod recover;
 mod replicated;
 mod security;
 mod space;

@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX, TopicConfig};
 
 use crate::place::Place;
-use crate::units::{Age, Bytes, Text, header, objective, partition, separator, span};
+use crate::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
 
 fn topic_config(text: &str) -> Result<TopicConfig, &'static str> {
     let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
@@ -186,6 +186,12 @@ pub enum TopicCommand {
         /// Delete without asking for confirmation.
         #[arg(long)]
         yes: bool,
+        /// Also remove its bytes from every file of every replica now, and wait for that. Rewrites the topic's lanes.
+        #[arg(long)]
+        erase: bool,
+        /// Show what would be deleted and rewritten, without changing anything.
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -207,24 +213,67 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Reassign the replicas of a lane to other brokers.
+    /// Reassign the replicas of a lane to other brokers, or move one to another disk.
     ///
     /// New replicas copy the lane before old ones are removed. The leader must stay, and a quorum of the new replicas
-    /// must exist already, so replace one at a time. To cancel a reassignment, name the current replicas.
+    /// must exist already, so replace one at a time. A lane with one copy goes to any broker. To cancel, name the current
+    /// replicas or disk.
     Move {
         #[command(flatten)]
         which: LaneSelector,
         /// All brokers that will have a replica, as many as now, the preferred leader first.
-        #[arg(long, value_name = "BROKERS", value_delimiter = ',', required = true)]
+        #[arg(
+            long,
+            value_name = "BROKERS",
+            value_delimiter = ',',
+            required_unless_present = "disk"
+        )]
         replicas: Vec<u32>,
+        /// Move the replica on this broker to this disk of it, as in 2/1.
+        #[arg(long, value_name = "BROKER/DISK", value_parser = disk, conflicts_with = "replicas")]
+        disk: Option<(u32, u16)>,
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Transfer all leadership away from a broker until it is undrained, for example before maintenance.
+    /// Give every lane this many copies, while it serves. For example after growing from one broker to three.
+    ///
+    /// If interrupted, run it again to continue.
+    Replicas {
+        /// 1, 3, 5 or 7.
+        #[arg(value_name = "COUNT")]
+        count: u8,
+        #[command(flatten)]
+        how: PlanOptions,
+    },
+    /// Show or set the speed at which a replica is copied or erased. New records come on top. Applies to running copies too.
+    CopyRate {
+        /// Bytes per second for each lane, as in 50MiB. At least 64KiB.
+        #[arg(value_name = "SIZE")]
+        rate: Option<bytesize::ByteSize>,
+        #[command(flatten)]
+        how: OperationOptions,
+    },
+    /// Remove the bytes of all deleted topics from every file now. An erasure that has begun keeps its progress.
+    Erase {
+        /// Only in these lanes, as in 1,4.
+        #[arg(long, value_name = "LANES", value_delimiter = ',')]
+        lanes: Vec<u32>,
+        #[command(flatten)]
+        how: OperationOptions,
+    },
+    /// Let the brokers use the formats of the release that all of them run now. There is no way back after this.
+    Upgrade {
+        #[command(flatten)]
+        how: OperationOptions,
+    },
+    /// Transfer all leadership away from a broker until it is undrained, for example before maintenance. Or empty one disk.
     Drain {
         /// Number of the broker.
         #[arg(value_name = "BROKER")]
         number: u32,
+        /// Instead, move all replicas from this disk to the broker's other disks. Those of a lost disk are rebuilt.
+        #[arg(long, value_name = "NUMBER", conflicts_with = "no_wait")]
+        disk: Option<u16>,
         #[command(flatten)]
         how: OperationOptions,
     },
@@ -257,7 +306,7 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: PlanOptions,
     },
-    /// Spread replicas and leadership evenly over the brokers, for example after adding one.
+    /// Spread replicas and leadership evenly over the brokers and their disks, for example after adding one.
     ///
     /// If interrupted, run it again to continue.
     Balance {
@@ -286,7 +335,7 @@ pub struct LaneSelector {
 }
 
 /// Options of a cluster operation.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Copy, Debug)]
 pub struct OperationOptions {
     /// Show what would change, without changing anything.
     #[arg(long)]
@@ -294,7 +343,7 @@ pub struct OperationOptions {
     /// Return as soon as the operation has begun.
     #[arg(long, conflicts_with = "dry_run")]
     pub no_wait: bool,
-    /// Maximum time until the operation is complete.
+    /// Maximum time without progress.
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = span)]
     pub patience: Duration,
 }
@@ -305,9 +354,15 @@ pub struct PlanOptions {
     /// Show the steps, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Maximum time per step, for example for copying a lane.
+    /// Maximum time without progress, for example while a broker is down.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = span)]
     pub patience: Duration,
+}
+
+impl From<OperationOptions> for PlanOptions {
+    fn from(OperationOptions { dry_run, patience, .. }: OperationOptions) -> Self {
+        Self { dry_run, patience }
+    }
 }
 
 #[derive(Args, Debug)]

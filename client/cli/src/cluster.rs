@@ -1,24 +1,27 @@
 //! `corelog cluster`: shows brokers and lanes, and runs cluster operations.
 
+pub mod erase;
 mod health;
 mod plan;
+mod progress;
 mod restart;
 mod survey;
 
 use std::time::Duration;
 
 use corelog::cluster::{
-    BrokerStatus, ClusterStatusReply, LaneLoad, LaneStatus, Operation, PlannedTransfer, Standing,
-    planned_transfers,
+    BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, Operation, PlannedTransfer,
+    ReplicaStatus, Standing, planned_transfers, standing,
 };
 use corelog::{Admin, BrokerId, LaneId};
+use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::{Column, Output};
-use crate::units::{count, rate};
+use crate::units::{bytes, count, rate};
 
 /// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list them.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
@@ -32,12 +35,61 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             let lane = lane(context, &admin, &which)?;
             (Operation::Transfer { lane, to: BrokerId(to) }, how)
         }
-        ClusterCommand::Move { which, replicas, how } => {
+        ClusterCommand::Move { which, disk: Some((broker, disk)), how, .. } => {
             let lane = lane(context, &admin, &which)?;
-            let replicas = replicas.into_iter().map(BrokerId).collect();
-            (Operation::Replace { lane, replicas }, how)
+            let operation = Operation::MoveReplica { lane, broker: BrokerId(broker), disk };
+            let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+            if standing(&operation, &status) == Standing::Done {
+                return match output.json {
+                    true => output
+                        .json(&json!({ "done": true, "version": status.version, "moved": [] })),
+                    false => output.line(&format!("{} already", effect(&operation))),
+                };
+            }
+            (operation, how)
         }
-        ClusterCommand::Drain { number, how } => {
+        ClusterCommand::Move { which, replicas, disk: None, how } => {
+            let lane = lane(context, &admin, &which)?;
+            let replicas: Vec<BrokerId> = replicas.into_iter().map(BrokerId).collect();
+            return plan::move_lane(context, output, &admin, (lane, replicas), &how);
+        }
+        ClusterCommand::Replicas { count, how } => {
+            return plan::replicas(context, output, &admin, count, &how);
+        }
+        ClusterCommand::CopyRate { rate: None, .. } => return copy_rate(context, output, &admin),
+        ClusterCommand::CopyRate { rate: Some(low), .. } if low.0 < COPY_BYTES_PER_SECOND_MIN => {
+            let failure =
+                Failure::new(Exit::Input, format!("{} is too slow for a copy", rate(low.0)));
+            return Err(failure.fix(format!("choose at least {}", rate(COPY_BYTES_PER_SECOND_MIN))));
+        }
+        ClusterCommand::CopyRate { rate: Some(rate), how } => {
+            (Operation::SetCopyRate { bytes_per_second: rate.0 }, how)
+        }
+        ClusterCommand::Erase { lanes, how } => {
+            let lanes = lanes.into_iter().map(LaneId).collect();
+            return erase::erase_lanes(context, output, &admin, lanes, &how);
+        }
+        ClusterCommand::Upgrade { how } => {
+            let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+            let newest = status.brokers.iter().map(|broker| broker.cluster_version).max();
+            let version = newest.unwrap_or(status.cluster_version);
+            if how.dry_run && !output.json && version == status.cluster_version {
+                return output.line(&format!(
+                    "nothing would change: no broker supports more than cluster version {version}"
+                ));
+            }
+            (Operation::Upgrade { version }, how)
+        }
+        ClusterCommand::Drain { number, disk: Some(disk), how } => {
+            return plan::drain_disk(
+                context,
+                output,
+                &admin,
+                (BrokerId(number), disk),
+                &how.into(),
+            );
+        }
+        ClusterCommand::Drain { number, disk: None, how } => {
             (Operation::Drain { broker: BrokerId(number) }, how)
         }
         ClusterCommand::Undrain { number, how } => {
@@ -52,6 +104,15 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::Balance { how } => return plan::balance(context, output, &admin, &how),
     };
     operate(context, output, &admin, &operation, &how)
+}
+
+fn copy_rate(context: &Context, output: &mut Output, admin: &Admin) -> Result<(), Failure> {
+    let bytes_per_second =
+        admin.cluster().map_err(|error| context.of_broker(&error))?.copy_bytes_per_second;
+    match output.json {
+        true => output.json(&json!({ "bytes_per_second": bytes_per_second })),
+        false => output.line(&effect(&Operation::SetCopyRate { bytes_per_second })),
+    }
 }
 
 /// The lane given by number, or the lane of the given partition.
@@ -85,9 +146,9 @@ fn operate(
         admin.operate(operation).map_err(failed)?;
         return print_plan(output, operation, &moves, "begun", "begun");
     }
-    let mut out = output.progress();
+    let mut meter = progress::Meter::new(output);
     let on_status = |status: &ClusterStatusReply, standing: &Standing| {
-        out.say(progress(operation, standing, status));
+        meter.show(operation, standing, status);
     };
     let after = admin.carry_out(operation, how.patience, on_status).map_err(failed)?;
     if output.json {
@@ -103,35 +164,6 @@ fn operate(
         }
     }
     output.line(&done(operation, &moves))
-}
-
-fn progress(operation: &Operation, standing: &Standing, status: &ClusterStatusReply) -> String {
-    match (operation, standing) {
-        (_, Standing::Done) => "done".into(),
-        (Operation::Transfer { lane, to }, Standing::InProgress { .. }) => {
-            format!("lane {lane}: transferring leadership to broker {to}")
-        }
-        (Operation::Replace { lane, .. }, Standing::InProgress { .. }) => {
-            let now = status.lane(*lane).map_or(String::new(), replicas_text);
-            format!("lane {lane}: copying; replicas with missing entries: {now}")
-        }
-        (Operation::Drain { broker }, Standing::InProgress { lanes }) if lanes.is_empty() => {
-            format!("broker {broker} leads no lanes; transferring the metadata leadership")
-        }
-        (Operation::Drain { broker }, Standing::InProgress { lanes }) => {
-            format!("broker {broker} still leads {}", listed("lane", lanes))
-        }
-        (Operation::Undrain { broker }, Standing::InProgress { .. }) => {
-            format!("broker {broker} may lead again")
-        }
-        (Operation::Remove { broker }, Standing::InProgress { .. }) => {
-            format!("broker {broker}: removing it from the metadata voters")
-        }
-        (Operation::AddLanes { .. }, Standing::InProgress { lanes }) => {
-            format!("{}: created, waiting for leaders", listed("lane", lanes))
-        }
-        (_, Standing::Canceled) => "the operation was canceled: retrying".into(),
-    }
 }
 
 fn done(operation: &Operation, moves: &[PlannedTransfer]) -> String {
@@ -166,6 +198,25 @@ fn effect(operation: &Operation) -> String {
         Operation::Remove { broker } => format!("broker {broker} is removed permanently"),
         Operation::AddLanes { broker, up_to } => {
             format!("there are {up_to} lanes, and broker {broker} leads the new ones")
+        }
+        Operation::SetReplicas { count } => format!("the number of copies is set to {count}"),
+        Operation::MoveReplica { lane, broker, disk } => {
+            format!("lane {lane} is on disk {disk} of broker {broker}")
+        }
+        Operation::Erase { lanes } if lanes.is_empty() => {
+            "deleted topics are erased from all lanes".into()
+        }
+        Operation::Erase { lanes } => {
+            format!("deleted topics are erased from {}", listed("lane", lanes))
+        }
+        Operation::SetCopyRate { bytes_per_second } => {
+            format!(
+                "each lane is copied at up to {}, besides its new records",
+                rate(*bytes_per_second)
+            )
+        }
+        Operation::Upgrade { version } => {
+            format!("the cluster version is {version}, the newest that its brokers support")
         }
     }
 }
@@ -259,6 +310,10 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
         count(status.version),
         status.me
     ))?;
+    output.line(&format!(
+        "cluster version {}; copies wanted: {}",
+        status.cluster_version, status.replicas_wanted
+    ))?;
     if !status.voters.is_empty() {
         let replicated = match &status.learners[..] {
             [] => String::new(),
@@ -272,6 +327,8 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
         ("KAFKA", Column::Text),
         ("RACK", Column::Text),
         ("SHARDS", Column::Number),
+        ("VERSION", Column::Number),
+        ("FREE BY DISK", Column::Text),
         ("STATE", Column::Text),
         ("LEADS", Column::Number),
         ("REPLICAS", Column::Number),
@@ -286,6 +343,8 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
             or_dash(&broker.kafka),
             or_dash(&broker.rack),
             broker.shards.to_string(),
+            broker.cluster_version.to_string(),
+            disks_text(broker),
             broker_state(broker),
             count(status.led_by(broker.id).count() as u64),
             count(status.lanes.iter().filter(has).count() as u64),
@@ -294,16 +353,21 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
         row
     });
     output.table(&columns, rows)?;
+    print_lanes(output, status)
+}
+
+fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
     output.line(
         "LOAD is the work of leading, in bytes: incoming bytes once per follower, outgoing bytes, and 4 KiB per request; averaged \
          over about 30 s; ? if unknown",
     )?;
     output
-        .line("the number of entries that a replica is behind is in parentheses; ? if unknown")?;
+        .line("the number of entries that a replica is behind is in parentheses; ? if unknown; 2/1 is disk 1 of broker 2")?;
     let mut columns = vec![
         ("LANE", Column::Number),
         ("EPOCH", Column::Number),
         ("LEADER", Column::Number),
+        ("SIZE", Column::Number),
         ("STATE", Column::Text),
     ];
     columns.extend(LOAD_COLUMNS);
@@ -313,10 +377,11 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
             lane.lane.to_string(),
             lane.epoch.to_string(),
             lane.leader.map_or("-".into(), |leader| leader.to_string()),
+            lane.bytes().map_or("?".into(), |size| bytes(Some(size))),
             lane_state(lane),
         ];
         row.extend(load_cells(lane.load));
-        row.push(replicas_text(lane));
+        row.push(replicas_text(lane, status));
         row
     });
     output.table(&columns, rows)
@@ -361,6 +426,16 @@ fn load_json(load: Option<LaneLoad>) -> Option<Value> {
     })
 }
 
+/// Formats the free space of each disk: `0: 1.8 GiB, 2: failed`.
+fn disks_text(broker: &BrokerStatus) -> String {
+    let text = |disk: &DiskStatus| match disk.free_bytes {
+        _ if disk.has_failed => format!("{}: failed", disk.disk),
+        None => format!("{}: ?", disk.disk),
+        free_bytes => format!("{}: {}", disk.disk, bytes(free_bytes)),
+    };
+    broker.disks.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
 fn broker_state(broker: &BrokerStatus) -> String {
     let alive = match broker.is_alive {
         Some(true) => "alive",
@@ -377,10 +452,25 @@ fn lane_state(lane: &LaneStatus) -> String {
         (Some(_), false) => "elected, not serving yet".into(),
     };
     if let Some(to) = lane.moving_to {
-        state += &match lane.leader == Some(to) {
+        state += &match lane.is_reassigning() {
             true => ", reassigning replicas".into(),
             false => format!(", transferring to {to}"),
         };
+    }
+    if !lane.adding.is_empty() {
+        state +=
+            &format!(", copying to {}", listed("broker", lane.adding.iter().map(|it| it.broker)));
+    }
+    for replica in &lane.replicas {
+        state.extend(
+            replica
+                .files
+                .moving_to_disk
+                .map(|disk| format!(", moving to disk {}/{disk}", replica.broker)),
+        );
+    }
+    if lane.is_erasing {
+        state += ", erasing";
     }
     if !lane.before.is_empty() {
         let before: Vec<String> = lane.before.iter().map(ToString::to_string).collect();
@@ -390,37 +480,51 @@ fn lane_state(lane: &LaneStatus) -> String {
 }
 
 /// Formats replicas with their lag: `3  1 (0)  2 (1,200)`. The leader has no brackets.
-fn replicas_text(lane: &LaneStatus) -> String {
-    let text = |replica: &corelog::cluster::ReplicaStatus| match replica.behind {
-        _ if lane.leader == Some(replica.broker) => replica.broker.to_string(),
-        None => format!("{} (?)", replica.broker),
-        Some(behind) => format!("{} ({})", replica.broker, count(behind)),
+fn replicas_text(lane: &LaneStatus, status: &ClusterStatusReply) -> String {
+    let text = |replica: &ReplicaStatus| {
+        let (broker, disk) = (replica.broker, replica.files.disk);
+        let has_choice = disk > 0 || status.broker(broker).is_some_and(|it| it.disks.len() > 1);
+        let place = if has_choice { format!("{broker}/{disk}") } else { broker.to_string() };
+        match replica.behind {
+            _ if lane.leader == Some(broker) => place,
+            None => format!("{place} (?)"),
+            Some(behind) => format!("{place} ({})", count(behind)),
+        }
     };
     lane.replicas.iter().map(text).collect::<Vec<_>>().join("  ")
 }
 
 fn status_json(status: &ClusterStatusReply) -> Value {
+    let disk = |it: &DiskStatus| json!({ "disk": it.disk, "free_bytes": it.free_bytes, "failed": it.has_failed });
+    let replica = |it: &ReplicaStatus| {
+        json!({
+            "broker": it.broker.0, "behind": it.behind, "caught_up": it.is_caught_up,
+            "disk": it.files.disk, "bytes": it.files.bytes, "moving_to_disk": it.files.moving_to_disk,
+        })
+    };
     let broker = |broker: &BrokerStatus| {
         json!({
             "id": broker.id.0, "address": broker.address.to_string(), "rack": broker.rack,
             "kafka": Some(&broker.kafka).filter(|addresses| !addresses.is_empty()),
             "shards": broker.shards, "alive": broker.is_alive, "draining": broker.is_draining,
+            "cluster_version": broker.cluster_version, "disks": broker.disks.iter().map(disk).collect::<Vec<_>>(),
             "leads": status.led_by(broker.id).map(|lane| lane.lane.0).collect::<Vec<_>>(),
             "load": load_json(load_of_broker(status, broker.id)),
         })
     };
     let lane = |lane: &LaneStatus| {
-        let replica = |it: &corelog::cluster::ReplicaStatus| json!({ "broker": it.broker.0, "behind": it.behind, "caught_up": it.is_caught_up });
         json!({
             "lane": lane.lane.0, "epoch": lane.epoch.0, "leader": lane.leader.map(|id| id.0),
             "serving": lane.is_serving, "moving_to": lane.moving_to.map(|id| id.0),
             "replicas": lane.replicas.iter().map(replica).collect::<Vec<_>>(),
             "before": lane.before.iter().map(|id| id.0).collect::<Vec<_>>(),
+            "adding": lane.adding.iter().map(replica).collect::<Vec<_>>(), "erasing": lane.is_erasing,
             "load": load_json(lane.load),
         })
     };
     json!({
         "version": status.version, "me": status.me.0,
+        "cluster_version": status.cluster_version, "replicas_wanted": status.replicas_wanted,
         "metadata_leader": status.metadata_leader.map(|id| id.0),
         "voters": status.voters.iter().map(|id| id.0).collect::<Vec<_>>(),
         "learners": status.learners.iter().map(|id| id.0).collect::<Vec<_>>(),

@@ -155,12 +155,15 @@ impl Failure {
                         failure.fix("start another broker with `join = true`, or undrain one")
                     }
                     NoPlan::ControllerUnreachable => failure.fix("see what is wrong with `corelog cluster status`"),
-                    NoPlan::LoadNotKnown { .. } => failure.fix("try again in a moment"),
+                    NoPlan::TooFewBrokers { .. } => failure.fix("add brokers with `corelogd add-brokers`, or start or undrain those that exist"),
+                    NoPlan::OnlyCopy { .. } => failure.fix("start that broker"),
+                    NoPlan::NoRoom { .. } => failure.fix("add a disk to that broker's `data`, or free space there"),
+                    _ if why.is_temporary() => failure.fix("try again in a moment"),
                     _ => failure,
                 }
             }
             Error::Unfinished { .. } => Self::new(Exit::Unknown, what(&error.to_string()))
-                .fix("see the progress with `corelog cluster status --all`"),
+                .fix("see `corelog cluster status --all` and the brokers' logs, then run the command again to continue"),
             Error::QuorumLost { sent, .. } => {
                 let exit = if *sent { Exit::Unknown } else { Exit::Unreachable };
                 Self::new(exit, what(&error.to_string())).fix(QUORUM_FIX)

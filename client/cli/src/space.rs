@@ -120,27 +120,47 @@ fn cleaner_state(space: &SpaceReply) -> &'static str {
     }
 }
 
+/// A data directory that the broker has.
+struct Directory<'a> {
+    number: usize,
+    path: &'a str,
+    space: &'a DirectorySpace,
+    /// Bytes of the files that are no segments of a replica here.
+    other: u64,
+}
+
+fn directories(reply: &SpaceReply) -> impl Iterator<Item = Directory<'_>> {
+    reply.directories.iter().enumerate().filter_map(|(number, space)| {
+        let files = reply.files.get(number);
+        let other =
+            files.map_or(0, |it| it.bytes.saturating_sub(space.live + space.dead + space.reserved));
+        let path = files.map_or("?", |it| &it.path);
+        (!path.is_empty()).then_some(Directory { number, path, space, other })
+    })
+}
+
 pub fn space_json(space: &SpaceReply) -> Value {
-    let directory = |it: &DirectorySpace| {
+    let directory = |Directory { number, path, space: it, other }: Directory<'_>| {
         json!({
-            "live_bytes": it.live, "dead_bytes": it.dead, "reserved_bytes": it.reserved,
+            "disk": number, "path": path,
+            "live_bytes": it.live, "dead_bytes": it.dead, "reserved_bytes": it.reserved, "other_bytes": other,
             "cleanable_bytes": it.cleanable, "free_bytes": it.free,
             "growth_bytes_per_hour": it.growth_per_hour, "seconds_until_full": it.seconds_until_full(),
         })
     };
-    let directories: Value = space.directories.iter().map(directory).collect();
-    json!({ "cleaner": cleaner_state(space), "directories": directories })
+    json!({ "cleaner": cleaner_state(space), "directories": directories(space).map(directory).collect::<Value>() })
 }
 
 pub fn print_space(output: &mut Output, space: &SpaceReply) -> Result<(), Failure> {
     output
         .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(space)))?;
-    let mut columns =
-        ["DISK", "LIVE", "DEAD", "RESERVED", "FREE"].map(|name| (name, Column::Number)).to_vec();
-    columns.push(("FULL", Column::Text));
-    let rows = space.directories.iter().enumerate().map(|(number, it)| {
-        let sizes = [it.live, it.dead, it.reserved, it.free].map(|size| bytes(Some(size)));
-        [&[number.to_string()][..], &sizes, &[forecast(it)]].concat()
+    let mut columns = ["DISK", "LIVE", "DEAD", "RESERVED", "OTHER", "FREE"]
+        .map(|name| (name, Column::Number))
+        .to_vec();
+    columns.extend([("FULL", Column::Text), ("PATH", Column::Text)]);
+    let rows = directories(space).map(|Directory { number, path, space: it, other }| {
+        let sizes = [it.live, it.dead, it.reserved, other, it.free].map(|size| bytes(Some(size)));
+        [&[number.to_string()][..], &sizes, &[forecast(it), path.to_owned()]].concat()
     });
     output.table(&columns, rows)
 }

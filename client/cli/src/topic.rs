@@ -10,6 +10,7 @@ use corelog::{
 use serde_json::{Value, json};
 
 use crate::arguments::{Retention, TopicCommand};
+use crate::cluster::erase;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
@@ -37,7 +38,13 @@ pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Res
             confirm(&topic, "the records before this position in topic", yes)?;
             trim(context, output, &topic, before.position(), partition)
         }
-        TopicCommand::Delete { topic, yes } => delete(context, output, &topic, yes),
+        TopicCommand::Delete { topic, erase, dry_run: true, .. } => {
+            erase::preview(context, output, &topic, erase)
+        }
+        TopicCommand::Delete { topic, yes, erase: true, .. } => {
+            erase::delete(context, output, &topic, yes)
+        }
+        TopicCommand::Delete { topic, yes, .. } => delete(context, output, &topic, yes),
     }
 }
 

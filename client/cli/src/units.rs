@@ -117,6 +117,13 @@ pub fn partition(text: &str) -> Result<(String, u32), String> {
     parts.ok_or_else(|| "use TOPIC/NUMBER, as in orders/0".into())
 }
 
+/// Parses `BROKER/DISK`.
+pub fn disk(text: &str) -> Result<(u32, u16), String> {
+    let numbers =
+        text.split_once('/').and_then(|(broker, disk)| broker.parse().ok().zip(disk.parse().ok()));
+    numbers.ok_or_else(|| "write the numbers of the broker and of its disk, as in 2/1".into())
+}
+
 /// Formats a retention time: `7days`, or "forever".
 pub fn age(ms: Option<u64>) -> String {
     match ms {

@@ -35,10 +35,16 @@ pub fn planned_transfers(
     let planned =
         |lane: &LaneStatus, to| PlannedTransfer { lane: lane.lane, from: lane.leader, to };
     match *operation {
-        // Reassigning replicas keeps the leader, and only brokers without replicas are removed.
-        Operation::Replace { .. } | Operation::Remove { .. } | Operation::AddLanes { .. } => {
-            Vec::new()
-        }
+        // Reassigning replicas keeps the leader, and only brokers without replicas are removed. A leader that moves to another
+        // disk gets its lane back.
+        Operation::Replace { .. }
+        | Operation::Remove { .. }
+        | Operation::AddLanes { .. }
+        | Operation::SetReplicas { .. }
+        | Operation::MoveReplica { .. }
+        | Operation::Erase { .. }
+        | Operation::SetCopyRate { .. }
+        | Operation::Upgrade { .. } => Vec::new(),
         Operation::Transfer { lane, to } => {
             let lane = status.lane(lane).filter(|lane| lane.leader != Some(to));
             lane.map(|lane| planned(lane, Some(to))).into_iter().collect()
@@ -83,9 +89,15 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             _ => Standing::Canceled,
         },
         Operation::Replace { lane, ref replicas } => match status.lane(lane) {
+            // Another reassignment runs. An order for the present replicas would cancel it.
+            Some(it) if it.adding.iter().any(|new| !replicas.contains(&new.broker)) => {
+                Standing::Canceled
+            }
             // New replicas copy the lane first. Then the leader begins a new epoch with them, shown as a transfer to
             // itself.
-            Some(it) if it.leader.is_some() && it.moving_to == it.leader => {
+            Some(it)
+                if !it.adding.is_empty() || it.leader.is_some() && it.moving_to == it.leader =>
+            {
                 Standing::InProgress { lanes: vec![lane] }
             }
             Some(it) if has_replicas(it, replicas) => {
@@ -135,7 +147,88 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
                 Some(_) => Standing::InProgress { lanes },
             }
         }
+        Operation::SetReplicas { count } => done_if(status.replicas_wanted == count),
+        Operation::SetCopyRate { .. } => Standing::Done,
+        Operation::Upgrade { version } => done_if(status.cluster_version >= version),
+        Operation::MoveReplica { lane, broker, disk } => {
+            disk_move_standing(status, lane, broker, disk)
+        }
+        Operation::Erase { ref lanes } => {
+            let lanes: Vec<LaneId> = erasing(status, lanes).map(|it| it.lane).collect();
+            if lanes.is_empty() { Standing::Done } else { Standing::InProgress { lanes } }
+        }
     }
+}
+
+fn done_if(is_done: bool) -> Standing {
+    if is_done { Standing::Done } else { Standing::Canceled }
+}
+
+fn disk_move_standing(
+    status: &ClusterStatusReply,
+    id: LaneId,
+    broker: BrokerId,
+    disk: u16,
+) -> Standing {
+    let Some((lane, replica)) =
+        status.lane(id).and_then(|lane| Some((lane, lane.replica(broker)?)))
+    else {
+        return Standing::Canceled;
+    };
+    match replica.files.moving_to_disk {
+        // A replica from a lost disk has yet to copy the lane.
+        None if replica.files.disk == disk && replica.is_caught_up && lane.is_serving => {
+            Standing::Done
+        }
+        None if replica.files.disk == disk => Standing::InProgress { lanes: vec![id] },
+        Some(to) if to == disk => Standing::InProgress { lanes: vec![id] },
+        _ => Standing::Canceled,
+    }
+}
+
+/// The lanes whose erasure is not over, among the given ones. An empty list means all lanes.
+fn erasing<'a>(
+    status: &'a ClusterStatusReply,
+    lanes: &'a [LaneId],
+) -> impl Iterator<Item = &'a LaneStatus> {
+    status.lanes.iter().filter(|it| it.is_erasing && (lanes.is_empty() || lanes.contains(&it.lane)))
+}
+
+/// Bytes that the operation has yet to copy or to rewrite, as far as the replicas have reported their sizes. Counts the
+/// replica with the most to do, since replicas work at the same time.
+#[must_use]
+pub fn bytes_left(operation: &Operation, status: &ClusterStatusReply) -> u64 {
+    let lacks = |lane: &LaneStatus, has: Option<u64>| {
+        lane.bytes().unwrap_or(0).saturating_sub(has.unwrap_or(0))
+    };
+    let left = match *operation {
+        Operation::Replace { lane, ref replicas } => status.lane(lane).and_then(|lane| {
+            let is_new = |id: &BrokerId| lane.replica(*id).is_none();
+            match lane.adding.is_empty() {
+                true => replicas.iter().any(is_new).then(|| lacks(lane, None)),
+                false => lane.adding.iter().map(|it| lacks(lane, it.files.bytes)).max(),
+            }
+        }),
+        Operation::MoveReplica { lane, broker, disk } => status.lane(lane).and_then(|lane| {
+            let files = lane.replica(broker)?.files;
+            Some(lacks(
+                lane,
+                if files.disk == disk { files.bytes } else { Some(files.moved_bytes) },
+            ))
+        }),
+        Operation::Erase { ref lanes } => {
+            let of_lane = |lane: &LaneStatus| {
+                lane.replicas
+                    .iter()
+                    .filter_map(|it| it.files.erasing_bytes.or(it.files.bytes))
+                    .max()
+                    .unwrap_or(0)
+            };
+            erasing(status, lanes).map(of_lane).max()
+        }
+        _ => None,
+    };
+    left.unwrap_or(0)
 }
 
 fn has_replicas(lane: &LaneStatus, brokers: &[BrokerId]) -> bool {
@@ -162,9 +255,15 @@ mod tests {
             is_alive: Some(true),
             is_draining: false,
             kafka: String::new(),
+            disks: Vec::new(),
+            cluster_version: 1,
         };
-        let replica =
-            |id| ReplicaStatus { broker: BrokerId(id), behind: Some(0), is_caught_up: true };
+        let replica = |id| ReplicaStatus {
+            broker: BrokerId(id),
+            behind: Some(0),
+            is_caught_up: true,
+            ..ReplicaStatus::default()
+        };
         let lane = |lane| LaneStatus {
             lane,
             epoch: Epoch(1),
@@ -172,8 +271,7 @@ mod tests {
             is_serving: true,
             moving_to: None,
             replicas: vec![replica(1), replica(2), replica(3)],
-            before: Vec::new(),
-            load: None,
+            ..LaneStatus::default()
         };
         ClusterStatusReply {
             version: 9,
@@ -182,7 +280,7 @@ mod tests {
             brokers: (1..=3).map(broker).collect(),
             lanes: LANES.map(lane).to_vec(),
             voters: (1..=3).map(BrokerId).collect(),
-            learners: Vec::new(),
+            ..ClusterStatusReply::default()
         }
     }
 

@@ -1,4 +1,5 @@
-//! Plans: sequences of cluster operations that remove a broker or balance the lanes. Pure functions of a cluster
+//! Plans: sequences of cluster operations that change the number of replicas, remove a broker or a disk, or balance the
+//! lanes. Pure functions of a cluster
 //! status.
 //!
 //! A plan is computed anew from each status, and only its first step is executed. So an interrupted plan continues from
@@ -6,12 +7,17 @@
 //!
 //! [`Admin::carry_out_plan`]: crate::Admin::carry_out_plan
 
+mod disks;
 mod load;
+mod resize;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_protocol::disk_balance::Disks;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{ClusterStatusReply, LaneStatus, Operation};
+pub use disks::plan_disk_drain;
+pub use resize::{plan_move_of_only_copy, plan_replicas};
 
 /// Reason for which there is no plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -45,14 +51,55 @@ pub enum NoPlan {
         /// Broker that holds the replica.
         broker: BrokerId,
     },
-    /// The lane has a single replica, and no operation can move that.
-    #[error("broker {broker} has the only replica of lane {lane}, which cannot be moved")]
+    /// The lane has a single replica, and its broker is down.
+    #[error("broker {broker} has the only copy of lane {lane}, and is not running")]
     OnlyCopy {
         /// The lane.
         lane: LaneId,
         /// Broker that holds the replica.
         broker: BrokerId,
     },
+    /// Too few brokers are alive and not draining.
+    #[error(
+        "{wanted} replicas need {wanted} brokers that are running and not draining, and there are {available}"
+    )]
+    TooFewBrokers {
+        /// The number of replicas.
+        wanted: usize,
+        /// Brokers that could have a replica.
+        available: usize,
+    },
+    /// No disk that could take the replica has room for it.
+    #[error("broker {broker} has no working disk with room for a copy of lane {lane}")]
+    NoRoom {
+        /// Lane of the replica.
+        lane: LaneId,
+        /// The broker that would get it.
+        broker: BrokerId,
+    },
+    /// The free space of this broker's disks is unknown. Temporary: a running broker reports it every few seconds.
+    #[error("broker {broker} has not reported the space on its disks yet")]
+    SpaceNotKnown {
+        /// The broker.
+        broker: BrokerId,
+    },
+    /// The lanes have their replicas, but the metadata has fewer voters. Temporary: they are added by themselves.
+    #[error("the metadata has not got all its voters yet")]
+    VotersNotReady,
+}
+
+impl NoPlan {
+    /// Whether the reason usually passes within seconds.
+    #[must_use]
+    pub const fn is_temporary(self) -> bool {
+        matches!(
+            self,
+            Self::ControllerUnreachable
+                | Self::LoadNotKnown { .. }
+                | Self::SpaceNotKnown { .. }
+                | Self::VotersNotReady
+        )
+    }
 }
 
 /// Steps that remove a broker from the cluster. It is drained if it is alive, its replicas move to the brokers `onto`
@@ -80,26 +127,46 @@ pub fn plan_removal(
         return Err(NoPlan::UnknownBroker { broker: *unknown });
     }
     let mut model = Model::of(status)?;
-    let mut steps = Vec::new();
+    let is_getting = |lane: &&LaneStatus| lane.adding.iter().any(|new| new.broker == broker);
+    let mut steps: Vec<Operation> =
+        status.lanes.iter().filter(is_getting).map(cancellation).collect();
+    model.candidates.retain(|id| *id != broker && (onto.is_empty() || onto.contains(id)));
+    // A lane with one copy gets a second replica first, to which the drain can transfer it.
+    for lane in status
+        .lanes
+        .iter()
+        .filter(|lane| lane.replicas.len() == 1 && lane.replica(broker).is_some())
+    {
+        if known.is_alive != Some(true) {
+            return Err(NoPlan::OnlyCopy { lane: lane.lane, broker });
+        }
+        let target = model
+            .best_target(lane.lane, Some(broker))
+            .ok_or(NoPlan::NoPlace { lane: lane.lane, broker })?;
+        model.add(lane.lane, target)?;
+        steps.push(unfinished_reassignment(lane).unwrap_or_else(|| model.replace(lane.lane)));
+    }
     let leads = status.led_by(broker).next().is_some() || status.metadata_leader == Some(broker);
     if known.is_alive == Some(true) && (leads || !known.is_draining) {
         steps.push(Operation::Drain { broker });
     }
-    model.candidates.retain(|id| *id != broker && (onto.is_empty() || onto.contains(id)));
     for lane in &status.lanes {
         let at = lane.replicas.iter().position(|it| it.broker == broker);
-        if lane.replicas.len() == 1 && at.is_some() {
-            return Err(NoPlan::OnlyCopy { lane: lane.lane, broker });
-        }
         if let Some(wait) =
             unfinished_reassignment(lane).filter(|_| at.is_some() || lane.before.contains(&broker))
         {
             steps.push(wait);
         }
         let Some(at) = at else { continue };
-        let no_place = NoPlan::NoPlace { lane: lane.lane, broker };
-        let takes_it = model.best_target(lane.lane, broker).ok_or(no_place)?;
-        model.put(lane.lane, at, takes_it);
+        // A lane with one copy has two replicas while it moves, and needs no other in the place of this one.
+        if lane.replicas.len() <= 2 {
+            model.remove(lane.lane, broker);
+        } else {
+            let no_place = NoPlan::NoPlace { lane: lane.lane, broker };
+            let takes_it = model.best_target(lane.lane, Some(broker)).ok_or(no_place)?;
+            model.take_space(lane.lane, takes_it)?;
+            model.put(lane.lane, at, takes_it);
+        }
         steps.push(model.replace(lane.lane));
     }
     steps.push(remove);
@@ -114,16 +181,26 @@ pub fn plan_removal(
 ///     measured by the lanes' leaders. In an idle cluster, the preferred leaders are spread evenly instead.
 ///  3. New lanes: if there are fewer lanes than cores, each broker with a core that leads no lane gets one new lane per
 ///     shard.
+///  4. Disks: replicas move between the disks of each broker until these are about equally full.
 ///
 /// Dead and draining brokers keep their replicas and get no new ones.
 ///
 /// # Errors
-/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only steps of the second kind could be left.
+/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only steps of the second kind could be left, and
+/// [`NoPlan::SpaceNotKnown`] likewise for the fourth.
 pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
     let mut model = Model::of(status)?;
     let mut steps: Vec<Operation> =
         status.lanes.iter().filter_map(unfinished_reassignment).collect();
+    steps.extend(model.finish_moves_of_only_copies());
     while let Some((lane, from, to)) = model.next_replica_move() {
+        if model.lanes[&lane].replicas.len() == 1 {
+            model.add(lane, to)?;
+            steps.push(model.replace(lane));
+            steps.extend(model.keep_only(lane, to));
+            continue;
+        }
+        model.take_space(lane, to)?;
         let at = model.lanes[&lane].replicas.iter().position(|id| *id == from);
         let Some(at) = at else { break };
         if model.lanes[&lane].leader == Some(from) {
@@ -151,15 +228,22 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
     while let Some(broker) = model.next_broker_for_lanes() {
         steps.push(model.grow(broker));
     }
-    Ok(steps)
+    // Replicas that move to other brokers change the picture, so the disks are planned when those are done.
+    if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
 }
 
 /// A step that waits for the lane's current reassignment, if there is one.
 fn unfinished_reassignment(lane: &LaneStatus) -> Option<Operation> {
-    let is_changing =
-        !lane.before.is_empty() || lane.leader.is_some() && lane.moving_to == lane.leader;
-    let replicas = lane.replicas.iter().map(|it| it.broker).collect();
-    is_changing.then_some(Operation::Replace { lane: lane.lane, replicas })
+    let replicas = lane.replicas.iter().chain(&lane.adding).map(|it| it.broker).collect();
+    lane.is_reassigning().then_some(Operation::Replace { lane: lane.lane, replicas })
+}
+
+/// A step that cancels the lane's reassignment while its new replicas are still being copied.
+fn cancellation(lane: &LaneStatus) -> Operation {
+    Operation::Replace {
+        lane: lane.lane,
+        replicas: lane.replicas.iter().map(|it| it.broker).collect(),
+    }
 }
 
 /// State of the cluster after the steps planned so far.
@@ -169,6 +253,8 @@ struct Model {
     shards: BTreeMap<BrokerId, usize>,
     /// Brokers that may get replicas and leadership: alive and not draining.
     candidates: Vec<BrokerId>,
+    /// The disks of the brokers that have reported them.
+    disks: BTreeMap<BrokerId, Disks>,
 }
 
 struct Lane {
@@ -176,6 +262,8 @@ struct Lane {
     leader: Option<BrokerId>,
     /// Load on the leader, bytes per second. None: unknown.
     load: Option<u64>,
+    /// Size of a replica. 0 if unknown.
+    bytes: u64,
 }
 
 impl Model {
@@ -186,7 +274,10 @@ impl Model {
         let lane = |lane: &LaneStatus| {
             let replicas = lane.replicas.iter().map(|it| it.broker).collect();
             let load = lane.load.map(|load| load.load);
-            (lane.lane, Lane { replicas, leader: lane.leader, load })
+            (
+                lane.lane,
+                Lane { replicas, leader: lane.leader, load, bytes: lane.bytes().unwrap_or(0) },
+            )
         };
         let may_have =
             status.brokers.iter().filter(|it| it.is_alive == Some(true) && !it.is_draining);
@@ -195,6 +286,11 @@ impl Model {
             racks: status.brokers.iter().map(|it| (it.id, it.rack.clone())).collect(),
             shards: status.brokers.iter().map(|it| (it.id, usize::from(it.shards))).collect(),
             candidates: may_have.map(|it| it.id).collect(),
+            disks: status
+                .brokers
+                .iter()
+                .filter_map(|it| Some((it.id, disks::disks_of(status, it)?)))
+                .collect(),
         })
     }
 
@@ -217,19 +313,57 @@ impl Model {
     }
 
     /// Whether moving a replica from `leaves` to `comes` would put two replicas of the lane into one rack.
-    fn shares_rack(&self, lane: &Lane, source: BrokerId, target: BrokerId) -> bool {
+    fn shares_rack(&self, lane: &Lane, source: Option<BrokerId>, target: BrokerId) -> bool {
         let rack = |id| self.racks.get(&id).filter(|rack| !rack.is_empty());
-        let others = lane.replicas.iter().filter(|id| **id != source);
+        let others = lane.replicas.iter().filter(|id| Some(**id) != source);
         rack(target).is_some_and(|new| others.into_iter().any(|id| rack(*id) == Some(new)))
     }
 
-    fn best_target(&self, id: LaneId, source: BrokerId) -> Option<BrokerId> {
+    /// The best broker for a further replica of the lane, or for one that replaces the replica on `source`.
+    fn best_target(&self, id: LaneId, source: Option<BrokerId>) -> Option<BrokerId> {
         let lane = self.lanes.get(&id)?;
         let free = self.candidates.iter().filter(|place| !lane.replicas.contains(place));
         free.copied().min_by_key(|place| {
             let with_new = self.per_core(self.copies(*place) + 1, *place);
-            (self.shares_rack(lane, source, *place), with_new, *place)
+            let is_full = !self.has_room(lane, *place);
+            (
+                is_full,
+                self.shares_rack(lane, source, *place),
+                with_new,
+                self.follows(lane, *place),
+                *place,
+            )
         })
+    }
+
+    /// Number of lanes in which the broker follows the preferred leader of this one. If that leader fails, the broker may
+    /// have to take them all over.
+    fn follows(&self, lane: &Lane, broker: BrokerId) -> usize {
+        let of_leader =
+            self.lanes.values().filter(|other| other.replicas.first() == lane.replicas.first());
+        of_leader.filter(|other| other.replicas.contains(&broker)).count()
+    }
+
+    /// False if the broker is known to have no disk with room for the lane.
+    fn has_room(&self, lane: &Lane, broker: BrokerId) -> bool {
+        let fits = |disks: &Disks| {
+            disks.best_for(lane.bytes).is_some_and(|disk| disk.lacks(lane.bytes) == 0)
+        };
+        self.disks.get(&broker).is_none_or(fits)
+    }
+
+    /// Counts a new replica of the lane against the broker's disks.
+    fn take_space(&mut self, id: LaneId, broker: BrokerId) -> Result<(), NoPlan> {
+        let lane = &self.lanes[&id];
+        if !self.has_room(lane, broker) {
+            return Err(NoPlan::NoRoom { lane: id, broker });
+        }
+        if let Some(disks) = self.disks.get_mut(&broker)
+            && let Some(number) = disks.best_for(lane.bytes).map(|disk| disk.number)
+        {
+            disks.place(id, lane.bytes, number);
+        }
+        Ok(())
     }
 
     fn put(&mut self, id: LaneId, at: usize, broker: BrokerId) {
@@ -251,13 +385,12 @@ impl Model {
         Operation::Transfer { lane: id, to }
     }
 
-    /// A broker with a core that leads no lane, if there are fewer lanes than cores. None if lanes have a single
-    /// replica: new lanes would not relieve the existing ones.
+    /// A broker with a core that leads no lane, if there are fewer lanes than cores.
     fn next_broker_for_lanes(&self) -> Option<BrokerId> {
         let copies = self.replicas_per_lane();
         let shards = |id: &BrokerId| self.shards.get(id).copied().unwrap_or_default();
         let cores: usize = self.candidates.iter().map(shards).sum();
-        if copies < 2 || self.candidates.len() < copies || self.lanes.len() >= cores {
+        if copies == 0 || self.candidates.len() < copies || self.lanes.len() >= cores {
             return None;
         }
         self.candidates.iter().copied().find(|id| self.leads(*id) < shards(id))
@@ -273,10 +406,12 @@ impl Model {
         let mut last = self.lanes.keys().last().copied().unwrap_or(LaneId(0));
         for _ in 0..self.shards.get(&broker).copied().unwrap_or(1) {
             last = LaneId(last.0 + 1);
-            self.lanes
-                .insert(last, Lane { replicas: vec![broker], leader: Some(broker), load: None });
+            self.lanes.insert(
+                last,
+                Lane { replicas: vec![broker], leader: Some(broker), load: None, bytes: 0 },
+            );
             for _ in 1..copies {
-                let Some(next) = self.best_target(last, BrokerId(0)) else { break };
+                let Some(next) = self.best_target(last, None) else { break };
                 if let Some(lane) = self.lanes.get_mut(&last) {
                     lane.replicas.push(next);
                 }
@@ -303,17 +438,24 @@ impl Model {
         for from in fullest {
             for &to in emptiest.iter().take_while(|to| with_new(to) < now(&from)) {
                 let could = self.lanes.iter().filter(|(_, lane)| {
-                    let is_there = lane.replicas.len() > 1 && lane.replicas.contains(&from);
-                    let is_worse =
-                        self.shares_rack(lane, from, to) && !self.shares_rack(lane, from, from);
+                    let is_there = lane.replicas.contains(&from) && self.has_room(lane, to);
+                    let is_worse = self.shares_rack(lane, Some(from), to)
+                        && !self.shares_rack(lane, Some(from), from);
                     is_there && !lane.replicas.contains(&to) && !is_worse
                 });
                 let has_successor = |id: &LaneId, lane: &Lane| {
-                    lane.leader != Some(from) || self.next_leader(*id, from).is_some()
+                    lane.replicas.len() == 1
+                        || lane.leader != Some(from)
+                        || self.next_leader(*id, from).is_some()
                 };
                 let best =
                     could.filter(|(id, lane)| has_successor(id, lane)).min_by_key(|(id, lane)| {
-                        (lane.leader == Some(from), lane.replicas.first() == Some(&from), **id)
+                        (
+                            lane.leader == Some(from),
+                            lane.replicas.first() == Some(&from),
+                            self.follows(lane, to),
+                            **id,
+                        )
                     });
                 if let Some((lane, _)) = best {
                     return Some((*lane, from, to));

@@ -29,6 +29,8 @@ pub(super) struct Addresses {
     resolve_at: Monotonic,
     /// Cause of the last failure of each address that has not answered since.
     failed: BTreeMap<SocketAddr, String>,
+    /// The addresses whose broker has answered, and asked the client to try again.
+    not_ready: BTreeSet<SocketAddr>,
     /// Addresses at which a broker has ever answered.
     answered: BTreeSet<SocketAddr>,
 }
@@ -65,6 +67,7 @@ impl Addresses {
             resolve_not_before: Monotonic(0),
             resolve_at: Monotonic(0),
             failed: BTreeMap::new(),
+            not_ready: BTreeSet::new(),
             answered: BTreeSet::new(),
         }
     }
@@ -87,9 +90,15 @@ impl Addresses {
         self.answered.is_empty() && self.bootstrap.iter().all(|it| self.failed.contains_key(it))
     }
 
-    /// Whether another bootstrap address has not failed so far.
+    /// Whether another bootstrap address has not failed so far, or only because its broker was not ready.
     pub(super) fn has_untried_beside(&self, address: SocketAddr) -> bool {
-        self.bootstrap.iter().any(|other| *other != address && !self.failed.contains_key(other))
+        let may_answer = |other| !self.failed.contains_key(other) || self.not_ready.contains(other);
+        self.bootstrap.iter().any(|other| *other != address && may_answer(other))
+    }
+
+    /// The last failure of this address was a refusal that will pass.
+    pub(super) fn on_not_ready(&mut self, address: SocketAddr) {
+        self.not_ready.extend(self.bootstrap.contains(&address).then_some(address));
     }
 
     /// Brings the next lookup forward, since a broker may have moved.
@@ -169,7 +178,8 @@ impl Context {
 
     /// Remembers why an address has failed, for errors.
     pub(super) fn note_failure(&mut self, address: SocketAddr, cause: &str) {
-        let Addresses { failed, bootstrap, .. } = &mut self.addresses;
+        let Addresses { failed, not_ready, bootstrap, .. } = &mut self.addresses;
+        not_ready.remove(&address);
         failed.insert(address, cause.to_owned());
         failed.retain(|it, _| bootstrap.contains(it) || self.cluster.advertiser_of(*it).is_some());
     }

@@ -16,8 +16,8 @@ use crate::{Error, Offset, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    ClusterStatus, DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status,
-    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+    DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
 };
 use request::{Answer, read_answer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -298,7 +298,7 @@ impl Context {
                 out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
             }
             AdminRequest::Health => Health.encode(correlation, out),
-            AdminRequest::Cluster => ClusterStatus.encode(correlation, out),
+            AdminRequest::Cluster(page) => page.encode(correlation, out),
             AdminRequest::Operate { operation, check_only } => {
                 let (operation, check_only) = (operation.clone(), *check_only);
                 Operate { operation, check_only, timeout_ms }.encode(correlation, out);

@@ -13,7 +13,7 @@ use super::request_table::ControlRequest;
 use super::time::{MILLIS, Monotonic};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
+use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
 use corelog_protocol::message::{BrokerPlace, Brokers, TopicInfo};
 
 /// Stands for the broker that answers at the bootstrap addresses, before its id is known.
@@ -103,10 +103,14 @@ impl Context {
     /// Updates the list of brokers from an answer on this connection. Returns false if the answer is unusable: it has
     /// no list although the cluster is known, so it comes from another installation or predates the cluster.
     pub(super) fn update_brokers(&mut self, connection: usize, info: &TopicInfo) -> bool {
-        let Self { connections, cluster, .. } = self;
+        let Self { connections, cluster, topics, .. } = self;
         cluster.no_quorum_at = None;
         if info.brokers.places.is_empty() {
             return !cluster.is_known();
+        }
+        if !cluster.is_known() {
+            // A broker that was alone has reported the epochs of its logs. Those of the cluster begin lower.
+            topics.partitions.iter_mut().for_each(|partition| partition.epoch = Epoch(0));
         }
         if cluster.id.is_none() {
             cluster.id = connections[connection].link.as_ref().and_then(|link| link.cluster);

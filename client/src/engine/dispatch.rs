@@ -297,6 +297,11 @@ impl<T> Engine<T> {
         tracing::warn!(?address, %code, %message, "the broker rejected the connection");
         let not_before = self.context.now.after(self.context.hint_nanos(&refusal));
         self.context.note_link_failure(connection, &refusal.message);
+        if let Some(link) =
+            self.context.connections[connection].link.as_ref().filter(|_| code.may_retry())
+        {
+            self.context.addresses.on_not_ready(link.address);
+        }
         if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
             self.fail_connection(connection, Error::Refused(refusal), effects);
         } else {

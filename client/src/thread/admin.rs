@@ -5,7 +5,9 @@ use crate::access::{
     AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Membership, Principal, Quota,
     QuotaKind, Rule, UserInfo,
 };
-use crate::cluster::{ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, standing};
+use crate::cluster::{
+    ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, bytes_left, standing,
+};
 use crate::engine::{PartitionOffsets, Position};
 use crate::group::RankedGroup;
 use crate::group::{
@@ -126,7 +128,7 @@ impl Admin {
     }
 
     /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a
-    /// canceled operation again, for at most `patience`. Calls `on_status` with each status until the operation is done.
+    /// canceled operation again, until it has made no progress for `patience`. Calls `on_status` with each status until the operation is done.
     ///
     /// # Errors
     /// [`Error::FailedPrecondition`] names the precondition that failed all the time. [`Error::Unfinished`] lists the
@@ -139,9 +141,14 @@ impl Admin {
         mut on_status: impl FnMut(&ClusterStatusReply, &Standing),
     ) -> Result<ClusterStatusReply, Error> {
         const POLL: Duration = Duration::from_millis(100);
-        let until = Instant::now() + patience;
-        let may_be_taken_back =
-            matches!(operation, Operation::Transfer { .. } | Operation::Replace { .. });
+        // A broker that cancels an operation so often will go on doing so.
+        const ATTEMPTS_MAX: u32 = 20;
+        let mut until = Instant::now() + patience;
+        let may_be_taken_back = matches!(
+            operation,
+            Operation::Transfer { .. } | Operation::Replace { .. } | Operation::MoveReplica { .. }
+        );
+        let (mut attempts, mut bytes_before) = (0, 0);
         let mut left = None;
         loop {
             let version = match self.operate(operation) {
@@ -169,10 +176,17 @@ impl Admin {
                     (Some(status), Some(Standing::Done)) => return Ok(status),
                     (Some(status), Some(standing)) => {
                         on_status(&status, &standing);
+                        let bytes = bytes_left(operation, &status);
+                        if bytes < std::mem::replace(&mut bytes_before, bytes) {
+                            until = Instant::now() + patience;
+                        }
+                        attempts += u32::from(standing == Standing::Canceled);
                         match standing {
                             Standing::InProgress { lanes } => left = Some(lanes),
-                            Standing::Canceled if !may_be_taken_back => {
-                                // A later operation has reversed this one.
+                            Standing::Canceled
+                                if !may_be_taken_back || attempts == ATTEMPTS_MAX =>
+                            {
+                                // A later operation has reversed this one, or it cannot succeed.
                                 return Err(Error::Unfinished { lanes: Vec::new() });
                             }
                             Standing::Canceled if Instant::now() < until => break,
@@ -191,7 +205,7 @@ impl Admin {
 
     /// Executes a plan: carries out its first step, computes the plan anew from the new status, and repeats that until
     /// no step is left. A step that is in progress already is waited for, so an interrupted plan continues. Each step
-    /// may take `patience`. A failed precondition is retried for 3 s.
+    /// may go without progress for `patience`. A failed precondition is retried for 3 s.
     ///
     /// Calls `on_progress` before each step, and with each status while the step is in progress.
     ///
@@ -209,6 +223,7 @@ impl Admin {
         let mut first: Option<Operation> = None;
         let mut since = Instant::now();
         let mut failing_since: Option<Instant> = None;
+        let mut bytes_before = 0;
         // Newest metadata version seen. Another broker may return an older status.
         let mut version = 0;
         loop {
@@ -232,8 +247,9 @@ impl Admin {
             }
             let steps = match plan(&status) {
                 Ok(steps) => steps,
-                Err(NoPlan::ControllerUnreachable | NoPlan::LoadNotKnown { .. })
-                    if since.elapsed() < patience =>
+                Err(why)
+                    if since.elapsed() < patience
+                        && (why.is_temporary() || first.is_some() && waits_for_broker(why)) =>
                 {
                     thread::sleep(POLL);
                     continue;
@@ -245,6 +261,10 @@ impl Admin {
                 first = Some(step.clone());
                 since = Instant::now();
                 failing_since = None;
+            }
+            let bytes = bytes_left(step, &status);
+            if bytes < std::mem::replace(&mut bytes_before, bytes) {
+                since = Instant::now();
             }
             let left = patience.saturating_sub(since.elapsed());
             let now = standing(step, &status);
@@ -262,7 +282,7 @@ impl Admin {
             match done {
                 Ok(after) => {
                     version = version.max(after.version);
-                    failing_since = None;
+                    (failing_since, since) = (None, Instant::now());
                 }
                 // Possible reasons are a new leader or a dead target. The next plan may have another step.
                 Err(Error::FailedPrecondition(reason)) => {
@@ -278,4 +298,9 @@ impl Admin {
             }
         }
     }
+}
+
+/// Whether a plan that has begun can go on when a broker is back.
+fn waits_for_broker(why: NoPlan) -> bool {
+    matches!(why, NoPlan::TooFewBrokers { .. } | NoPlan::OnlyCopy { .. })
 }

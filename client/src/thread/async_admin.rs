@@ -1,6 +1,9 @@
 //! Admin requests as futures. `admin.rs` has their blocking forms, `group_admin.rs` those about groups.
 
 use super::{Completion, Inner};
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::ClusterStatus;
+
 use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
 use crate::{
@@ -288,7 +291,23 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn cluster(&self) -> Result<ClusterStatusReply, Error> {
-        match self.ask(AdminRequest::Cluster).await? {
+        let mut status = self.cluster_page(LaneId(0)).await?;
+        while status.has_more_lanes {
+            let last = status.lanes.last().ok_or(WRONG_KIND)?.lane;
+            let page = self.cluster_page(last).await?;
+            if page.lanes.first().is_none_or(|first| first.lane <= last) {
+                return Err(WRONG_KIND);
+            }
+            // Each lane is then at least as new as the version says.
+            status.version = status.version.min(page.version);
+            status.has_more_lanes = page.has_more_lanes;
+            status.lanes.extend(page.lanes);
+        }
+        Ok(status)
+    }
+
+    async fn cluster_page(&self, lanes_after: LaneId) -> Result<ClusterStatusReply, Error> {
+        match self.ask(AdminRequest::Cluster(ClusterStatus { lanes_after })).await? {
             AdminReply::Cluster(status) => Ok(status),
             _ => Err(WRONG_KIND),
         }

@@ -19,6 +19,7 @@ impl<'a> ::flatbuffers::Follow<'a> for ClusterStatus<'a> {
 }
 
 impl<'a> ClusterStatus<'a> {
+  pub const VT_LANES_AFTER: ::flatbuffers::VOffsetT = 4;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -27,12 +28,21 @@ impl<'a> ClusterStatus<'a> {
   #[allow(unused_mut)]
   pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
     _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    _args: &'args ClusterStatusArgs
+    args: &'args ClusterStatusArgs
   ) -> ::flatbuffers::WIPOffset<ClusterStatus<'bldr>> {
     let mut builder = ClusterStatusBuilder::new(_fbb);
+    builder.add_lanes_after(args.lanes_after);
     builder.finish()
   }
 
+
+  #[inline]
+  pub fn lanes_after(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClusterStatus::VT_LANES_AFTER, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatus<'_> {
@@ -41,16 +51,19 @@ impl ::flatbuffers::Verifiable for ClusterStatus<'_> {
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
+     .visit_field::<u32>("lanes_after", Self::VT_LANES_AFTER, false)?
      .finish();
     Ok(())
   }
 }
 pub struct ClusterStatusArgs {
+    pub lanes_after: u32,
 }
 impl<'a> Default for ClusterStatusArgs {
   #[inline]
   fn default() -> Self {
     ClusterStatusArgs {
+      lanes_after: 0,
     }
   }
 }
@@ -60,6 +73,10 @@ pub struct ClusterStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
   start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_lanes_after(&mut self, lanes_after: u32) {
+    self.fbb_.push_slot::<u32>(ClusterStatus::VT_LANES_AFTER, lanes_after, 0);
+  }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
@@ -78,6 +95,137 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusBuilder<'a, 'b, 
 impl ::core::fmt::Debug for ClusterStatus<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ClusterStatus");
+      ds.field("lanes_after", &self.lanes_after());
+      ds.finish()
+  }
+}
+pub enum DiskStatusOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct DiskStatus<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DiskStatus<'a> {
+  type Inner = DiskStatus<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DiskStatus<'a> {
+  pub const VT_DISK: ::flatbuffers::VOffsetT = 4;
+  pub const VT_FREE_BYTES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_HAS_FAILED: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DiskStatus { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DiskStatusArgs
+  ) -> ::flatbuffers::WIPOffset<DiskStatus<'bldr>> {
+    let mut builder = DiskStatusBuilder::new(_fbb);
+    if let Some(x) = args.free_bytes { builder.add_free_bytes(x); }
+    builder.add_disk(args.disk);
+    builder.add_has_failed(args.has_failed);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn disk(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(DiskStatus::VT_DISK, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn free_bytes(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(DiskStatus::VT_FREE_BYTES, None)}
+  }
+  #[inline]
+  pub fn has_failed(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(DiskStatus::VT_HAS_FAILED, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DiskStatus<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u16>("disk", Self::VT_DISK, false)?
+     .visit_field::<u64>("free_bytes", Self::VT_FREE_BYTES, false)?
+     .visit_field::<bool>("has_failed", Self::VT_HAS_FAILED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DiskStatusArgs {
+    pub disk: u16,
+    pub free_bytes: Option<u64>,
+    pub has_failed: bool,
+}
+impl<'a> Default for DiskStatusArgs {
+  #[inline]
+  fn default() -> Self {
+    DiskStatusArgs {
+      disk: 0,
+      free_bytes: None,
+      has_failed: false,
+    }
+  }
+}
+
+pub struct DiskStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DiskStatusBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_disk(&mut self, disk: u16) {
+    self.fbb_.push_slot::<u16>(DiskStatus::VT_DISK, disk, 0);
+  }
+  #[inline]
+  pub fn add_free_bytes(&mut self, free_bytes: u64) {
+    self.fbb_.push_slot_always::<u64>(DiskStatus::VT_FREE_BYTES, free_bytes);
+  }
+  #[inline]
+  pub fn add_has_failed(&mut self, has_failed: bool) {
+    self.fbb_.push_slot::<bool>(DiskStatus::VT_HAS_FAILED, has_failed, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DiskStatusBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DiskStatusBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DiskStatus<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DiskStatus<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DiskStatus");
+      ds.field("disk", &self.disk());
+      ds.field("free_bytes", &self.free_bytes());
+      ds.field("has_failed", &self.has_failed());
       ds.finish()
   }
 }
@@ -105,6 +253,8 @@ impl<'a> BrokerStatus<'a> {
   pub const VT_IS_ALIVE: ::flatbuffers::VOffsetT = 14;
   pub const VT_IS_DRAINING: ::flatbuffers::VOffsetT = 16;
   pub const VT_KAFKA: ::flatbuffers::VOffsetT = 18;
+  pub const VT_DISKS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -117,10 +267,12 @@ impl<'a> BrokerStatus<'a> {
   ) -> ::flatbuffers::WIPOffset<BrokerStatus<'bldr>> {
     let mut builder = BrokerStatusBuilder::new(_fbb);
     builder.add_incarnation(args.incarnation);
+    if let Some(x) = args.disks { builder.add_disks(x); }
     if let Some(x) = args.kafka { builder.add_kafka(x); }
     if let Some(x) = args.rack { builder.add_rack(x); }
     if let Some(x) = args.address { builder.add_address(x); }
     builder.add_id(args.id);
+    builder.add_cluster_version(args.cluster_version);
     builder.add_shards(args.shards);
     builder.add_is_draining(args.is_draining);
     if let Some(x) = args.is_alive { builder.add_is_alive(x); }
@@ -184,6 +336,20 @@ impl<'a> BrokerStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_KAFKA, None)}
   }
+  #[inline]
+  pub fn disks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>(BrokerStatus::VT_DISKS, None)}
+  }
+  #[inline]
+  pub fn cluster_version(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(BrokerStatus::VT_CLUSTER_VERSION, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
@@ -200,6 +366,8 @@ impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
      .visit_field::<bool>("is_alive", Self::VT_IS_ALIVE, false)?
      .visit_field::<bool>("is_draining", Self::VT_IS_DRAINING, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kafka", Self::VT_KAFKA, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>("disks", Self::VT_DISKS, false)?
+     .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
      .finish();
     Ok(())
   }
@@ -213,6 +381,8 @@ pub struct BrokerStatusArgs<'a> {
     pub is_alive: Option<bool>,
     pub is_draining: bool,
     pub kafka: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub disks: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus<'a>>>>>,
+    pub cluster_version: u16,
 }
 impl<'a> Default for BrokerStatusArgs<'a> {
   #[inline]
@@ -226,6 +396,8 @@ impl<'a> Default for BrokerStatusArgs<'a> {
       is_alive: None,
       is_draining: false,
       kafka: None,
+      disks: None,
+      cluster_version: 0,
     }
   }
 }
@@ -268,6 +440,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BrokerStatusBuilder<'a, 'b, A
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_KAFKA, kafka);
   }
   #[inline]
+  pub fn add_disks(&mut self, disks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DiskStatus<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_DISKS, disks);
+  }
+  #[inline]
+  pub fn add_cluster_version(&mut self, cluster_version: u16) {
+    self.fbb_.push_slot::<u16>(BrokerStatus::VT_CLUSTER_VERSION, cluster_version, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     BrokerStatusBuilder {
@@ -293,6 +473,8 @@ impl ::core::fmt::Debug for BrokerStatus<'_> {
       ds.field("is_alive", &self.is_alive());
       ds.field("is_draining", &self.is_draining());
       ds.field("kafka", &self.kafka());
+      ds.field("disks", &self.disks());
+      ds.field("cluster_version", &self.cluster_version());
       ds.finish()
   }
 }
@@ -315,6 +497,11 @@ impl<'a> ReplicaStatus<'a> {
   pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
   pub const VT_BEHIND: ::flatbuffers::VOffsetT = 6;
   pub const VT_IS_CAUGHT_UP: ::flatbuffers::VOffsetT = 8;
+  pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
+  pub const VT_BYTES: ::flatbuffers::VOffsetT = 12;
+  pub const VT_MOVING_TO_DISK: ::flatbuffers::VOffsetT = 14;
+  pub const VT_MOVED_BYTES: ::flatbuffers::VOffsetT = 16;
+  pub const VT_ERASING_BYTES: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -326,8 +513,13 @@ impl<'a> ReplicaStatus<'a> {
     args: &'args ReplicaStatusArgs
   ) -> ::flatbuffers::WIPOffset<ReplicaStatus<'bldr>> {
     let mut builder = ReplicaStatusBuilder::new(_fbb);
+    if let Some(x) = args.erasing_bytes { builder.add_erasing_bytes(x); }
+    builder.add_moved_bytes(args.moved_bytes);
+    if let Some(x) = args.bytes { builder.add_bytes(x); }
     if let Some(x) = args.behind { builder.add_behind(x); }
     builder.add_broker(args.broker);
+    if let Some(x) = args.moving_to_disk { builder.add_moving_to_disk(x); }
+    builder.add_disk(args.disk);
     builder.add_is_caught_up(args.is_caught_up);
     builder.finish()
   }
@@ -354,6 +546,41 @@ impl<'a> ReplicaStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn disk(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(ReplicaStatus::VT_DISK, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_BYTES, None)}
+  }
+  #[inline]
+  pub fn moving_to_disk(&self) -> Option<u16> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, None)}
+  }
+  #[inline]
+  pub fn moved_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_MOVED_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn erasing_bytes(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_ERASING_BYTES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ReplicaStatus<'_> {
@@ -365,6 +592,11 @@ impl ::flatbuffers::Verifiable for ReplicaStatus<'_> {
      .visit_field::<u32>("broker", Self::VT_BROKER, false)?
      .visit_field::<u64>("behind", Self::VT_BEHIND, false)?
      .visit_field::<bool>("is_caught_up", Self::VT_IS_CAUGHT_UP, false)?
+     .visit_field::<u16>("disk", Self::VT_DISK, false)?
+     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+     .visit_field::<u16>("moving_to_disk", Self::VT_MOVING_TO_DISK, false)?
+     .visit_field::<u64>("moved_bytes", Self::VT_MOVED_BYTES, false)?
+     .visit_field::<u64>("erasing_bytes", Self::VT_ERASING_BYTES, false)?
      .finish();
     Ok(())
   }
@@ -373,6 +605,11 @@ pub struct ReplicaStatusArgs {
     pub broker: u32,
     pub behind: Option<u64>,
     pub is_caught_up: bool,
+    pub disk: u16,
+    pub bytes: Option<u64>,
+    pub moving_to_disk: Option<u16>,
+    pub moved_bytes: u64,
+    pub erasing_bytes: Option<u64>,
 }
 impl<'a> Default for ReplicaStatusArgs {
   #[inline]
@@ -381,6 +618,11 @@ impl<'a> Default for ReplicaStatusArgs {
       broker: 0,
       behind: None,
       is_caught_up: false,
+      disk: 0,
+      bytes: None,
+      moving_to_disk: None,
+      moved_bytes: 0,
+      erasing_bytes: None,
     }
   }
 }
@@ -403,6 +645,26 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReplicaStatusBuilder<'a, 'b, 
     self.fbb_.push_slot::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, is_caught_up, false);
   }
   #[inline]
+  pub fn add_disk(&mut self, disk: u16) {
+    self.fbb_.push_slot::<u16>(ReplicaStatus::VT_DISK, disk, 0);
+  }
+  #[inline]
+  pub fn add_bytes(&mut self, bytes: u64) {
+    self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_BYTES, bytes);
+  }
+  #[inline]
+  pub fn add_moving_to_disk(&mut self, moving_to_disk: u16) {
+    self.fbb_.push_slot_always::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, moving_to_disk);
+  }
+  #[inline]
+  pub fn add_moved_bytes(&mut self, moved_bytes: u64) {
+    self.fbb_.push_slot::<u64>(ReplicaStatus::VT_MOVED_BYTES, moved_bytes, 0);
+  }
+  #[inline]
+  pub fn add_erasing_bytes(&mut self, erasing_bytes: u64) {
+    self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_ERASING_BYTES, erasing_bytes);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReplicaStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ReplicaStatusBuilder {
@@ -423,6 +685,11 @@ impl ::core::fmt::Debug for ReplicaStatus<'_> {
       ds.field("broker", &self.broker());
       ds.field("behind", &self.behind());
       ds.field("is_caught_up", &self.is_caught_up());
+      ds.field("disk", &self.disk());
+      ds.field("bytes", &self.bytes());
+      ds.field("moving_to_disk", &self.moving_to_disk());
+      ds.field("moved_bytes", &self.moved_bytes());
+      ds.field("erasing_bytes", &self.erasing_bytes());
       ds.finish()
   }
 }
@@ -614,6 +881,8 @@ impl<'a> LaneStatus<'a> {
   pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
   pub const VT_BEFORE: ::flatbuffers::VOffsetT = 16;
   pub const VT_LOAD: ::flatbuffers::VOffsetT = 18;
+  pub const VT_ADDING: ::flatbuffers::VOffsetT = 20;
+  pub const VT_IS_ERASING: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -626,12 +895,14 @@ impl<'a> LaneStatus<'a> {
   ) -> ::flatbuffers::WIPOffset<LaneStatus<'bldr>> {
     let mut builder = LaneStatusBuilder::new(_fbb);
     builder.add_epoch(args.epoch);
+    if let Some(x) = args.adding { builder.add_adding(x); }
     if let Some(x) = args.load { builder.add_load(x); }
     if let Some(x) = args.before { builder.add_before(x); }
     if let Some(x) = args.replicas { builder.add_replicas(x); }
     builder.add_moving_to(args.moving_to);
     builder.add_leader(args.leader);
     builder.add_lane(args.lane);
+    builder.add_is_erasing(args.is_erasing);
     builder.add_is_serving(args.is_serving);
     builder.finish()
   }
@@ -693,6 +964,20 @@ impl<'a> LaneStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneLoad>>(LaneStatus::VT_LOAD, None)}
   }
+  #[inline]
+  pub fn adding(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>(LaneStatus::VT_ADDING, None)}
+  }
+  #[inline]
+  pub fn is_erasing(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_ERASING, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for LaneStatus<'_> {
@@ -709,6 +994,8 @@ impl ::flatbuffers::Verifiable for LaneStatus<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("replicas", Self::VT_REPLICAS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("before", Self::VT_BEFORE, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<LaneLoad>>("load", Self::VT_LOAD, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("adding", Self::VT_ADDING, false)?
+     .visit_field::<bool>("is_erasing", Self::VT_IS_ERASING, false)?
      .finish();
     Ok(())
   }
@@ -722,6 +1009,8 @@ pub struct LaneStatusArgs<'a> {
     pub replicas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>>>,
     pub before: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub load: Option<::flatbuffers::WIPOffset<LaneLoad<'a>>>,
+    pub adding: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>>>,
+    pub is_erasing: bool,
 }
 impl<'a> Default for LaneStatusArgs<'a> {
   #[inline]
@@ -735,6 +1024,8 @@ impl<'a> Default for LaneStatusArgs<'a> {
       replicas: None,
       before: None,
       load: None,
+      adding: None,
+      is_erasing: false,
     }
   }
 }
@@ -777,6 +1068,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LaneStatusBuilder<'a, 'b, A> 
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneLoad>>(LaneStatus::VT_LOAD, load);
   }
   #[inline]
+  pub fn add_adding(&mut self, adding: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ReplicaStatus<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_ADDING, adding);
+  }
+  #[inline]
+  pub fn add_is_erasing(&mut self, is_erasing: bool) {
+    self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_ERASING, is_erasing, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     LaneStatusBuilder {
@@ -802,6 +1101,8 @@ impl ::core::fmt::Debug for LaneStatus<'_> {
       ds.field("replicas", &self.replicas());
       ds.field("before", &self.before());
       ds.field("load", &self.load());
+      ds.field("adding", &self.adding());
+      ds.field("is_erasing", &self.is_erasing());
       ds.finish()
   }
 }
@@ -828,6 +1129,10 @@ impl<'a> ClusterStatusReply<'a> {
   pub const VT_LANES: ::flatbuffers::VOffsetT = 12;
   pub const VT_VOTERS: ::flatbuffers::VOffsetT = 14;
   pub const VT_LEARNERS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_HAS_MORE_LANES: ::flatbuffers::VOffsetT = 18;
+  pub const VT_REPLICAS_WANTED: ::flatbuffers::VOffsetT = 20;
+  pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 22;
+  pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -839,6 +1144,7 @@ impl<'a> ClusterStatusReply<'a> {
     args: &'args ClusterStatusReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'bldr>> {
     let mut builder = ClusterStatusReplyBuilder::new(_fbb);
+    builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
     builder.add_version(args.version);
     if let Some(x) = args.learners { builder.add_learners(x); }
     if let Some(x) = args.voters { builder.add_voters(x); }
@@ -846,6 +1152,9 @@ impl<'a> ClusterStatusReply<'a> {
     if let Some(x) = args.brokers { builder.add_brokers(x); }
     builder.add_metadata_leader(args.metadata_leader);
     builder.add_me(args.me);
+    builder.add_cluster_version(args.cluster_version);
+    builder.add_replicas_wanted(args.replicas_wanted);
+    builder.add_has_more_lanes(args.has_more_lanes);
     builder.finish()
   }
 
@@ -899,6 +1208,34 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterStatusReply::VT_LEARNERS, None)}
   }
+  #[inline]
+  pub fn has_more_lanes(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn replicas_wanted(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn copy_bytes_per_second(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn cluster_version(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
@@ -914,6 +1251,10 @@ impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<LaneStatus>>>>("lanes", Self::VT_LANES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("voters", Self::VT_VOTERS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("learners", Self::VT_LEARNERS, false)?
+     .visit_field::<bool>("has_more_lanes", Self::VT_HAS_MORE_LANES, false)?
+     .visit_field::<u8>("replicas_wanted", Self::VT_REPLICAS_WANTED, false)?
+     .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
+     .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
      .finish();
     Ok(())
   }
@@ -926,6 +1267,10 @@ pub struct ClusterStatusReplyArgs<'a> {
     pub lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<LaneStatus<'a>>>>>,
     pub voters: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub learners: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub has_more_lanes: bool,
+    pub replicas_wanted: u8,
+    pub copy_bytes_per_second: u64,
+    pub cluster_version: u16,
 }
 impl<'a> Default for ClusterStatusReplyArgs<'a> {
   #[inline]
@@ -938,6 +1283,10 @@ impl<'a> Default for ClusterStatusReplyArgs<'a> {
       lanes: None,
       voters: None,
       learners: None,
+      has_more_lanes: false,
+      replicas_wanted: 0,
+      copy_bytes_per_second: 0,
+      cluster_version: 0,
     }
   }
 }
@@ -976,6 +1325,22 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusReplyBuilder<'a,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_LEARNERS, learners);
   }
   #[inline]
+  pub fn add_has_more_lanes(&mut self, has_more_lanes: bool) {
+    self.fbb_.push_slot::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, has_more_lanes, false);
+  }
+  #[inline]
+  pub fn add_replicas_wanted(&mut self, replicas_wanted: u8) {
+    self.fbb_.push_slot::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, replicas_wanted, 0);
+  }
+  #[inline]
+  pub fn add_copy_bytes_per_second(&mut self, copy_bytes_per_second: u64) {
+    self.fbb_.push_slot::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, copy_bytes_per_second, 0);
+  }
+  #[inline]
+  pub fn add_cluster_version(&mut self, cluster_version: u16) {
+    self.fbb_.push_slot::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, cluster_version, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterStatusReplyBuilder {
@@ -1000,6 +1365,10 @@ impl ::core::fmt::Debug for ClusterStatusReply<'_> {
       ds.field("lanes", &self.lanes());
       ds.field("voters", &self.voters());
       ds.field("learners", &self.learners());
+      ds.field("has_more_lanes", &self.has_more_lanes());
+      ds.field("replicas_wanted", &self.replicas_wanted());
+      ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
+      ds.field("cluster_version", &self.cluster_version());
       ds.finish()
   }
 }
@@ -1025,6 +1394,8 @@ impl<'a> Operate<'a> {
   pub const VT_CHECK_ONLY: ::flatbuffers::VOffsetT = 10;
   pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
   pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_VALUE: ::flatbuffers::VOffsetT = 16;
+  pub const VT_LANES: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1036,6 +1407,8 @@ impl<'a> Operate<'a> {
     args: &'args OperateArgs<'args>
   ) -> ::flatbuffers::WIPOffset<Operate<'bldr>> {
     let mut builder = OperateBuilder::new(_fbb);
+    builder.add_value(args.value);
+    if let Some(x) = args.lanes { builder.add_lanes(x); }
     if let Some(x) = args.replicas { builder.add_replicas(x); }
     builder.add_timeout_ms(args.timeout_ms);
     builder.add_broker(args.broker);
@@ -1088,6 +1461,20 @@ impl<'a> Operate<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_REPLICAS, None)}
   }
+  #[inline]
+  pub fn value(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(Operate::VT_VALUE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_LANES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Operate<'_> {
@@ -1102,6 +1489,8 @@ impl ::flatbuffers::Verifiable for Operate<'_> {
      .visit_field::<bool>("check_only", Self::VT_CHECK_ONLY, false)?
      .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("replicas", Self::VT_REPLICAS, false)?
+     .visit_field::<u64>("value", Self::VT_VALUE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
      .finish();
     Ok(())
   }
@@ -1113,6 +1502,8 @@ pub struct OperateArgs<'a> {
     pub check_only: bool,
     pub timeout_ms: u32,
     pub replicas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub value: u64,
+    pub lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
 impl<'a> Default for OperateArgs<'a> {
   #[inline]
@@ -1124,6 +1515,8 @@ impl<'a> Default for OperateArgs<'a> {
       check_only: false,
       timeout_ms: 0,
       replicas: None,
+      value: 0,
+      lanes: None,
     }
   }
 }
@@ -1158,6 +1551,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_REPLICAS, replicas);
   }
   #[inline]
+  pub fn add_value(&mut self, value: u64) {
+    self.fbb_.push_slot::<u64>(Operate::VT_VALUE, value, 0);
+  }
+  #[inline]
+  pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_LANES, lanes);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     OperateBuilder {
@@ -1181,6 +1582,8 @@ impl ::core::fmt::Debug for Operate<'_> {
       ds.field("check_only", &self.check_only());
       ds.field("timeout_ms", &self.timeout_ms());
       ds.field("replicas", &self.replicas());
+      ds.field("value", &self.value());
+      ds.field("lanes", &self.lanes());
       ds.finish()
   }
 }

@@ -788,6 +788,119 @@ impl ::core::fmt::Debug for Space<'_> {
       ds.finish()
   }
 }
+pub enum DirectoryFilesOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct DirectoryFiles<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DirectoryFiles<'a> {
+  type Inner = DirectoryFiles<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DirectoryFiles<'a> {
+  pub const VT_PATH: ::flatbuffers::VOffsetT = 4;
+  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DirectoryFiles { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DirectoryFilesArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<DirectoryFiles<'bldr>> {
+    let mut builder = DirectoryFilesBuilder::new(_fbb);
+    builder.add_bytes(args.bytes);
+    if let Some(x) = args.path { builder.add_path(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn path(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DirectoryFiles::VT_PATH, None)}
+  }
+  #[inline]
+  pub fn bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(DirectoryFiles::VT_BYTES, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DirectoryFiles<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("path", Self::VT_PATH, false)?
+     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DirectoryFilesArgs<'a> {
+    pub path: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub bytes: u64,
+}
+impl<'a> Default for DirectoryFilesArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    DirectoryFilesArgs {
+      path: None,
+      bytes: 0,
+    }
+  }
+}
+
+pub struct DirectoryFilesBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DirectoryFilesBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_path(&mut self, path: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DirectoryFiles::VT_PATH, path);
+  }
+  #[inline]
+  pub fn add_bytes(&mut self, bytes: u64) {
+    self.fbb_.push_slot::<u64>(DirectoryFiles::VT_BYTES, bytes, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DirectoryFilesBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DirectoryFilesBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DirectoryFiles<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DirectoryFiles<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DirectoryFiles");
+      ds.field("path", &self.path());
+      ds.field("bytes", &self.bytes());
+      ds.finish()
+  }
+}
 pub enum SpaceReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -808,6 +921,7 @@ impl<'a> SpaceReply<'a> {
   pub const VT_DIRECTORIES: ::flatbuffers::VOffsetT = 6;
   pub const VT_TOPICS: ::flatbuffers::VOffsetT = 8;
   pub const VT_TOPICS_NEXT: ::flatbuffers::VOffsetT = 10;
+  pub const VT_FILES: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -819,6 +933,7 @@ impl<'a> SpaceReply<'a> {
     args: &'args SpaceReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<SpaceReply<'bldr>> {
     let mut builder = SpaceReplyBuilder::new(_fbb);
+    if let Some(x) = args.files { builder.add_files(x); }
     if let Some(x) = args.topics_next { builder.add_topics_next(x); }
     if let Some(x) = args.topics { builder.add_topics(x); }
     if let Some(x) = args.directories { builder.add_directories(x); }
@@ -855,6 +970,13 @@ impl<'a> SpaceReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(SpaceReply::VT_TOPICS_NEXT, None)}
   }
+  #[inline]
+  pub fn files(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>(SpaceReply::VT_FILES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for SpaceReply<'_> {
@@ -867,6 +989,7 @@ impl ::flatbuffers::Verifiable for SpaceReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, DirectorySpace>>>("directories", Self::VT_DIRECTORIES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, TopicSpace>>>("topics", Self::VT_TOPICS, false)?
      .visit_field::<u32>("topics_next", Self::VT_TOPICS_NEXT, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>("files", Self::VT_FILES, false)?
      .finish();
     Ok(())
   }
@@ -876,6 +999,7 @@ pub struct SpaceReplyArgs<'a> {
     pub directories: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, DirectorySpace>>>,
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, TopicSpace>>>,
     pub topics_next: Option<u32>,
+    pub files: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>>>,
 }
 impl<'a> Default for SpaceReplyArgs<'a> {
   #[inline]
@@ -885,6 +1009,7 @@ impl<'a> Default for SpaceReplyArgs<'a> {
       directories: None,
       topics: None,
       topics_next: None,
+      files: None,
     }
   }
 }
@@ -911,6 +1036,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot_always::<u32>(SpaceReply::VT_TOPICS_NEXT, topics_next);
   }
   #[inline]
+  pub fn add_files(&mut self, files: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DirectoryFiles<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_FILES, files);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     SpaceReplyBuilder {
@@ -932,6 +1061,7 @@ impl ::core::fmt::Debug for SpaceReply<'_> {
       ds.field("directories", &self.directories());
       ds.field("topics", &self.topics());
       ds.field("topics_next", &self.topics_next());
+      ds.field("files", &self.files());
       ds.finish()
   }
 }

@@ -9,27 +9,37 @@ use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, Epoch, Incarnation, LaneId};
 use crate::malformed::MalformedError;
 
-/// Maximum number of lanes in one answer.
+/// Maximum number of lanes of a cluster.
 pub const LANES_MAX: usize = 8192;
 
 /// Maximum number of replicas of a lane.
 pub const LANE_REPLICAS_MAX: usize = 7;
 
-/// Request for the state of all brokers and lanes.
+/// Maximum number of data directories that a broker has had in its life.
+pub const DISKS_MAX: usize = 255;
+
+/// Lowest speed at which a replica is copied. A broker raises a lower one to this.
+pub const COPY_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+
+/// Request for the state of all brokers, and of as many lanes as fit into a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ClusterStatus;
+pub struct ClusterStatus {
+    /// Lists the lanes with higher numbers. 0: from the first one.
+    pub lanes_after: LaneId,
+}
 
 impl ClusterStatus {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        read_root::<wire::ClusterStatus>(control, TABLES_MAX)?;
-        Ok(Self)
+        let table = read_root::<wire::ClusterStatus>(control, TABLES_MAX)?;
+        Ok(Self { lanes_after: LaneId(table.lanes_after()) })
     }
 }
 
 impl sealed::Table for ClusterStatus {
     fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        wire::ClusterStatus::create(builder, &wire::ClusterStatusArgs {}).as_union_value()
+        let args = wire::ClusterStatusArgs { lanes_after: self.lanes_after.0 };
+        wire::ClusterStatus::create(builder, &args).as_union_value()
     }
 }
 
@@ -53,10 +63,40 @@ pub struct BrokerStatus {
     /// Where Kafka's clients reach the broker, such as `host:9092`, or `host:19092-19095` with a port for each shard.
     /// Empty: it serves none.
     pub kafka: String,
+    /// The broker's data directories, ordered by number. At most [`DISKS_MAX`].
+    pub disks: Vec<DiskStatus>,
+    /// The highest cluster version that its program supports.
+    pub cluster_version: u16,
+}
+
+/// State of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskStatus {
+    /// The disk's number on its broker. Numbers begin at 0, and are never used again.
+    pub disk: u16,
+    /// Free space less the reserve, measured some seconds ago. `None`: unknown, or the disk has failed.
+    pub free_bytes: Option<u64>,
+    /// A write has failed there. The broker writes nothing more to it until its restart.
+    pub has_failed: bool,
+}
+
+/// The files of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaFiles {
+    /// Number of their data directory. The broker may no longer have it.
+    pub disk: u16,
+    /// Bytes that were written to them, measured some seconds ago. `None`: unknown.
+    pub bytes: Option<u64>,
+    /// The data directory of the same broker to which the files are being copied.
+    pub moving_to_disk: Option<u16>,
+    /// Bytes of that copy.
+    pub moved_bytes: u64,
+    /// Bytes that remain to be rewritten for the lane's erasure. `None`: unknown, or there is no erasure.
+    pub erasing_bytes: Option<u64>,
 }
 
 /// State of a replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaStatus {
     /// The broker that holds the replica.
     pub broker: BrokerId,
@@ -64,6 +104,8 @@ pub struct ReplicaStatus {
     pub behind: Option<u64>,
     /// Whether the replica is caught up, or is the leader itself.
     pub is_caught_up: bool,
+    /// Where its data is, and how much.
+    pub files: ReplicaFiles,
 }
 
 /// Load of a lane on its leader, per second, averaged over about 30 s.
@@ -83,7 +125,7 @@ pub struct LaneLoad {
 }
 
 /// State of a lane.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LaneStatus {
     /// Number of the lane, not 0.
     pub lane: LaneId,
@@ -101,6 +143,10 @@ pub struct LaneStatus {
     pub before: Vec<BrokerId>,
     /// Load as reported by the leader. Right after a leader change it is that of the previous leader. `None`: unknown.
     pub load: Option<LaneLoad>,
+    /// The new replicas of a running reassignment, while they copy the lane. They count towards no quorum yet.
+    pub adding: Vec<ReplicaStatus>,
+    /// The replicas are removing the bytes of deleted topics from their files.
+    pub is_erasing: bool,
 }
 
 impl LaneStatus {
@@ -108,6 +154,25 @@ impl LaneStatus {
     #[must_use]
     pub fn preferred(&self) -> Option<BrokerId> {
         self.replicas.first().map(|replica| replica.broker)
+    }
+
+    /// The replica on this broker, unless it is only being added.
+    #[must_use]
+    pub fn replica(&self, broker: BrokerId) -> Option<&ReplicaStatus> {
+        self.replicas.iter().find(|replica| replica.broker == broker)
+    }
+
+    /// Whether new replicas are copying the lane, or the replica set is being switched.
+    #[must_use]
+    pub fn is_reassigning(&self) -> bool {
+        let is_announced = self.leader.is_some() && self.moving_to == self.leader;
+        is_announced || !self.adding.is_empty() || !self.before.is_empty()
+    }
+
+    /// Size of the largest replica. `None`: no replica has reported it.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        self.replicas.iter().filter_map(|replica| replica.files.bytes).max()
     }
 }
 
@@ -129,6 +194,14 @@ pub struct ClusterStatusReply {
     /// Learners of the metadata group: they receive the metadata but have no vote. Ordered by id. At most
     /// [`BROKERS_MAX`].
     pub learners: Vec<BrokerId>,
+    /// More lanes follow: request them with [`ClusterStatus::lanes_after`]. The bundled client does that by itself.
+    pub has_more_lanes: bool,
+    /// Replicas that each lane should have, if there are enough brokers.
+    pub replicas_wanted: u8,
+    /// Speed at which a replica is copied to another broker or disk, besides the lane's new records.
+    pub copy_bytes_per_second: u64,
+    /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
+    pub cluster_version: u16,
 }
 
 impl ClusterStatusReply {
@@ -159,7 +232,8 @@ impl ClusterStatusReply {
 
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        const TABLES: usize = 1 + BROKERS_MAX + LANES_MAX * (2 + LANE_REPLICAS_MAX);
+        const TABLES: usize =
+            1 + BROKERS_MAX * (1 + DISKS_MAX) + LANES_MAX * (2 + 2 * LANE_REPLICAS_MAX);
         let table = read_root::<wire::ClusterStatusReply>(control, TABLES)?;
         let brokers = table.brokers().unwrap_or_default();
         let lanes = table.lanes().unwrap_or_default();
@@ -182,6 +256,10 @@ impl ClusterStatusReply {
             lanes,
             voters,
             learners,
+            has_more_lanes: table.has_more_lanes(),
+            replicas_wanted: table.replicas_wanted(),
+            copy_bytes_per_second: table.copy_bytes_per_second(),
+            cluster_version: table.cluster_version(),
         })
     }
 }
@@ -200,7 +278,16 @@ fn members_from_wire(
 fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, MalformedError> {
     check(broker.id() > 0 && broker.shards() > 0, "cluster status: a broker that cannot be")?;
     let address = broker.address().unwrap_or_default().parse();
+    let disks = broker.disks().unwrap_or_default();
+    check(disks.len() <= DISKS_MAX, "cluster status: too many disks")?;
+    let disk = |disk: wire::DiskStatus<'_>| DiskStatus {
+        disk: disk.disk(),
+        free_bytes: disk.free_bytes(),
+        has_failed: disk.has_failed(),
+    };
     Ok(BrokerStatus {
+        disks: disks.iter().map(disk).collect(),
+        cluster_version: broker.cluster_version(),
         id: BrokerId(broker.id()),
         address: address.map_err(|_| MalformedError::new("cluster status: address of a broker"))?,
         rack: text(broker.rack(), "cluster status: length of rack")?,
@@ -217,11 +304,22 @@ fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedEr
     let before = lane.before().unwrap_or_default();
     let is_set = (1..=LANE_REPLICAS_MAX).contains(&replicas.len());
     check(lane.lane() > 0 && is_set, "cluster status: a lane that cannot be")?;
-    check(before.len() <= LANE_REPLICAS_MAX, "cluster status: too many replicas")?;
+    let adding = lane.adding().unwrap_or_default();
+    check(
+        before.len().max(adding.len()) <= LANE_REPLICAS_MAX,
+        "cluster status: too many replicas",
+    )?;
     let replica = |replica: wire::ReplicaStatus<'_>| ReplicaStatus {
         broker: BrokerId(replica.broker()),
         behind: replica.behind(),
         is_caught_up: replica.is_caught_up(),
+        files: ReplicaFiles {
+            disk: replica.disk(),
+            bytes: replica.bytes(),
+            moving_to_disk: replica.moving_to_disk(),
+            moved_bytes: replica.moved_bytes(),
+            erasing_bytes: replica.erasing_bytes(),
+        },
     };
     Ok(LaneStatus {
         lane: LaneId(lane.lane()),
@@ -231,6 +329,8 @@ fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedEr
         moving_to: broker_or_none(lane.moving_to()),
         replicas: replicas.iter().map(replica).collect(),
         before: before.iter().map(BrokerId).collect(),
+        adding: adding.iter().map(replica).collect(),
+        is_erasing: lane.is_erasing(),
         load: lane.load().map(|load| LaneLoad {
             load: load.load(),
             bytes_in: load.bytes_in(),
@@ -255,7 +355,14 @@ impl sealed::Table for ClusterStatusReply {
             .brokers
             .iter()
             .map(|broker| {
+                let mut disks = Vec::new();
+                for &DiskStatus { disk, free_bytes, has_failed } in &broker.disks {
+                    let args = wire::DiskStatusArgs { disk, free_bytes, has_failed };
+                    disks.push(wire::DiskStatus::create(builder, &args));
+                }
                 let args = wire::BrokerStatusArgs {
+                    disks: (!disks.is_empty()).then(|| builder.create_vector(&disks)),
+                    cluster_version: broker.cluster_version,
                     id: broker.id.0,
                     address: Some(builder.create_string(&broker.address.to_string())),
                     rack: Some(builder.create_string(&broker.rack)),
@@ -279,6 +386,10 @@ impl sealed::Table for ClusterStatusReply {
             lanes: Some(builder.create_vector(&lanes)),
             voters: (!voters.is_empty()).then(|| builder.create_vector(&voters)),
             learners: (!learners.is_empty()).then(|| builder.create_vector(&learners)),
+            has_more_lanes: self.has_more_lanes,
+            replicas_wanted: self.replicas_wanted,
+            copy_bytes_per_second: self.copy_bytes_per_second,
+            cluster_version: self.cluster_version,
         };
         wire::ClusterStatusReply::create(builder, &args).as_union_value()
     }
@@ -288,18 +399,23 @@ fn lane_to_wire<'b>(
     lane: &LaneStatus,
     builder: &mut FlatBufferBuilder<'b>,
 ) -> WIPOffset<wire::LaneStatus<'b>> {
-    let replicas: Vec<_> = lane
-        .replicas
-        .iter()
-        .map(|replica| {
-            let args = wire::ReplicaStatusArgs {
-                broker: replica.broker.0,
-                behind: replica.behind,
-                is_caught_up: replica.is_caught_up,
-            };
-            wire::ReplicaStatus::create(builder, &args)
-        })
-        .collect();
+    let mut replica_to_wire = |replica: &ReplicaStatus| {
+        let ReplicaFiles { disk, bytes, moving_to_disk, moved_bytes, erasing_bytes } =
+            replica.files;
+        let args = wire::ReplicaStatusArgs {
+            broker: replica.broker.0,
+            behind: replica.behind,
+            is_caught_up: replica.is_caught_up,
+            disk,
+            bytes,
+            moving_to_disk,
+            moved_bytes,
+            erasing_bytes,
+        };
+        wire::ReplicaStatus::create(builder, &args)
+    };
+    let replicas: Vec<_> = lane.replicas.iter().map(&mut replica_to_wire).collect();
+    let adding: Vec<_> = lane.adding.iter().map(replica_to_wire).collect();
     let before: Vec<u32> = lane.before.iter().map(|id| id.0).collect();
     let load = lane.load.map(|load| {
         let args = wire::LaneLoadArgs {
@@ -320,6 +436,8 @@ fn lane_to_wire<'b>(
         replicas: Some(builder.create_vector(&replicas)),
         before: (!before.is_empty()).then(|| builder.create_vector(&before)),
         load,
+        adding: (!adding.is_empty()).then(|| builder.create_vector(&adding)),
+        is_erasing: lane.is_erasing,
     };
     wire::LaneStatus::create(builder, &args)
 }

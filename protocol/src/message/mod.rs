@@ -38,8 +38,8 @@ pub use brokers::{
 };
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use cluster::{
-    BrokerStatus, ClusterStatus, ClusterStatusReply, LANE_REPLICAS_MAX, LANES_MAX, LaneLoad,
-    LaneStatus, ReplicaStatus,
+    BrokerStatus, COPY_BYTES_PER_SECOND_MIN, ClusterStatus, ClusterStatusReply, DISKS_MAX,
+    DiskStatus, LANE_REPLICAS_MAX, LANES_MAX, LaneLoad, LaneStatus, ReplicaFiles, ReplicaStatus,
 };
 pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
 pub use data::{
@@ -53,7 +53,10 @@ pub use operation::{FailedPrecondition, Operate, OperateReply, Operation};
 pub use queues::*;
 pub use session::{ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 pub use slow::*;
-pub use space::{DeleteRecords, DeleteRecordsReply, DirectorySpace, Space, SpaceReply, TopicSpace};
+pub use space::{
+    DeleteRecords, DeleteRecordsReply, DirectoryFiles, DirectorySpace, Space, SpaceReply,
+    TopicSpace,
+};
 pub use status::{COUNTERS_MAX, SHARDS_MAX, ShardCounters, Status, StatusReply};
 pub use topics::{
     PARTITIONS_PER_TOPIC_MAX, PartitionPlace, TOPIC_LIST_MAX, TOPIC_NAME_BYTES_MAX, TopicAlter,

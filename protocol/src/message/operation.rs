@@ -31,7 +31,7 @@ pub enum Operation {
     Replace {
         /// The lane.
         lane: LaneId,
-        /// The new replicas, the preferred leader first. As many as before, at most [`LANE_REPLICAS_MAX`].
+        /// The new replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`], more or fewer than before.
         replicas: Vec<BrokerId>,
     },
     /// Removes a broker from the cluster, whether it runs or not. Its number is never reused. It must not have any
@@ -47,6 +47,36 @@ pub enum Operation {
         broker: BrokerId,
         /// The highest new lane. Must be above the current number of lanes, and at most [`LANES_MAX`].
         up_to: LaneId,
+    },
+    /// Records how many replicas each lane should have. The lanes get them by `Replace`.
+    SetReplicas {
+        /// 1, 3, 5 or 7, and at most the number of brokers.
+        count: u8,
+    },
+    /// Moves a replica to another data directory of its broker. The replica serves until nearly all is copied. If its
+    /// directory is lost, it is rebuilt from the other replicas.
+    MoveReplica {
+        /// The lane.
+        lane: LaneId,
+        /// The broker with the replica.
+        broker: BrokerId,
+        /// Number of the data directory. The present one cancels a move.
+        disk: u16,
+    },
+    /// Has all replicas remove the bytes of deleted topics from their files.
+    Erase {
+        /// The lanes that had those topics. Empty: all lanes.
+        lanes: Vec<LaneId>,
+    },
+    /// Sets the speed at which a replica is copied to another broker or disk. Applies to running copies too.
+    SetCopyRate {
+        /// The lane's new records come on top, so every copy ends. Values below 64 KiB count as that.
+        bytes_per_second: u64,
+    },
+    /// Raises the cluster version. Programs that do not support it cannot run in this cluster any more.
+    Upgrade {
+        /// The new version. One that the cluster has reached changes nothing.
+        version: u16,
     },
 }
 
@@ -66,6 +96,7 @@ impl Operate {
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::Operate>(control, TABLES_MAX)?;
         let (lane, broker) = (LaneId(table.lane()), BrokerId(table.broker()));
+        let too_large = |_| MalformedError::new("operate: value too large");
         let operation = match table.operation() {
             1 => Operation::Transfer { lane, to: broker },
             2 => Operation::Drain { broker },
@@ -77,6 +108,18 @@ impl Operate {
             }
             5 => Operation::Remove { broker },
             6 => Operation::AddLanes { broker, up_to: lane },
+            7 => Operation::SetReplicas { count: table.value().try_into().map_err(too_large)? },
+            8 => {
+                let disk = table.value().try_into().map_err(too_large)?;
+                Operation::MoveReplica { lane, broker, disk }
+            }
+            9 => {
+                let lanes = table.lanes().unwrap_or_default();
+                check(lanes.len() <= LANES_MAX, "operate: too many lanes")?;
+                Operation::Erase { lanes: lanes.iter().map(LaneId).collect() }
+            }
+            10 => Operation::SetCopyRate { bytes_per_second: table.value() },
+            11 => Operation::Upgrade { version: table.value().try_into().map_err(too_large)? },
             _ => return Err(MalformedError::new("operate: no such operation")),
         };
         Ok(Self { operation, check_only: table.check_only(), timeout_ms: table.timeout_ms() })
@@ -85,22 +128,29 @@ impl Operate {
 
 impl sealed::Table for Operate {
     fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let (operation, lane, broker, replicas) = match &self.operation {
-            Operation::Transfer { lane, to } => (1, lane.0, to.0, &[][..]),
-            Operation::Drain { broker } => (2, 0, broker.0, &[][..]),
-            Operation::Undrain { broker } => (3, 0, broker.0, &[][..]),
-            Operation::Replace { lane, replicas } => (4, lane.0, 0, &replicas[..]),
-            Operation::Remove { broker } => (5, 0, broker.0, &[][..]),
-            Operation::AddLanes { broker, up_to } => (6, up_to.0, broker.0, &[][..]),
-        };
-        let replicas: Vec<u32> = replicas.iter().map(|id| id.0).collect();
-        let args = wire::OperateArgs {
-            replicas: (!replicas.is_empty()).then(|| builder.create_vector(&replicas)),
-            operation,
-            lane,
-            broker,
-            check_only: self.check_only,
-            timeout_ms: self.timeout_ms,
+        let mut args = wire::OperateArgs::default();
+        (args.check_only, args.timeout_ms) = (self.check_only, self.timeout_ms);
+        let mut list = |ids: Vec<u32>| (!ids.is_empty()).then(|| builder.create_vector(&ids));
+        (args.operation, args.lane, args.broker, args.value) = match &self.operation {
+            Operation::Transfer { lane, to } => (1, lane.0, to.0, 0),
+            Operation::Drain { broker } => (2, 0, broker.0, 0),
+            Operation::Undrain { broker } => (3, 0, broker.0, 0),
+            Operation::Replace { lane, replicas } => {
+                args.replicas = list(replicas.iter().map(|id| id.0).collect());
+                (4, lane.0, 0, 0)
+            }
+            Operation::Remove { broker } => (5, 0, broker.0, 0),
+            Operation::AddLanes { broker, up_to } => (6, up_to.0, broker.0, 0),
+            Operation::SetReplicas { count } => (7, 0, 0, u64::from(*count)),
+            Operation::MoveReplica { lane, broker, disk } => {
+                (8, lane.0, broker.0, u64::from(*disk))
+            }
+            Operation::Erase { lanes } => {
+                args.lanes = list(lanes.iter().map(|id| id.0).collect());
+                (9, 0, 0, 0)
+            }
+            Operation::SetCopyRate { bytes_per_second } => (10, 0, 0, *bytes_per_second),
+            Operation::Upgrade { version } => (11, 0, 0, u64::from(*version)),
         };
         wire::Operate::create(builder, &args).as_union_value()
     }
@@ -143,9 +193,9 @@ pub enum FailedPrecondition {
     /// All other replicas of the lane are on unreachable or draining brokers.
     #[error("only broker {broker} can lead lane {lane} now")]
     NoOtherLeader { lane: LaneId, broker: BrokerId },
-    /// The replicas are invalid: the lane needs `count` replicas on different brokers.
-    #[error("lane {lane} needs {count} replicas, each on a different broker")]
-    BadReplicas { lane: LaneId, count: u64 },
+    /// The list of replicas is empty or too long, or names a broker twice.
+    #[error("lane {lane} needs 1 to {LANE_REPLICAS_MAX} replicas, each on a different broker")]
+    BadReplicas { lane: LaneId },
     /// The lane already has exactly these replicas.
     #[error("lane {lane} has these replicas already")]
     SameReplicas { lane: LaneId },
@@ -183,6 +233,49 @@ pub enum FailedPrecondition {
         "broker {broker} would become a metadata voter, but is unreachable: start it, or remove it first"
     )]
     SuccessorUnreachable { broker: BrokerId },
+    /// Too few brokers are reachable and not draining.
+    #[error(
+        "{count} replicas need {count} brokers that are running and not draining: add or start brokers"
+    )]
+    TooFewBrokers { count: u64 },
+    /// The number of replicas is even or too high.
+    #[error(
+        "choose 1, 3, 5 or 7 replicas: an even number survives no more failures than the odd one below it"
+    )]
+    BadReplicaCount,
+    /// A quorum of the new replicas would be smaller than the `min.insync.replicas` of a topic.
+    #[error(
+        "a topic has min.insync.replicas={count}, more than a quorum of the new replicas: lower that config first"
+    )]
+    QuorumTooSmall { count: u64 },
+    /// The broker has no data directory with this number, or it has failed.
+    #[error("broker {broker} has no working disk {disk}")]
+    UnknownDisk { broker: BrokerId, disk: u64 },
+    /// The disk that would get the replica lacks this many bytes.
+    #[error(
+        "broker {broker} lacks {bytes} bytes for a copy of lane {lane}: add a disk there, or choose another place"
+    )]
+    NoRoom { lane: LaneId, broker: BrokerId, bytes: u64 },
+    /// The disk of the lane's only replica has failed or is missing.
+    #[error(
+        "the only copy of lane {lane} is on a failed or missing disk of broker {broker}: restart the broker with that disk, or once with --accept-lost-files to give the records up"
+    )]
+    OnlyCopyLost { lane: LaneId, broker: BrokerId },
+    /// The lane's only replica has entries that cannot be read, so no other broker can get a whole copy.
+    #[error(
+        "the only copy of lane {lane}, on broker {broker}, is damaged: see `corelog cluster status`, and trim the affected topics or put the files back"
+    )]
+    OnlyCopyDamaged { lane: LaneId, broker: BrokerId },
+    /// A replica that would stay in a smaller set has entries that cannot be read.
+    #[error(
+        "the replica of lane {lane} on broker {broker} is damaged, and needs the others: wait until `corelog cluster status` shows it repaired"
+    )]
+    ReplicaDamaged { lane: LaneId, broker: BrokerId },
+    /// The program of this broker supports only this cluster version.
+    #[error(
+        "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
+    )]
+    BrokerTooOld { broker: BrokerId, version: u64 },
 }
 
 impl FailedPrecondition {
@@ -213,7 +306,7 @@ impl FailedPrecondition {
             Self::MoveInProgress { lane } => (9, lane.0, 0, 0),
             Self::Behind { lane, broker, entries } => (10, lane.0, broker.0, entries),
             Self::NoOtherLeader { lane, broker } => (11, lane.0, broker.0, 0),
-            Self::BadReplicas { lane, count } => (12, lane.0, 0, count),
+            Self::BadReplicas { lane } => (12, lane.0, 0, 0),
             Self::SameReplicas { lane } => (13, lane.0, 0, 0),
             Self::ReassignmentInProgress { lane } => (14, lane.0, 0, 0),
             Self::LeaderNotInNewReplicas { lane, broker } => (15, lane.0, broker.0, 0),
@@ -224,6 +317,15 @@ impl FailedPrecondition {
             Self::LaneExists { lane } => (20, lane.0, 0, 0),
             Self::TooManyLanes { lane } => (21, lane.0, 0, 0),
             Self::SuccessorUnreachable { broker } => (22, 0, broker.0, 0),
+            Self::TooFewBrokers { count } => (23, 0, 0, count),
+            Self::BadReplicaCount => (24, 0, 0, 0),
+            Self::QuorumTooSmall { count } => (25, 0, 0, count),
+            Self::UnknownDisk { broker, disk } => (26, 0, broker.0, disk),
+            Self::NoRoom { lane, broker, bytes } => (27, lane.0, broker.0, bytes),
+            Self::OnlyCopyLost { lane, broker } => (28, lane.0, broker.0, 0),
+            Self::BrokerTooOld { broker, version } => (29, 0, broker.0, version),
+            Self::OnlyCopyDamaged { lane, broker } => (30, lane.0, broker.0, 0),
+            Self::ReplicaDamaged { lane, broker } => (31, lane.0, broker.0, 0),
         }
     }
 
@@ -251,7 +353,7 @@ impl FailedPrecondition {
             9 => Self::MoveInProgress { lane },
             10 => Self::Behind { lane, broker, entries },
             11 => Self::NoOtherLeader { lane, broker },
-            12 => Self::BadReplicas { lane, count: entries },
+            12 => Self::BadReplicas { lane },
             13 => Self::SameReplicas { lane },
             14 => Self::ReassignmentInProgress { lane },
             15 => Self::LeaderNotInNewReplicas { lane, broker },
@@ -262,6 +364,15 @@ impl FailedPrecondition {
             20 => Self::LaneExists { lane },
             21 => Self::TooManyLanes { lane },
             22 => Self::SuccessorUnreachable { broker },
+            23 => Self::TooFewBrokers { count: entries },
+            24 => Self::BadReplicaCount,
+            25 => Self::QuorumTooSmall { count: entries },
+            26 => Self::UnknownDisk { broker, disk: entries },
+            27 => Self::NoRoom { lane, broker, bytes: entries },
+            28 => Self::OnlyCopyLost { lane, broker },
+            29 => Self::BrokerTooOld { broker, version: entries },
+            30 => Self::OnlyCopyDamaged { lane, broker },
+            31 => Self::ReplicaDamaged { lane, broker },
             _ => return Err(MalformedError::new("operate: no such obstacle")),
         };
         check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;

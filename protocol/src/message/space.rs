@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::{TABLES_MAX, check, message, read_root, sealed};
+use super::{DISKS_MAX, TABLES_MAX, check, message, read_root, sealed};
 use crate::generated::space as wire;
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::malformed::MalformedError;
@@ -90,12 +90,23 @@ impl sealed::Table for Space {
 pub struct SpaceReply {
     /// An operator has paused the cleaner, which rewrites segments without their dead records.
     pub is_cleaner_paused: bool,
-    /// The data directories, in the order of the broker's configuration.
+    /// The data directories, by their numbers from 0.
     pub directories: Vec<DirectorySpace>,
+    /// The files of the data directories, in the same order. Empty: unknown.
+    pub files: Vec<DirectoryFiles>,
     /// Topics with data on this broker, ordered by id.
     pub topics: Vec<TopicSpace>,
     /// More topics follow: request them with this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
+}
+
+/// A data directory as its file system sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DirectoryFiles {
+    /// Where it is on the broker's host. Empty: the broker no longer has it.
+    pub path: String,
+    /// Size of all files in it, also of those that belong to no replica. Up to a few minutes old in a large directory.
+    pub bytes: u64,
 }
 
 /// Space of one data directory by cause, in bytes.
@@ -148,7 +159,7 @@ pub struct TopicSpace {
 impl SpaceReply {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::SpaceReply>(control, TABLES_MAX)?;
+        let table = read_root::<wire::SpaceReply>(control, TABLES_MAX + DISKS_MAX)?;
         let directory = |it: &wire::DirectorySpace| DirectorySpace {
             live: it.live(),
             dead: it.dead(),
@@ -161,7 +172,12 @@ impl SpaceReply {
             check(it.reserved() == 0, "space reply: reserved field not zero")?;
             Ok(TopicSpace { topic: TopicId(it.topic()), live: it.live(), dead: it.dead() })
         };
+        let files = |it: wire::DirectoryFiles<'_>| DirectoryFiles {
+            path: it.path().unwrap_or_default().to_owned(),
+            bytes: it.bytes(),
+        };
         Ok(Self {
+            files: table.files().into_iter().flatten().map(files).collect(),
             is_cleaner_paused: table.is_cleaner_paused(),
             directories: table.directories().into_iter().flatten().map(directory).collect(),
             topics: table.topics().into_iter().flatten().map(topic).collect::<Result<_, _>>()?,
@@ -184,7 +200,14 @@ impl sealed::Table for SpaceReply {
         });
         let topics =
             self.topics.iter().map(|it| wire::TopicSpace::new(it.live, it.dead, it.topic.0, 0));
+        let mut files = Vec::new();
+        for DirectoryFiles { path, bytes } in &self.files {
+            let path = (!path.is_empty()).then(|| builder.create_string(path));
+            let args = wire::DirectoryFilesArgs { path, bytes: *bytes };
+            files.push(wire::DirectoryFiles::create(builder, &args));
+        }
         let args = wire::SpaceReplyArgs {
+            files: (!files.is_empty()).then(|| builder.create_vector(&files)),
             is_cleaner_paused: self.is_cleaner_paused,
             directories: Some(builder.create_vector_from_iter(directories)),
             topics: Some(builder.create_vector_from_iter(topics)),

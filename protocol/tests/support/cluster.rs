@@ -4,7 +4,11 @@ use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
 
 pub fn cluster_status() -> ClusterStatus {
-    ClusterStatus
+    ClusterStatus::default()
+}
+
+pub fn cluster_status_page() -> ClusterStatus {
+    ClusterStatus { lanes_after: LaneId(2) }
 }
 
 pub fn cluster_status_reply() -> ClusterStatusReply {
@@ -17,11 +21,14 @@ pub fn cluster_status_reply() -> ClusterStatusReply {
         is_alive,
         is_draining: id == 3,
         kafka: String::new(),
+        disks: Vec::new(),
+        cluster_version: 0,
     };
     let replica = |id, behind| ReplicaStatus {
         broker: BrokerId(id),
         behind,
         is_caught_up: behind == Some(0),
+        files: ReplicaFiles::default(),
     };
     let first = LaneStatus {
         lane: LaneId(1),
@@ -31,7 +38,7 @@ pub fn cluster_status_reply() -> ClusterStatusReply {
         moving_to: Some(BrokerId(2)),
         replicas: vec![replica(1, Some(0)), replica(2, Some(1_000)), replica(3, None)],
         before: vec![BrokerId(1), BrokerId(2), BrokerId(4)],
-        load: None,
+        ..LaneStatus::default()
     };
     let second = LaneStatus {
         lane: LaneId(2),
@@ -48,8 +55,7 @@ pub fn cluster_status_reply() -> ClusterStatusReply {
         metadata_leader: Some(BrokerId(1)),
         brokers: vec![broker(1, Some(true)), broker(2, Some(false)), broker(3, None)],
         lanes: vec![first, second],
-        voters: Vec::new(),
-        learners: Vec::new(),
+        ..ClusterStatusReply::default()
     }
 }
 
@@ -65,6 +71,52 @@ pub fn cluster_status_reply_load() -> ClusterStatusReply {
     reply.lanes[0].load = Some(LaneLoad { load, bytes_in, records_in, bytes_out, requests });
     reply.lanes[1].load = Some(LaneLoad::default());
     reply
+}
+
+pub fn cluster_status_reply_files() -> ClusterStatusReply {
+    let mut reply = cluster_status_reply();
+    reply.brokers[0].cluster_version = 2;
+    reply.brokers[0].disks = vec![
+        DiskStatus { disk: 0, free_bytes: Some(1 << 40), has_failed: false },
+        DiskStatus { disk: 2, free_bytes: None, has_failed: true },
+    ];
+    reply.lanes[0].replicas[0].files = ReplicaFiles {
+        disk: 2,
+        bytes: Some(9_000),
+        moving_to_disk: Some(0),
+        moved_bytes: 4_000,
+        erasing_bytes: Some(0),
+    };
+    reply.lanes[0].is_erasing = true;
+    reply.lanes[1].adding = vec![reply.lanes[0].replicas[1]];
+    ClusterStatusReply {
+        has_more_lanes: true,
+        replicas_wanted: 3,
+        copy_bytes_per_second: 100 << 20,
+        cluster_version: 1,
+        ..reply
+    }
+}
+
+pub fn operate_set_replicas() -> Operate {
+    Operate { operation: Operation::SetReplicas { count: 5 }, ..operate() }
+}
+
+pub fn operate_move_replica() -> Operate {
+    let operation = Operation::MoveReplica { lane: LaneId(7), broker: BrokerId(3), disk: 2 };
+    Operate { operation, ..operate() }
+}
+
+pub fn operate_erase() -> Operate {
+    Operate { operation: Operation::Erase { lanes: vec![LaneId(2), LaneId(7)] }, ..operate() }
+}
+
+pub fn operate_set_copy_rate() -> Operate {
+    Operate { operation: Operation::SetCopyRate { bytes_per_second: 1 << 33 }, ..operate() }
+}
+
+pub fn operate_upgrade() -> Operate {
+    Operate { operation: Operation::Upgrade { version: 2 }, ..operate() }
 }
 
 pub fn operate() -> Operate {

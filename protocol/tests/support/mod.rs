@@ -502,9 +502,14 @@ pub fn space_reply() -> SpaceReply {
     SpaceReply {
         is_cleaner_paused: true,
         directories: vec![directory],
+        files: Vec::new(),
         topics: vec![TopicSpace { topic: TopicId(5), live: 1, dead: 2 }],
         topics_next: Some(TopicId(9)),
     }
+}
+
+pub fn space_reply_files() -> SpaceReply {
+    SpaceReply { files: vec![DirectoryFiles { path: "/data".into(), bytes: 7 }], ..space_reply() }
 }
 
 pub fn status() -> Status {
@@ -562,7 +567,7 @@ macro_rules! for_each_message {
         $call!(DeleteRecords: delete_records);
         $call!(DeleteRecordsReply: delete_records_reply);
         $call!(Space: space);
-        $call!(SpaceReply: space_reply);
+        $call!(SpaceReply: space_reply, space_reply_files);
         $call!(Health: health);
         $call!(HealthReply: health_reply);
         $call!(Status: status);
@@ -594,9 +599,9 @@ macro_rules! for_each_message {
         $call!(QueueEdit: queue_edit);
         $call!(QueueDescribe: queue_describe);
         $call!(QueueDescribeReply: queue_describe_reply);
-        $call!(ClusterStatus: cluster_status);
-        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load);
-        $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes);
+        $call!(ClusterStatus: cluster_status, cluster_status_page);
+        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files);
+        $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes, operate_set_replicas, operate_move_replica, operate_erase, operate_set_copy_rate, operate_upgrade);
         $call!(OperateReply: operate_reply, operate_reply_obstacle);
     };
 }

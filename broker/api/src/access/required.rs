@@ -201,7 +201,7 @@ impl Check<'_> {
             AdminRequest::GroupAlter { group, edits, .. } => group_alteration(rights, group, edits),
             AdminRequest::Relay(request) => return self.request(&request.to_request()),
             AdminRequest::Operate(_) => rights.require_cluster(AlterConfigs),
-            AdminRequest::ClusterStatus | AdminRequest::Status(_) => {
+            AdminRequest::ClusterStatus(_) | AdminRequest::Status(_) => {
                 rights.require_cluster(Describe)
             }
             AdminRequest::Health | AdminRequest::SlowRequests(_) => report(rights),

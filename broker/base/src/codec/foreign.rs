@@ -18,17 +18,17 @@ pub const OFFSET_MAX: u64 = 1 << 62;
 
 fields!(Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms });
 fields!(TopicChanges {
-    partitions(read_change, write_change),
-    retention_ms(read_change, write_change),
-    retention_bytes(read_change, write_change),
+    partitions(read_optional, write_optional),
+    retention_ms(read_optional, write_optional),
+    retention_bytes(read_optional, write_optional),
     cleanup,
     force
 });
 fields!(CleanupChanges {
-    policy(read_change, write_change),
-    lag_ms_min(read_change, write_change),
-    lag_ms_max(read_change, write_change),
-    tombstone_ms(read_change, write_change)
+    policy(read_optional, write_optional),
+    lag_ms_min(read_optional, write_optional),
+    lag_ms_max(read_optional, write_optional),
+    tombstone_ms(read_optional, write_optional)
 });
 fields!(QueueSettings {
     lease_ms, deliveries_max, leases_max, backoff_ms, backoff_ms_max, delay_ms, order_by_key, dead_letter_topic, window_bytes
@@ -40,6 +40,11 @@ variants!(Operation {
     8 => Replace { lane, replicas },
     9 => Remove { broker },
     10 => AddLanes { up_to, broker },
+    30 => SetReplicas { count },
+    31 => MoveReplica { lane, broker, disk },
+    32 => Erase { lanes },
+    33 => SetCopyRate { bytes_per_second },
+    34 => Upgrade { version },
 });
 
 values! {
@@ -66,13 +71,14 @@ impl<T: Field> Field for Arc<[T]> {
     }
 }
 
-/// Writes whether the setting changes, and if so its new value, which may be 0.
-fn write_change<T: Field>(writer: &mut Writer, change: &Option<T>) {
-    writer.put(&change.is_some());
-    writer.items(change.as_slice());
+/// Writes whether there is a value, and if so the value, which may be 0.
+pub fn write_optional<T: Field>(writer: &mut Writer, value: &Option<T>) {
+    writer.put(&value.is_some());
+    writer.items(value.as_slice());
 }
 
-fn read_change<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
+/// Reads what [`write_optional`] has written.
+pub fn read_optional<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
     reader.get::<bool>()?.then(|| reader.get()).transpose()
 }
 

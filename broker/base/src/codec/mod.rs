@@ -14,7 +14,7 @@ use bytes::Bytes;
 use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, TopicId,
 };
-pub use foreign::{OFFSET_MAX, read_offset};
+pub use foreign::{OFFSET_MAX, read_offset, read_optional, write_optional};
 
 /// The bytes are too short, corrupt, or of an unknown format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -262,7 +262,7 @@ fn decision_names_the_deciding_rule_or_role() {
 
 #[test]
 fn image_without_users_has_the_old_format_and_a_forged_table_is_refused() {
-    assert_eq!(State::default().image()[4..6], [9, 0x49]);
+    assert_eq!(State::default().image()[4..6], [10, 0x49]);
     let mut state = secured();
     let rule = Rule { host: Some(HOST), ..allow("shop", Read, "a*") };
     change(&mut state, &[AddRule(rule), AddMember(member("r", "shop"))]).unwrap();

@@ -434,7 +434,9 @@ fn reassignment_is_cancelled_if_the_new_replica_is_unreachable_or_the_leader_dra
         let mut cluster = Cluster::led();
         let record = BrokerRecord::for_test(BrokerId(4), 1);
         cluster.state.apply(&Command::BrokerRegister { record });
-        let replicas = cluster.state.replicas_on(lane, &[2, 3, 4].map(BrokerId)).expect("known");
+        let replicas = crate::usage::Usage::default()
+            .replicas_on(&cluster.state, lane, &[2, 3, 4].map(BrokerId))
+            .expect("known");
         let change = Command::LaneReassign { lane, epoch: Epoch(1), replicas };
         assert_eq!(cluster.state.apply(&change), Outcome::Applied);
         cluster

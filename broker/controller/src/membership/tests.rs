@@ -84,9 +84,10 @@ fn registered_broker_becomes_learner_and_is_promoted_when_caught_up_and_needed()
     assert_eq!(next(&five, &members(&[1, 2, 3, 4, 5], &[]), &[3, 4], &[]), None);
     // A cluster that grows from one broker.
     let two = state(2, &[]);
-    assert_eq!(next(&two, &members(&[1], &[2]), &[], &[]), change(&[add(2)]));
+    assert_eq!(next(&two, &members(&[1], &[2]), &[], &[]), None);
     assert_eq!(next(&two, &members(&[1, 2], &[]), &[], &[]), None);
     let three = state(3, &[]);
+    assert_eq!(next(&three, &members(&[1], &[2, 3]), &[], &[]), change(&[add(2), add(3)]));
     assert_eq!(next(&three, &members(&[1, 2], &[3]), &[], &[]), change(&[add(3)]));
 }
 
@@ -270,7 +271,11 @@ fn random_steps_reach_the_wanted_voters_and_keep_a_reachable_majority() {
         let is_there = |id: &ReplicaId| !state.is_removed(BrokerId(id.0 as u32));
         let has_stuck = now.voters.iter().any(|id| !is_there(id));
         if !has_stuck {
-            assert_eq!(now.voters.len(), voters_wanted(stay), "round {round}: {now:?}");
+            let awaits_third = stay == 2 && now.voters.len() == 1;
+            assert!(
+                awaits_third || now.voters.len() == voters_wanted(stay),
+                "round {round}: {now:?}"
+            );
             assert_eq!(now.all().len(), stay, "round {round}: {now:?}");
         }
     }

@@ -23,7 +23,8 @@ impl State {
 
     /// Validates a registration. Returns the index of the known record, or the index to insert a new one at.
     fn check_registration(&self, record: &BrokerRecord) -> Result<Result<usize, usize>, Outcome> {
-        if !record.is_valid() || self.is_removed(record.id) {
+        let is_too_old = record.cluster_version < self.settings.version;
+        if !record.is_valid() || self.is_removed(record.id) || is_too_old {
             return Err(Outcome::Invalid);
         }
         match self.broker_at(record.id) {
@@ -41,10 +42,9 @@ impl State {
         match self.check_registration(record) {
             Ok(Ok(at)) => {
                 let known = &mut Arc::make_mut(&mut self.brokers)[at];
-                let directories = known.directories;
                 // An older registration may be committed late.
                 let age = known.age.max(record.age);
-                *known = BrokerRecord { directories, age, ..record.clone() };
+                *known = BrokerRecord { age, ..record.clone() };
                 Outcome::Applied
             }
             Ok(Err(at)) => {
@@ -82,7 +82,6 @@ impl State {
                 Arc::make_mut(&mut self.brokers).remove(at);
                 self.removed_brokers.insert(removed_at, id);
                 self.draining.retain(|draining| *draining != id);
-                self.former_replicas.retain(|(_, replica)| replica.broker != id);
                 Outcome::Applied
             }
             _ => Outcome::Invalid,
@@ -120,6 +119,23 @@ impl State {
         Outcome::Applied
     }
 
+    /// Checks that all registered brokers support this cluster version.
+    ///
+    /// # Errors
+    /// The precondition that fails.
+    pub fn check_upgrade(&self, version: u16) -> Result<(), FailedPrecondition> {
+        self.brokers.iter().try_for_each(|broker| broker.check_supports(version))
+    }
+
+    /// The precondition is checked here as well: a broker may have gone back to an older program meanwhile.
+    pub(super) fn upgrade(&mut self, version: u16) -> Outcome {
+        if let Err(failed) = self.check_upgrade(version) {
+            return Outcome::PreconditionFailed(failed);
+        }
+        self.settings.version = self.settings.version.max(version);
+        Outcome::Applied
+    }
+
     /// True if the lists are sorted, no broker is both registered and removed, and every replicated lane is on known
     /// brokers.
     pub(super) fn are_brokers_consistent(&self) -> bool {
@@ -131,7 +147,7 @@ impl State {
         let mut replicated = self.lanes.iter().filter(|lane| lane.is_replicated());
         let are_placed = replicated.all(|lane| {
             let others = [&lane.previous_replicas, &lane.target_replicas].into_iter().flatten();
-            others.chain([&lane.replicas]).all(|set| self.are_on_known_disks(set))
+            others.chain([&lane.replicas]).all(|set| self.are_on_known_brokers(set))
         });
         let are_draining = self.draining.is_sorted_by(|one, next| one < next)
             && self.draining.iter().all(|id| self.broker_at(*id).is_ok());
@@ -141,6 +157,7 @@ impl State {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use corelog_base::io::disk::DirectoryId;
     use corelog_protocol::ids::Incarnation;
 
     use super::*;
@@ -156,7 +173,8 @@ pub(super) mod tests {
             kafka: None,
             shards: 1,
             age: 0,
-            directories: 2,
+            directories: [0, 1].map(DirectoryId).into(),
+            cluster_version: 1,
         }
     }
 
@@ -165,17 +183,22 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn broker_registering_again_updates_all_but_directory_count() {
+    fn broker_registering_again_updates_its_record() {
         let mut state = State::default();
         for id in [3, 1, 2] {
             assert_eq!(register(&mut state, broker(id)), Outcome::Applied);
         }
         let ids: Vec<u32> = state.brokers().map(|record| record.id.0).collect();
         assert_eq!(ids, [1, 2, 3]);
-        let later =
-            BrokerRecord { life: 2, shards: 4, directories: 9, rack: "s".into(), ..broker(2) };
+        let later = BrokerRecord {
+            life: 2,
+            shards: 4,
+            directories: [DirectoryId(9)].into(),
+            rack: "s".into(),
+            ..broker(2)
+        };
         assert_eq!(register(&mut state, later.clone()), Outcome::Applied);
-        assert_eq!(state.broker(BrokerId(2)), Some(&BrokerRecord { directories: 2, ..later }));
+        assert_eq!(state.broker(BrokerId(2)), Some(&later));
         assert_eq!(state.broker(BrokerId(4)), None);
     }
 
@@ -233,6 +256,25 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn upgrade_waits_for_the_oldest_broker_and_ends_the_way_back() {
+        let mut state = cluster(3);
+        let newer = |id| BrokerRecord { cluster_version: 2, ..broker(id) };
+        let upgrade = |version| Command::Upgrade { version };
+        // Broker 2 is upgraded, and taken back.
+        for record in [newer(1), newer(2), newer(3), broker(2)] {
+            assert_eq!(register(&mut state, record), Outcome::Applied);
+        }
+        let too_old = FailedPrecondition::BrokerTooOld { broker: BrokerId(2), version: 1 };
+        assert_eq!(state.apply(&upgrade(2)), Outcome::PreconditionFailed(too_old));
+        register(&mut state, newer(2));
+        assert_eq!(state.apply(&upgrade(2)), Outcome::Applied);
+        assert_eq!(register(&mut state, broker(2)), Outcome::Invalid);
+        state.apply(&upgrade(1));
+        assert_eq!(state.settings().version, 2);
+        assert_eq!(State::from_image(&state.image()), Ok(state));
+    }
+
+    #[test]
     fn last_broker_cannot_be_removed() {
         let mut state = State::default();
         register(&mut state, broker(1));
@@ -259,7 +301,9 @@ pub(super) mod tests {
             lead_and_settle(&mut state, id);
             let in_the_way = FailedPrecondition::HasReplicas { lane, broker: BrokerId(1) };
             assert_eq!(state.apply(&remove), Outcome::PreconditionFailed(in_the_way));
-            let replicas = state.replicas_on(id, &[2, 3, 4].map(BrokerId)).expect("known");
+            let replicas = crate::usage::Usage::default()
+                .replicas_on(&state, id, &[2, 3, 4].map(BrokerId))
+                .expect("known");
             let epoch = state.lane(id).expect("it is there").epoch.next();
             let change = Command::LaneForceReplicas { lane: id, epoch, replicas };
             assert_eq!(state.apply(&change), Outcome::Applied);

@@ -1,17 +1,18 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 9 | tag u8 = 0x49, plus 1 with access, plus 2 with groups | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49, plus 1 with access, plus 2 with groups | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
-//! count u32, count x (lane u32, broker u32, directory u16)       former replicas
+//! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! users, roles and rules, see `access/image.rs`                  only with access
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
+//!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
 //!        | count u32, count x (lane u32, first_offset u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows
 //! ```
@@ -27,10 +28,10 @@ use super::State;
 use crate::command::read_group;
 use crate::config::TopicConfigs;
 use crate::group_configs::GroupConfigs;
-use crate::lane::{LaneRecord, LaneReplica};
+use crate::lane::LaneRecord;
 use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
-const IMAGE_FORMAT: u8 = 9;
+const IMAGE_FORMAT: u8 = 10;
 const IMAGE_TAG: u8 = 0x49;
 /// Added to the tag by a cluster that has had a key. A version without access control refuses it, and so cannot serve
 /// protected data.
@@ -55,7 +56,8 @@ impl State {
         writer.put(&*self.brokers);
         writer.put(&self.removed_brokers);
         writer.put(&self.draining);
-        writer.put(&self.former_replicas);
+        writer.u32(self.first_lanes);
+        writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
         writer.u32(self.topics.size() as u32);
@@ -101,19 +103,17 @@ impl State {
         state.brokers = Arc::new(reader.get()?);
         state.removed_brokers = reader.get()?;
         state.draining = reader.get()?;
-        state.former_replicas = reader.get()?;
+        state.first_lanes = reader.u32()?;
+        state.settings = reader.get()?;
         let mut ids = (1..).map(LaneId);
         state.lanes = Arc::new(reader.list(|reader| {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
-        let is_possible = |(lane, replica): &(LaneId, LaneReplica)| {
-            state.lane(*lane).is_some() && state.are_on_known_disks(std::slice::from_ref(replica))
+        let latest = |lane: &LaneRecord| {
+            let moves = [lane.transfer.map(|it| it.number), lane.disk_move.map(|it| it.number)];
+            moves.into_iter().chain([lane.erasure]).flatten().max().unwrap_or(0)
         };
-        if !state.former_replicas.iter().all(is_possible) {
-            return Err(DecodeError);
-        }
-        let latest = |lane: &LaneRecord| lane.transfer.map_or(0, |transfer| transfer.number);
         let are_moves_past = state.lanes.iter().all(|lane| latest(lane) <= state.version);
         if !state.are_brokers_consistent() || !are_moves_past {
             return Err(DecodeError);

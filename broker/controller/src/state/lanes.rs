@@ -10,8 +10,9 @@ use corelog_protocol::message::{FailedPrecondition, LANES_MAX};
 
 use super::{Outcome, State};
 use crate::Command;
-use crate::boot::directory_for;
-use crate::lane::{LaneLeader, LaneRecord, LaneReplica, LeaderTransfer, is_valid_replica_set};
+use crate::lane::{
+    LaneLeader, LaneRecord, LaneReplica, LeaderTransfer, REPLICAS_MAX, is_valid_replica_set,
+};
 
 impl State {
     pub(super) fn boot(&mut self, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
@@ -19,14 +20,19 @@ impl State {
             return Outcome::Invalid;
         }
         match self.add_lanes(LaneId(1), lanes) {
-            Outcome::Applied => Outcome::Done(TopicId(0)),
+            Outcome::Applied => {
+                self.first_lanes = lanes.len() as u32;
+                let supported = self.brokers.iter().map(|broker| broker.cluster_version).min();
+                self.settings.version = supported.unwrap_or(self.settings.version);
+                Outcome::Done(TopicId(0))
+            }
             refused => refused,
         }
     }
 
     pub(super) fn add_lanes(&mut self, first: LaneId, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
         let are_sets =
-            lanes.iter().all(|set| is_valid_replica_set(set) && self.are_on_known_disks(set));
+            lanes.iter().all(|set| is_valid_replica_set(set) && self.are_on_known_brokers(set));
         let before = self.lanes.len();
         if self.lane(first).is_some() {
             return Outcome::PreconditionFailed(FailedPrecondition::LaneExists { lane: first });
@@ -44,24 +50,21 @@ impl State {
         Outcome::Applied
     }
 
-    /// True if all replicas are on registered brokers and on directories that these have. A broker without a cluster
-    /// is not registered; its lanes have one replica.
-    pub(super) fn are_on_known_disks(&self, replicas: &[LaneReplica]) -> bool {
+    /// True if all replicas are on registered brokers. A broker without a cluster is not registered; its lanes have one
+    /// replica.
+    pub(super) fn are_on_known_brokers(&self, replicas: &[LaneReplica]) -> bool {
         if self.brokers.is_empty() {
             return replicas.len() == 1;
         }
-        replicas.iter().all(|replica| {
-            self.broker(replica.broker)
-                .is_some_and(|broker| replica.directory.0 < broker.directories)
-        })
+        replicas.iter().all(|replica| self.broker(replica.broker).is_some())
     }
 
-    /// The lane, if it has several replicas. A lane with one replica never changes its leader.
+    /// The lane, if it is replicated. A lane with one copy never changes its leader.
     fn replicated(&self, id: LaneId) -> Option<&LaneRecord> {
         self.lane(id).filter(|lane| lane.is_replicated())
     }
 
-    fn change(&mut self, id: LaneId, change: impl FnOnce(&mut LaneRecord)) -> Outcome {
+    pub(super) fn change(&mut self, id: LaneId, change: impl FnOnce(&mut LaneRecord)) -> Outcome {
         change(&mut Arc::make_mut(&mut self.lanes)[id.0 as usize - 1]);
         Outcome::Applied
     }
@@ -71,6 +74,14 @@ impl State {
         match self.replicated(id) {
             Some(lane) if epoch > lane.epoch => self.change(id, |lane| {
                 lane.epoch = epoch;
+                if lane.is_leaving_one_copy() {
+                    // Without a leader, the metadata only skips the epochs that the log has had. If the leader has failed,
+                    // there is no other replica to elect.
+                    if lane.leader.is_some() {
+                        lane.cancel_transfer();
+                    }
+                    return;
+                }
                 lane.target_replicas = None;
                 // The target of a transfer stays the desired leader for one epoch. If no leader could be appointed in
                 // that epoch, the transfer is over.
@@ -93,15 +104,16 @@ impl State {
         match self.replicated(id) {
             Some(lane)
                 if lane.epoch == epoch
-                    && lane.leader.is_some()
+                    && (lane.leader.is_some() || lane.is_leaving_one_copy())
                     && lane.transfer.is_some() != to.is_some()
-                    && lane.leader_id() != to
-                    && to.is_none_or(|to| lane.replica(to).is_some()) =>
+                    && to.is_none_or(|to| {
+                        lane.replica(to).is_some() && lane.leader_id() != Some(to)
+                    }) =>
             {
                 let transfer = to.map(|to| LeaderTransfer { to, number, makes_preferred: false });
                 self.change(id, |lane| {
+                    lane.cancel_transfer();
                     lane.transfer = transfer;
-                    lane.target_replicas = None;
                 })
             }
             _ => Outcome::Invalid,
@@ -163,13 +175,7 @@ impl State {
             // The leader is in both replica sets, and leads the next epoch if it can.
             Some(LaneRecord { target_replicas: Some(next), .. }) => {
                 let next = Arc::clone(next);
-                self.remember_removed_replicas(id, &next);
-                self.change(id, |lane| {
-                    lane.epoch = epoch.next();
-                    lane.leader = None;
-                    lane.target_replicas = None;
-                    lane.previous_replicas = Some(std::mem::replace(&mut lane.replicas, next));
-                })
+                self.change(id, |lane| lane.switch_replicas(epoch.next(), &next))
             }
             Some(_) => self.fence_lane(id, epoch.next()),
             None => Outcome::Invalid,
@@ -186,18 +192,16 @@ impl State {
         brokers: &[BrokerId],
     ) -> Result<(), FailedPrecondition> {
         let lane = self.lane(id).ok_or(FailedPrecondition::UnknownLane { lane: id })?;
-        if !lane.is_replicated() {
-            return Err(FailedPrecondition::NotReplicated { lane: id });
-        }
         if let Some(broker) = brokers.iter().copied().find(|it| self.broker(*it).is_none()) {
             return Err(FailedPrecondition::UnknownBroker { broker });
         }
         let is_twice = |at: usize| brokers[..at].contains(&brokers[at]);
-        let count = lane.replicas.len();
-        if brokers.len() != count || (0..count).any(is_twice) {
-            return Err(FailedPrecondition::BadReplicas { lane: id, count: count as u64 });
+        if !(1..=REPLICAS_MAX).contains(&brokers.len()) || (0..brokers.len()).any(is_twice) {
+            return Err(FailedPrecondition::BadReplicas { lane: id });
         }
-        if brokers.iter().all(|it| lane.replica(*it).is_some()) {
+        if brokers.len() == lane.replicas.len()
+            && brokers.iter().all(|it| lane.replica(*it).is_some())
+        {
             return Err(FailedPrecondition::SameReplicas { lane: id });
         }
         let leader = lane.leader_id().ok_or(FailedPrecondition::NoLeader { lane: id })?;
@@ -213,36 +217,6 @@ impl State {
         Ok(())
     }
 
-    fn remember_removed_replicas(&mut self, id: LaneId, next: &[LaneReplica]) {
-        let Some(lane) = self.lane(id) else { return };
-        let leaves = |it: &&LaneReplica| next.iter().all(|stays| stays.broker != it.broker);
-        let leaving: Vec<LaneReplica> = lane.replicas.iter().filter(leaves).copied().collect();
-        for replica in leaving {
-            self.former_replicas.retain(|(lane, it)| *lane != id || it.broker != replica.broker);
-            self.former_replicas.push((id, replica));
-        }
-    }
-
-    /// Replicas of the lane on these brokers. `None` if the lane or a broker is unknown.
-    ///
-    /// A broker that had a replica before gets the same directory again: the vote and the log of the replica are
-    /// there.
-    pub fn replicas_on(&self, id: LaneId, brokers: &[BrokerId]) -> Option<Arc<[LaneReplica]>> {
-        let lane = self.lane(id)?;
-        let place = |broker: &BrokerId| match lane.replica(*broker) {
-            Some(replica) => Some(*replica),
-            None => {
-                let mut left = self.former_replicas.iter().filter(|(lane, _)| *lane == id);
-                let directory = match left.find(|(_, it)| it.broker == *broker) {
-                    Some((_, was)) => was.directory,
-                    None => directory_for(self.broker(*broker)?, id.0 - 1),
-                };
-                Some(LaneReplica { broker: *broker, directory })
-            }
-        };
-        brokers.iter().map(place).collect()
-    }
-
     /// Starts a reassignment: a transfer of the leader to itself, with another replica set.
     pub(super) fn reassign_replicas(
         &mut self,
@@ -254,14 +228,15 @@ impl State {
         if let Err(failed) = self.check_reassignment(id, &brokers) {
             return Outcome::PreconditionFailed(failed);
         }
-        if !self.are_on_known_disks(replicas) {
-            return Outcome::Invalid;
-        }
         let number = self.version;
         match self.lane(id).and_then(|lane| Some((lane.epoch, lane.leader_id()?))) {
             Some((present, to)) if present == epoch => self.change(id, |lane| {
+                if !lane.is_replicated() {
+                    // The only replica has to be elected before it can have learners.
+                    (lane.epoch, lane.leader) = (epoch.next(), None);
+                }
                 lane.transfer = Some(LeaderTransfer { to, number, makes_preferred: false });
-                lane.target_replicas = Some(Arc::clone(replicas));
+                lane.target_replicas = Some(lane.with_present_directories(replicas));
             }),
             _ => Outcome::PreconditionFailed(FailedPrecondition::NoLeader { lane: id }),
         }
@@ -284,7 +259,8 @@ impl State {
             {
                 self.change(id, |lane| {
                     lane.leader = Some(LaneLeader { broker, position });
-                    let transfer = lane.transfer.take();
+                    let is_reassignment = lane.target_replicas.is_some();
+                    let transfer = lane.transfer.take_if(|_| !is_reassignment);
                     if transfer
                         .is_some_and(|transfer| transfer.makes_preferred && transfer.to == broker)
                     {
@@ -328,21 +304,13 @@ impl State {
         epoch: Epoch,
         replicas: &Arc<[LaneReplica]>,
     ) -> Outcome {
-        let is_set = is_valid_replica_set(replicas)
-            && replicas.len() > 1
-            && self.are_on_known_disks(replicas);
+        let is_set = is_valid_replica_set(replicas) && self.are_on_known_brokers(replicas);
         match self.replicated(id) {
-            Some(lane) if epoch > lane.epoch && lane.previous_replicas.is_none() && is_set => {
-                self.remember_removed_replicas(id, replicas);
-                self.change(id, |lane| {
-                    lane.epoch = epoch;
-                    lane.leader = None;
+            Some(lane) if epoch > lane.epoch && lane.previous_replicas.is_none() && is_set => self
+                .change(id, |lane| {
                     lane.transfer = None;
-                    lane.target_replicas = None;
-                    let before = std::mem::replace(&mut lane.replicas, Arc::clone(replicas));
-                    lane.previous_replicas = Some(before);
-                })
-            }
+                    lane.switch_replicas(epoch, replicas);
+                }),
             _ => Outcome::Invalid,
         }
     }

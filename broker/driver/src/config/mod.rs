@@ -76,6 +76,9 @@ pub struct Config {
     /// Applies to one start and is not read from the file: give up the records that only lost files had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
+    /// Applies to one start and is not read from the file: a data directory is gone for good.
+    #[serde(skip)]
+    pub accepts_missing_disk: bool,
     /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
     #[serde(skip)]
     pub is_volatile: bool,
@@ -189,6 +192,7 @@ impl Default for Config {
             runtime: RuntimeSettings::default(),
             accepts_outdated_copy: false,
             accepts_lost_files: false,
+            accepts_missing_disk: false,
             is_volatile: false,
         }
     }

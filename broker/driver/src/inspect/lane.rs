@@ -28,6 +28,8 @@ pub struct Segment {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub condition: Condition,
+    /// For a part of the log: its header, and the LSN from which on its entries are void.
+    pub valid: Option<(SegmentHeader, Lsn)>,
 }
 
 #[derive(Debug)]
@@ -42,6 +44,23 @@ pub enum Condition {
 }
 
 impl Segment {
+    pub fn new(path: PathBuf, file_bytes: u64, condition: Condition) -> Self {
+        Self { path, file_bytes, live_bytes: 0, condition, valid: None }
+    }
+
+    /// Reads the file, and passes its entries with their bodies and its commits to `visit`.
+    pub fn walk(&self, header: &SegmentHeader, visit: &mut impl FnMut(Item<'_>)) -> io::Result<()> {
+        let file = File::open(&self.path)?;
+        let mut walker = Walker::new(header.lane, header.nonce, self.file_bytes, None, true);
+        let mut piece = Vec::new();
+        while let Some(position) = walker.wants() {
+            piece.resize(PIECE_BYTES.min(self.file_bytes - position) as usize, 0);
+            file.read_exact_at(&mut piece, position)?;
+            walker.feed(position, &piece, visit);
+        }
+        Ok(())
+    }
+
     pub fn is_damaged(&self) -> bool {
         matches!(self.condition, Condition::Damaged(_))
     }
@@ -80,7 +99,7 @@ pub struct Lane {
     pub accepted: Epoch,
     /// Highest epoch of an entry.
     pub last_epoch: Epoch,
-    log_starts: BTreeMap<PartitionId, Offset>,
+    pub log_starts: BTreeMap<PartitionId, Offset>,
     /// Entries from this LSN on are void in the segments that remain to be read.
     superseded_from: Lsn,
     /// Every entry below this LSN was durable.
@@ -101,6 +120,7 @@ impl Lane {
                 if manifest.newest_sequence() == Some(header.sequence) {
                     lane.durable_end = lane.durable_end.max(manifest.durable_end);
                 }
+                segment.valid = Some((header, lane.superseded_from));
                 let walked = lane.walk(&mut segment, &header, metadata);
                 segment.condition =
                     walked.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
@@ -131,30 +151,20 @@ impl Lane {
         header: &SegmentHeader,
         metadata: &State,
     ) -> io::Result<Condition> {
-        let file = File::open(&segment.path)?;
-        let mut walker = Walker::new(header.lane, header.nonce, segment.file_bytes, None, true);
-        let (mut piece, mut commits, mut batches) = (Vec::new(), Vec::new(), Vec::new());
-        while let Some(position) = walker.wants() {
-            piece.resize(PIECE_BYTES.min(segment.file_bytes - position) as usize, 0);
-            file.read_exact_at(&mut piece, position)?;
-            walker.feed(position, &piece, &mut |item| match item {
-                Item::Entry { header, body: Some(body), .. }
-                    if header.next_lsn() <= self.superseded_from =>
-                {
-                    match header.kind {
-                        EntryKind::Batch => batches.push((
-                            header,
-                            BatchHeader::decode(body).map_or(0, |it| it.record_count),
-                        )),
-                        _ => self.on_state_entry(&header, body),
-                    }
+        let (mut commits, mut batches) = (Vec::new(), Vec::new());
+        segment.walk(header, &mut |item| match item {
+            Item::Entry { header, body: Some(body), .. }
+                if header.next_lsn() <= self.superseded_from =>
+            {
+                match header.kind {
+                    EntryKind::Batch => batches
+                        .push((header, BatchHeader::decode(body).map_or(0, |it| it.record_count))),
+                    _ => self.on_state_entry(&header, body),
                 }
-                Item::End(commit) if commit.first_lsn < self.superseded_from => {
-                    commits.push(commit)
-                }
-                _ => {}
-            });
-        }
+            }
+            Item::End(commit) if commit.first_lsn < self.superseded_from => commits.push(commit),
+            _ => {}
+        })?;
         for (batch, records) in batches {
             let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
             let (usage, bytes) =
@@ -269,7 +279,7 @@ fn list(
             files.iter_mut().for_each(|(_, header)| *header = None);
         }
         replaced = replaced.max(header.and_then(|header| header.replaces_through));
-        files.push((Segment { path, file_bytes, live_bytes: 0, condition }, header));
+        files.push((Segment::new(path, file_bytes, condition), header));
     }
     for sequences in manifest.missing(&present) {
         let path = folder.join(format!("{:020}.seg", sequences.start()));
@@ -280,10 +290,21 @@ fn list(
                 sequences.end()
             )),
         };
-        files.push((Segment { path, file_bytes: 0, live_bytes: 0, condition }, None));
+        files.push((Segment::new(path, 0, condition), None));
     }
     files.sort_by(|(left, _), (right, _)| left.path.cmp(&right.path));
     Ok(files)
+}
+
+/// Lists the files of a replica that has left this directory.
+pub fn unused_files(of: &LaneFiles<'_>) -> impl Iterator<Item = Segment> + use<> {
+    let entries = fs::read_dir(of.directory.join(format!("lanes/{}", of.lane)))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries.map(|entry| {
+        Segment::new(entry.path(), entry.metadata().map_or(0, |it| it.len()), Condition::Unused)
+    })
 }
 
 fn read_header(file: &File) -> Option<SegmentHeader> {

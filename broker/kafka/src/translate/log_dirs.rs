@@ -83,7 +83,7 @@ fn partitions_of_node<'v>(
 }
 
 fn describe((number, report): (usize, &DirectoryReport)) -> DescribeLogDirsResponseResult {
-    let volume = report.volume.as_ref();
+    let volume = report.volume.as_ref().filter(|volume| !volume.path.is_empty());
     let log_dir = volume.map_or_else(|| format!("/{number}"), |volume| volume.path.clone());
     if report.has_failed {
         let error_code = KafkaError::KAFKA_STORAGE_ERROR;

@@ -30,6 +30,7 @@ use rewrite::Stage;
 use super::common::{Common, Purpose};
 use super::compact::Compactor;
 use super::damage::Damage;
+use super::erase::Erasure;
 use super::format::COMMITS_START;
 use super::manifest::ManifestFile;
 use super::pace::Priority;
@@ -60,6 +61,7 @@ pub struct Cleaner {
     pub needed_from: Lsn,
     /// The operator has paused rewrites and compaction. Repairs, and dropping the oldest segments, go on.
     pub is_paused: bool,
+    pub erasure: Option<Erasure>,
     /// The disk had no room for another segment at the last look.
     is_space_low: bool,
     /// Time from which the longest-waiting segment has been due for a rewrite.
@@ -102,6 +104,7 @@ impl CleanContext<'_, '_> {
             || self.retention.is_reading(sealed.sequence)
             || self.damage.is_rewriting(sealed.sequence)
             || self.segments.is_writing_footer(sealed.sequence)
+            || self.common.has_order(Purpose::CopyRead(sealed.sequence))
     }
 
     /// Takes a segment out of the log.
@@ -182,7 +185,12 @@ impl Cleaner {
         let candidates: Vec<_> =
             (0..cx.segments.sealed.len()).map(|at| self.assess(cx, at)).collect();
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
-        self.rewrite = run.filter(|_| !self.is_paused).map(|run| Box::new(Rewrite::new(cx, run)));
+        let Some(run) = run.filter(|_| !self.is_paused) else { return };
+        if let Some(erasure) = &mut self.erasure {
+            let kept_bytes = candidates[run.clone()].iter().map(|it| it.kept_bytes).sum();
+            erasure.on_rewrite(kept_bytes, cx.io.now.monotonic);
+        }
+        self.rewrite = Some(Box::new(Rewrite::new(cx, run)));
     }
 
     fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {
@@ -245,15 +253,16 @@ impl Cleaner {
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
         let eighths_max = if self.is_space_low { 7 } else { 4 };
-        let is_worthwhile =
-            superseded.is_strict || is_cheap || 8 * kept_bytes <= eighths_max * file_bytes;
+        let is_erased = self.erasure.is_some_and(|it| it.is_due(sealed, cx.partitions, now));
+        let is_urgent = superseded.is_strict || is_cheap || is_erased;
+        let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
         let state = match sealed.cleaning {
             CleaningState::RetryAt(at) if now < at => sealed.cleaning,
             _ if !is_worthwhile => CleaningState::NotWorthwhile,
             CleaningState::WorthwhileSince(_) => sealed.cleaning,
             _ => CleaningState::WorthwhileSince(now),
         };
-        let wait = match superseded.is_strict || is_cheap || self.is_space_low {
+        let wait = match is_urgent || self.is_space_low {
             true => Nanos(0),
             false => cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes),
         };

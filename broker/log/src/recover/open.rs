@@ -110,7 +110,15 @@ impl Recovery {
             match &mut segment.index {
                 // Recovery holds all footers at once, and for a terabyte of data their points would take half a
                 // gigabyte. A reader loads the points of its segment again.
-                Some(index) => index.points = Vec::new(),
+                Some(index) => {
+                    index.points = Vec::new();
+                    // A rewrite from the lane's time with one copy knows later offsets, which a replica may have to truncate.
+                    let is_rewritten =
+                        segment.header.is_some_and(|it| it.replaces_through.is_some());
+                    if is_rewritten && cx.common.config.replicated {
+                        index.states = Vec::new();
+                    }
+                }
                 None => cx.common.counters.footers_unreadable += 1,
             }
         }

@@ -39,6 +39,14 @@ impl Replica {
             {
                 follower
             }
+            ReplicaRole::Fenced if epoch >= self.vote.promised && self.announced.is_none() => {
+                self.orders.push_back(Order::Send {
+                    to: from,
+                    epoch,
+                    message: LaneMessage::NotFollowing,
+                });
+                return false;
+            }
             _ => {
                 self.tell_if_deposed(from, epoch);
                 return false;

@@ -11,13 +11,14 @@
 //! A, B, C → A, C, D     D learns │ D has caught up: appends pause │ D has all, and so has a quorum of A, C, D: next epoch
 //! ```
 //! So the lane tolerates as many lost replicas after the change as before it, and also at the moment of the change:
-//! every entry is on a quorum of the new set, and on each new replica.
+//! every entry is on a quorum of the new set, and on each new replica. The two sets may differ in size.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::{LaneView, Replica, ReplicaRole, Transfer};
+use crate::append_pause::AppendPause;
 use crate::follower_progress::Progress;
 use crate::order::Order;
 use crate::report::LaneReport;
@@ -25,8 +26,11 @@ use crate::report::LaneReport;
 impl Replica {
     /// Whether appends are accepted: this replica serves as leader, and no transfer has paused them.
     pub fn accepts_batches(&self) -> bool {
+        // A lane that has shrunk to one replica takes batches again when it has reopened with one copy.
+        let has_shrunk_to_one = self.view.previous_set_counts && self.view.members.len() == 1;
         self.serving_epoch()
             .is_some_and(|epoch| self.transfer_in(epoch).is_none() || self.is_awaiting_learners())
+            && !has_shrunk_to_one
     }
 
     /// A reassignment is in progress, and its new replicas are still catching up.
@@ -49,6 +53,11 @@ impl Replica {
         }
     }
 
+    /// Sets whether this replica waits to pause for a move to another disk. If so, it offers its leadership to followers.
+    pub fn set_switching_disk(&mut self, is_switching_disk: bool) {
+        self.is_switching_disk = is_switching_disk;
+    }
+
     /// On a tick: sets the learners of a reassignment, pauses appends for it, and repeats the report that a transfer is
     /// ready.
     pub(super) fn advance_transfer(&mut self, log: &impl LaneLog, now: Monotonic) {
@@ -57,6 +66,9 @@ impl Replica {
         let targets = self.view.target_replicas.iter().copied();
         let learners: Vec<BrokerId> = targets.filter(is_joining).collect();
         leader.set_learners(&learners, now);
+        if self.view.target_replicas.is_empty() {
+            leader.append_pause = AppendPause::None;
+        }
         let epoch = leader.epoch;
         let are_caught_up = self.target_replicas_meet(|it| it.is_durably_caught_up);
         let transfer = self.transfer_in(epoch);
@@ -114,7 +126,7 @@ impl Replica {
     pub(super) fn offer_transfer(&mut self) {
         let ReplicaRole::Leading(leader) = &self.role else { return };
         let (epoch, is_draining) = (leader.epoch, self.is_draining);
-        let must_not_lead = is_draining || leader.is_disk_full;
+        let must_not_lead = is_draining || self.is_switching_disk || leader.is_disk_full;
         // Giving up the leadership is more urgent than a reassignment that is waiting for its learners.
         let is_urgent = must_not_lead && self.is_awaiting_learners();
         if !leader.is_serving() || self.transfer_in(epoch).is_some() && !is_urgent {

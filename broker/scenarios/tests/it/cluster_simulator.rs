@@ -83,3 +83,19 @@ fn planted_bugs_are_caught() {
         println!("{bug:?} is caught by seed {count}: {violation}");
     }
 }
+
+#[test]
+fn planted_bugs_of_growth_are_caught() {
+    let is_missed = |bug: &&Bug| {
+        let brokers = if **bug == Bug::SingleCopyDespiteReplicas { 3 } else { 1 };
+        corelog_sim::world::run::seeds_until_caught(**bug, brokers, 1, 150).is_none()
+    };
+    assert_eq!(Bug::GROWTH.iter().filter(is_missed).collect::<Vec<_>>(), [&Bug::None; 0]);
+}
+
+/// In this run, a client knows the first broker from the time when it was alone, and then a lane moves.
+#[test]
+fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
+    let outcome = run_plan(Plan::growth(283, 3, length_default(3)), Bug::None, false);
+    assert_eq!(outcome.violation, None);
+}

@@ -60,7 +60,7 @@ pub(crate) fn check(
         | AdminRequest::TopicList(_)
         | AdminRequest::TopicCheck(_)
         | AdminRequest::AccessDescribe(_)
-        | AdminRequest::ClusterStatus => true,
+        | AdminRequest::ClusterStatus(_) => true,
         // A single broker has the only copy: topics that survive damaged metadata must stay readable.
         AdminRequest::TopicDescribe(describe) => cx.view.topic(&describe.name).is_none(),
         // Counters that are asked for by name are true in any state, and help to find the cause.

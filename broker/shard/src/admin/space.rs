@@ -2,16 +2,20 @@
 //!
 //! Each shard reports its own lanes. The shard that got the request adds the reports up, see `route`.
 
-use corelog_api::{DirectoryReport, ReplicaSize, SpacePage};
+use corelog_api::{DirectoryReport, ReplicaSize, SpacePage, Volume};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
 use corelog_protocol::ids::{PartitionId, TopicId};
-use corelog_protocol::message::{DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace};
+use corelog_protocol::message::{
+    DirectoryFiles, DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace,
+};
 
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
+use crate::step::event::DirectoryMeasure;
+use crate::step::log_config::reserve_bytes;
 
 /// The growth is averaged over one to two such periods.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
@@ -38,8 +42,8 @@ pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
 pub(crate) struct DiskSpace {
     /// Also applies to logs that are opened later.
     is_cleaner_paused: bool,
-    /// Free bytes of each data directory's file system, as the driver last measured them.
-    free_bytes: Vec<u64>,
+    /// Each data directory, as the driver last measured it.
+    measures: Vec<DirectoryMeasure>,
     /// Use of the directories at the start of the previous and of the current period.
     samples: Vec<(Monotonic, Vec<DirectorySpace>)>,
 }
@@ -49,8 +53,13 @@ impl DiskSpace {
         self.is_cleaner_paused
     }
 
-    pub fn on_measured(&mut self, cx: &Cx<'_>, lanes: &Lanes, free_bytes: Vec<u64>) {
-        self.free_bytes = free_bytes;
+    /// Free space of a directory's file system. `None` until the first measurement.
+    pub fn free_bytes(&self, directory: usize) -> Option<u64> {
+        self.measures.get(directory).map(|measure| measure.free_bytes)
+    }
+
+    pub fn on_measured(&mut self, cx: &Cx<'_>, lanes: &Lanes, measures: Vec<DirectoryMeasure>) {
+        self.measures = measures;
         let now = cx.now.monotonic;
         if cx.view.version() == 0 || lanes.iter().any(|lane| lane.state() == LaneState::Recovering)
         {
@@ -74,9 +83,14 @@ impl DiskSpace {
         }
         let topics = cx.view.state().topics().range(page.topics.start..);
         let topics = topics.take_while(|(id, _)| **id < page.topics.end);
+        let files = |(volume, measure): (&Volume, &DirectoryMeasure)| DirectoryFiles {
+            path: volume.path.clone(),
+            bytes: measure.file_bytes,
+        };
         SpaceReply {
             is_cleaner_paused: self.is_cleaner_paused,
             directories: self.directories(cx, lanes),
+            files: cx.config.volumes.iter().zip(&self.measures).map(files).collect(),
             topics: topics.filter_map(|(_, topic)| topic_space(lanes, topic)).collect(),
             topics_next: Some(page.topics.end).filter(|end| *end != NO_TOPIC),
         }
@@ -92,7 +106,7 @@ impl DiskSpace {
         let directory_of = |lane: &Lane| usize::from(lane.log().config().directory.0);
         let describe = |at: usize| DirectoryReport {
             volume: cx.config.volumes.get(at).cloned(),
-            free_bytes: self.free_bytes.get(at).copied(),
+            free_bytes: self.free_bytes(at),
             has_failed: lanes
                 .iter()
                 .any(|lane| directory_of(lane) == at && lane.state() == LaneState::Failed),
@@ -116,12 +130,11 @@ impl DiskSpace {
 
     pub fn directories(&self, cx: &Cx<'_>, lanes: &Lanes) -> Vec<DirectorySpace> {
         let directory = |at: usize| {
-            let free = self.free_bytes.get(at).copied().unwrap_or(0);
+            let free = self.free_bytes(at).unwrap_or(0).saturating_sub(reserve_bytes(cx.config));
             let mut sum = DirectorySpace { free, ..DirectorySpace::default() };
             let logs = lanes.iter().map(|lane| lane.log());
             for log in logs.filter(|log| usize::from(log.config().directory.0) == at) {
                 let corelog_log::LogSpace { live, dead, reserved, cleanable } = log.space();
-                let free = free.saturating_sub(log.config().reserve_bytes);
                 sum.add(DirectorySpace {
                     live,
                     dead,

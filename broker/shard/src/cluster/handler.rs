@@ -10,7 +10,7 @@ use corelog_controller::{Change, ChangeReply, ChangeRequest, ChangeResult, Comma
 use corelog_log::AppendError;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Lsn, ShardId};
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
 
 use super::requests::{Decision, ForwardedRequest, LocalRequest, RequestKind, Requester, Subject};
 use super::state::{Controller, GroupWork, Proposer};
@@ -162,8 +162,8 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a request for the cluster status: asks the leader, or answers directly.
-    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller) {
-        let local = self.begin_local(caller, Subject::Other);
+    pub fn on_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller, lanes_after: LaneId) {
+        let local = self.begin_local(caller, Subject::ClusterStatus { lanes_after });
         let own = self.controller.replication_status();
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
@@ -190,7 +190,10 @@ impl ControllerHandler<'_> {
             true => Some(cx.config.broker),
             false => self.controller.leader_elsewhere(),
         };
-        let reply = cluster_status(cx, self.controller.members(), leader, status);
+        let Subject::ClusterStatus { lanes_after } = local.subject else {
+            unreachable!("only status requests get here");
+        };
+        let reply = cluster_status(cx, self.controller.members(), leader, status, lanes_after);
         self.answer_client(cx, local, status_reply(cx, reply));
     }
 
@@ -332,7 +335,7 @@ impl ControllerHandler<'_> {
         let next = requests.queue.front().filter(|_| !group.records.are_waiting());
         let Some((requester, change)) = next else { return Progress::Wait };
         let (requester, change) = (*requester, change.clone());
-        let command = self.controller.command_of(&change);
+        let command = self.controller.command_of(cx.config, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {
             // This answer passes no commit, so the state must have all commits before it.

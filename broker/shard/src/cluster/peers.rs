@@ -48,7 +48,7 @@ impl ControllerHandler<'_> {
                 Ok(report) if self.controller.is_leading() => {
                     return self
                         .controller
-                        .on_lane_report(from, report)
+                        .on_lane_report(cx.config, from, report)
                         .map_or(Received::Done, Received::Propose);
                 }
                 Ok(_) => {}

@@ -63,6 +63,11 @@ impl Records {
         !self.waiting.is_empty()
     }
 
+    /// True if every record is durable.
+    pub fn are_durable(&self) -> bool {
+        self.waiting.is_empty() && self.appended.is_empty()
+    }
+
     pub fn is_disk_full(&self) -> bool {
         self.is_disk_full
     }

@@ -10,6 +10,7 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
+use corelog_base::limits::CLUSTER_VERSION;
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
 use corelog_controller::{BrokerRecord, Change, Command, Outcome};
@@ -76,18 +77,16 @@ pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
         rack: config.rack.clone(),
         kafka: config.kafka_endpoint.clone(),
         shards: config.shards,
-        directories: config.directories,
+        directories: config.present_directories().collect(),
         age: config.age,
+        cluster_version: CLUSTER_VERSION,
     }
 }
 
 impl Controller {
-    /// True if this record is registered and up to date. The directory count is fixed at the first registration, so
-    /// it is not compared.
+    /// True if this record is registered and up to date.
     pub(super) fn is_registered(&self, record: &BrokerRecord) -> bool {
-        self.metadata.state().broker(record.id).is_some_and(|known| {
-            *known == BrokerRecord { directories: known.directories, ..record.clone() }
-        })
+        self.metadata.state().broker(record.id) == Some(record)
     }
 
     /// Called at each tick with the current record of this broker.

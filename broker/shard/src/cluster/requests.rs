@@ -10,7 +10,7 @@ use corelog_controller::access::AccessError;
 use corelog_controller::state::Outcome;
 use corelog_controller::{Change, ChangeResult, KeyConflict};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
 
 use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
@@ -54,7 +54,10 @@ pub(super) enum Subject {
     GroupAlteration,
     /// A change of users, roles or rules. If it is made, its reply waits for the other brokers.
     Access,
-    /// A deletion, an operation, or the status of the cluster: the result tells which.
+    ClusterStatus {
+        lanes_after: LaneId,
+    },
+    /// A deletion or an operation: the result tells which.
     Other,
 }
 
@@ -102,9 +105,10 @@ impl Decision {
             Outcome::Done(id) => match subject {
                 Subject::TopicCreation => describe(id).map(Reply::TopicCreated),
                 Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
-                Subject::GroupAlteration | Subject::Access | Subject::Other => {
-                    Ok(Reply::TopicDeleted(id))
-                }
+                Subject::GroupAlteration
+                | Subject::Access
+                | Subject::ClusterStatus { .. }
+                | Subject::Other => Ok(Reply::TopicDeleted(id)),
             },
             Outcome::Applied if subject == Subject::GroupAlteration => Ok(Reply::GroupAltered),
             Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),

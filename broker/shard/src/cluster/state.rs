@@ -16,14 +16,15 @@ use corelog_controller::raft::{
 use corelog_controller::state::Outcome;
 use corelog_controller::status::ReplicationStatus;
 use corelog_controller::supervisor::Supervisor;
-use corelog_controller::{Change, Command, LiveCluster, State};
+use corelog_controller::usage::Usage;
+use corelog_controller::{Change, Command, LiveCluster, Observed, State, add_lanes};
 use corelog_log::RecoveryReport;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
 use corelog_replica::LaneReport;
 
 use super::raft_group::{Group, GroupEvent};
-use super::registration::Registration;
+use super::registration::{Registration, own_record};
 use super::rejoin::Rejoin;
 use super::requests::{Requester, Requests};
 use super::view_check::{ViewCheck, ViewTicket};
@@ -53,6 +54,8 @@ pub(crate) struct Controller {
     pub(super) rejoin: Option<Rejoin>,
     /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
     pub(super) supervisor: Option<Supervisor>,
+    /// The brokers' reports about their disks, while this broker is the controller leader.
+    usage: Usage,
     view_check: ViewCheck,
     /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
     with_proposed_topics: Option<State>,
@@ -86,6 +89,7 @@ impl Controller {
             registration: Registration::default(),
             rejoin: None,
             supervisor: config.is_clustered().then(supervisor),
+            usage: Usage::default(),
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
             ticks: 0,
@@ -101,6 +105,11 @@ impl Controller {
     /// Whether a client or another shard waits for an answer.
     pub fn has_callers(&self) -> bool {
         self.requests.caller_count > 0
+    }
+
+    /// Whether all records of the group are durable.
+    pub fn is_durable(&self) -> bool {
+        self.group.records.are_durable()
     }
 
     pub fn is_leading(&self) -> bool {
@@ -217,6 +226,9 @@ impl Controller {
             self.metadata.fail();
         }
         if replay.is_empty() {
+            if let Some(state) = &config.recovered_metadata {
+                self.metadata.install(&state.image());
+            }
             if !self.metadata.is_failed() {
                 self.group.start(match config.join {
                     true => RaftNode::join(node, random),
@@ -230,7 +242,7 @@ impl Controller {
         }
         match replay.clone().finish() {
             Ok(recovered) if !self.metadata.is_failed() => {
-                self.metadata.recover(recovered.snapshot.as_ref().map(|it| &it.image[..]));
+                self.metadata.recover(&recovered);
                 if !self.metadata.is_failed() {
                     self.group.start(RaftNode::restart(node, recovered, random));
                 }
@@ -285,6 +297,7 @@ impl Controller {
         {
             tracing::info!(term = status.term, "became controller leader");
             supervisor.on_elected(now, self.last_leader);
+            self.usage = Usage::default();
         }
     }
 
@@ -304,15 +317,20 @@ impl Controller {
     }
 
     /// Builds the command for a change, or returns the result if no command is needed.
-    pub(super) fn command_of(&mut self, change: &Change) -> Result<Command, Outcome> {
-        let live = match (&self.supervisor, self.group.members()) {
+    pub(super) fn command_of(
+        &mut self,
+        config: &ShardConfig,
+        change: &Change,
+    ) -> Result<Command, Outcome> {
+        let cluster = match (&self.supervisor, self.group.members()) {
             (Some(supervisor), Some(members)) => {
                 let failover = &supervisor.failover;
                 Some(LiveCluster { failover, now: self.time(), members })
             }
             _ => None,
         };
-        let command = change.command(self.metadata.state(), live)?;
+        let observed = Observed { usage: &self.usage, own: &own_record(config), cluster };
+        let command = change.command(self.metadata.state(), Some(observed))?;
         Ok(self.place_behind_proposals(change).unwrap_or(command))
     }
 
@@ -339,8 +357,14 @@ impl Controller {
 
     /// Status of brokers and replicas, if this broker is the controller leader.
     pub(super) fn replication_status(&self) -> Option<ReplicationStatus> {
-        let supervisor = self.supervisor.as_ref().filter(|_| self.is_leading())?;
-        Some(supervisor.failover.replication_status(self.metadata.state(), self.time()))
+        let status = match &self.supervisor {
+            Some(_) if !self.is_leading() => return None,
+            Some(supervisor) => {
+                supervisor.failover.replication_status(self.metadata.state(), self.time())
+            }
+            None => ReplicationStatus::default(),
+        };
+        Some(ReplicationStatus { usage: self.usage.clone(), ..status })
     }
 
     /// The process of a broker has exited.
@@ -363,14 +387,48 @@ impl Controller {
     }
 
     /// Handles the report of a lane replica, as the controller leader. Returns a command to propose.
-    pub(super) fn on_lane_report(&mut self, from: BrokerId, report: LaneReport) -> Option<Command> {
-        let now = self.time();
-        let supervisor = self.supervisor.as_mut()?;
-        if let LaneReport::Reassigned { lane, epoch } = report {
-            return self.metadata.state().lane_reassigned(from, lane, epoch);
+    pub(super) fn on_lane_report(
+        &mut self,
+        config: &ShardConfig,
+        from: BrokerId,
+        report: LaneReport,
+    ) -> Option<Command> {
+        let (now, state) = (self.time(), self.metadata.state());
+        match report {
+            LaneReport::Reassigned { lane, epoch } => state.lane_reassigned(from, lane, epoch),
+            LaneReport::DiskMoveEnded { lane, number, life, is_complete } => {
+                state.disk_move_ended(lane, number, life, is_complete)
+            }
+            LaneReport::Files(usage) => self.usage.on_replica(state, from, usage),
+            LaneReport::Disks(disks) => {
+                self.usage.prune(state, from);
+                self.usage.on_disks(from, disks);
+                self.command_after_disk_report(config, from)
+            }
+            report => {
+                self.supervisor.as_mut()?.failover.on_report(from, report, now);
+                None
+            }
         }
-        supervisor.failover.on_report(from, report, now);
-        None
+    }
+
+    /// The command that relieves a full disk of this broker, or else gives lanes to its idle shards.
+    fn command_after_disk_report(
+        &mut self,
+        config: &ShardConfig,
+        broker: BrokerId,
+    ) -> Option<Command> {
+        let (state, own) = (self.metadata.state(), own_record(config));
+        let record = if config.is_clustered() { state.broker(broker)? } else { &own };
+        if let Some(command) = self.usage.relieve_full_disk(state, record) {
+            tracing::info!(?command, "moving a replica from a full disk");
+            return Some(command);
+        }
+        let operation = add_lanes::for_idle_shards(state, record)?;
+        let command =
+            self.command_of(config, &Change::Operate { operation, check_only: false }).ok()?;
+        tracing::info!(%broker, "adding lanes for shards that lead none");
+        Some(command)
     }
 
     /// The commands that are due for lanes, if this broker is the controller leader.

@@ -2,43 +2,57 @@
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Refusal, Reply};
+use corelog_base::io::disk::DirectoryId;
 use corelog_controller::membership::broker_of;
 use corelog_controller::raft::{Members, ReplicaId};
 use corelog_controller::status::ReplicationStatus;
-use corelog_controller::{BrokerRecord, LaneRecord};
+use corelog_controller::usage::Usage;
+use corelog_controller::{BrokerRecord, LaneRecord, LaneReplica};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{
-    BrokerStatus, ClusterStatusReply, LANES_MAX, LaneLoad, LaneStatus, ReplicaStatus,
+    BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, ReplicaFiles, ReplicaStatus,
 };
+use corelog_replica::DiskUsage;
 
 use super::registration::own_record;
 use crate::Cx;
 
-/// Upper bounds for a lane, a replica and a broker in a reply, in bytes.
-const LANE_BYTES: usize = 176;
-const REPLICA_BYTES: usize = 40;
-const BROKER_BYTES: usize = 512;
+/// Upper bounds for a lane, a replica, a broker and a disk in a reply, in bytes.
+const LANE_BYTES: usize = 192;
+const REPLICA_BYTES: usize = 96;
+const BROKER_BYTES: usize = 768;
+const DISK_BYTES: usize = 40;
+
+fn lane_bytes(lane: &LaneRecord) -> usize {
+    LANE_BYTES + lane.replicas_in_all_sets().count() * REPLICA_BYTES
+}
+
+fn broker_bytes(brokers: &[BrokerStatus]) -> usize {
+    brokers.iter().map(|broker| BROKER_BYTES + broker.disks.len() * DISK_BYTES).sum()
+}
 
 /// Returns the status as a reply, unless it is too large for a frame or for the budget.
 pub(super) fn status_reply(cx: &Cx<'_>, status: ClusterStatusReply) -> Result<Reply, Refusal> {
-    let replicas: usize = status.lanes.iter().map(|lane| lane.replicas.len()).sum();
-    let bytes = status.brokers.len() * BROKER_BYTES
-        + status.lanes.len() * LANE_BYTES
-        + replicas * REPLICA_BYTES;
-    if status.lanes.len() > LANES_MAX || bytes > cx.config.frame_bytes_max {
-        return Err(Refusal::new(ErrorCode::LimitReached, "too many lanes for one reply"));
+    if status.has_more_lanes && status.lanes.is_empty() {
+        return Err(Refusal::new(
+            ErrorCode::LimitReached,
+            "too many brokers for one frame: raise network.frame_bytes_max",
+        ));
     }
+    let lanes = status.lanes.iter().filter_map(|lane| cx.view.lane(lane.lane));
+    let bytes = broker_bytes(&status.brokers) + lanes.map(lane_bytes).sum::<usize>();
     if cx.can_hold(bytes) { Ok(Reply::ClusterStatus(Box::new(status))) } else { Err(OVERLOADED) }
 }
 
 /// Builds the status of brokers and lanes from this broker's view. `replication`: the report of the controller
-/// leader, if it answered.
+/// leader, if it answered. Lists as many lanes behind `lanes_after` as fit into a frame.
 pub(crate) fn cluster_status(
     cx: &Cx<'_>,
     members: Option<&Members>,
     metadata_leader: Option<BrokerId>,
     replication: Option<&ReplicationStatus>,
+    lanes_after: LaneId,
 ) -> ClusterStatusReply {
     let state = cx.view.state();
     let own = own_record(cx.config);
@@ -57,6 +71,8 @@ pub(crate) fn cluster_status(
         },
         is_draining: state.is_draining(record.id),
         kafka: cx.view.kafka_addresses(record.id).unwrap_or_default(),
+        disks: disks(record, replication.and_then(|it| it.usage.reported_disks(state, record.id))),
+        cluster_version: record.cluster_version,
     };
     // Group members and brokers have the same ids.
     let ids = |of: fn(&Members) -> &[ReplicaId]| -> Vec<BrokerId> {
@@ -68,14 +84,55 @@ pub(crate) fn cluster_status(
     voters.extend(ids(|members| &members.voters_outgoing));
     voters.sort_unstable();
     voters.dedup();
+    let brokers: Vec<BrokerStatus> = state.brokers().chain(alone).map(broker).collect();
+    let rest = state.lanes().get(lanes_after.0 as usize..).unwrap_or_default();
+    let (mut lanes, mut bytes) = (Vec::new(), broker_bytes(&brokers));
+    for lane in rest {
+        bytes += lane_bytes(lane);
+        if bytes > cx.config.frame_bytes_max {
+            break;
+        }
+        lanes.push(lane_status(lane, replication));
+    }
     ClusterStatusReply {
+        has_more_lanes: lanes.len() < rest.len(),
+        replicas_wanted: cx.config.replicas_wanted(state),
+        copy_bytes_per_second: state.settings().copy_bytes_per_second,
+        cluster_version: state.settings().version,
         voters,
         learners: ids(|members| &members.learners),
         version: cx.view.version(),
         me: cx.config.broker,
         metadata_leader,
-        brokers: state.brokers().chain(alone).map(broker).collect(),
-        lanes: state.lanes().iter().map(|lane| lane_status(lane, replication)).collect(),
+        brokers,
+        lanes,
+    }
+}
+
+fn disks(record: &BrokerRecord, reported: Option<&[DiskUsage]>) -> Vec<DiskStatus> {
+    let disk = |directory: &DirectoryId| {
+        let usage = reported.unwrap_or_default().iter().find(|usage| usage.directory == *directory);
+        let free_bytes = usage.and_then(|usage| usage.free_bytes);
+        DiskStatus {
+            disk: directory.0,
+            free_bytes,
+            has_failed: usage.is_some() && free_bytes.is_none(),
+        }
+    };
+    record.directories.iter().map(disk).collect()
+}
+
+fn files(lane: &LaneRecord, replica: &LaneReplica, usage: Option<&Usage>) -> ReplicaFiles {
+    let reported = usage.and_then(|usage| usage.replica(lane.id, replica.broker));
+    let disk_move = lane.disk_move.filter(|disk_move| disk_move.broker == replica.broker);
+    ReplicaFiles {
+        disk: replica.directory.0,
+        bytes: reported.map(|it| it.bytes),
+        moving_to_disk: disk_move.map(|disk_move| disk_move.to.0),
+        moved_bytes: disk_move.and(reported).map_or(0, |it| it.moved_bytes),
+        erasing_bytes: usage
+            .and_then(|usage| usage.erasure(lane, replica.broker))
+            .map(|it| it.bytes_left),
     }
 }
 
@@ -85,16 +142,19 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
     let progress = replication.and_then(|replication| replication.lane(lane.id));
     let progress = progress.filter(|progress| leader.is_some() && progress.epoch == lane.epoch);
     let is_serving = progress.is_some() || !lane.is_replicated();
-    let replica = |broker: BrokerId| {
+    let replica = |replica: &LaneReplica| {
+        let (broker, files) =
+            (replica.broker, files(lane, replica, replication.map(|it| &it.usage)));
         if leader == Some(broker) {
             let behind = is_serving.then_some(0);
-            return ReplicaStatus { broker, behind, is_caught_up: is_serving };
+            return ReplicaStatus { broker, behind, is_caught_up: is_serving, files };
         }
         let follower = progress.and_then(|progress| Some((progress, progress.follower(broker)?)));
         ReplicaStatus {
             broker,
             behind: follower.map(|(progress, follower)| progress.lag(follower)),
             is_caught_up: follower.is_some_and(|(_, follower)| follower.is_caught_up),
+            files,
         }
     };
     let before = lane.previous_replicas.iter().flat_map(|before| before.iter());
@@ -107,7 +167,9 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
         leader,
         is_serving,
         moving_to: lane.transfer.map(|moving| moving.to),
-        replicas: lane.replicas.iter().map(|member| replica(member.broker)).collect(),
+        replicas: lane.replicas.iter().map(replica).collect(),
+        adding: lane.adding_replicas().map(replica).collect(),
+        is_erasing: lane.erasure.is_some(),
         before: before.map(|replica| replica.broker).collect(),
         load: rates.map(|rates| LaneLoad {
             load: rates.load(lane.replicas.len() - 1),

@@ -118,7 +118,7 @@ impl ControllerHandler<'_> {
     /// this broker leads. Without a known leader the report is lost; replicas repeat it while it holds.
     pub fn on_own_lane_report(&mut self, cx: &mut Cx<'_>, report: LaneReport) -> Option<Command> {
         if self.controller.is_leading() {
-            return self.controller.on_lane_report(cx.config.broker, report);
+            return self.controller.on_lane_report(cx.config, cx.config.broker, report);
         }
         let leader = self.controller.leader_elsewhere()?;
         self.send(cx, leader, FrameKind::PeerFence, &report.encode());

@@ -186,7 +186,8 @@ mod tests {
                 kafka: None,
                 shards: id as u16,
                 age: 0,
-                directories: 1,
+                directories: [Default::default()].into(),
+                cluster_version: 1,
             };
             state.apply(&Command::BrokerRegister { record });
         }

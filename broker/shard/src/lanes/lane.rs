@@ -15,6 +15,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_replica::{Leader, Meter, Replica, Traffic};
 
+use super::disk_move::RunningMove;
 use super::lost_ranges::LostRanges;
 use super::pending::{PendingAck, PendingAcks};
 use super::replication::ReplicaContext;
@@ -73,7 +74,11 @@ pub struct Lane {
     pub(super) traffic: Traffic,
     pub(super) meter: Option<Meter>,
     lost: LostRanges,
-    /// State of replication. `None` for a lane with a single replica.
+    /// The move to another disk whose copy this log has begun.
+    pub(super) disk_move: Option<RunningMove>,
+    /// Bytes that the log had written at the last allowance for copies.
+    pub(super) written_at_allowance: Option<u64>,
+    /// State of replication. `None` for a lane with one copy.
     pub(super) replica_context: Option<Box<ReplicaContext>>,
 }
 
@@ -93,6 +98,8 @@ impl Lane {
             traffic: Traffic::default(),
             meter: None,
             lost: LostRanges::default(),
+            disk_move: None,
+            written_at_allowance: None,
             replica_context: None,
         }
     }
@@ -192,9 +199,7 @@ impl Lane {
         if let Some(context) = &mut self.replica_context {
             context.discard_pending(cx.memory);
         }
-        if !matches!(self.state, LaneState::Failed | LaneState::Stopped) {
-            self.log.stop(&mut cx.io());
-        }
+        self.log.stop(&mut cx.io());
     }
 
     /// Whether the log has refused an append as busy, and has not reported room since.
@@ -289,7 +294,7 @@ impl Lane {
     pub fn is_closed(&self) -> bool {
         let is_vote_closed =
             self.replica_context.as_ref().is_none_or(|context| context.is_closed());
-        matches!(self.state, LaneState::Stopped | LaneState::Failed) && is_vote_closed
+        self.state == LaneState::Stopped && is_vote_closed
     }
 
     /// Why partitions of this lane cannot be read as leader, if so. A log that failed during recovery knows its
@@ -316,7 +321,7 @@ impl Lane {
         }
     }
 
-    /// Whether the lane has several replicas.
+    /// Whether the lane was opened as a replicated one.
     #[inline]
     pub fn is_replicated(&self) -> bool {
         self.replica_context.is_some()

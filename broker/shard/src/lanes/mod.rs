@@ -1,10 +1,12 @@
 //! The lanes with a replica on this shard.
 
 pub mod batch;
+pub mod disk_move;
 pub mod inspection;
 pub mod lane;
 mod latency;
 pub mod leaderless;
+pub mod leftovers;
 mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
@@ -21,7 +23,7 @@ use corelog_protocol::ids::LaneId;
 
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
-use crate::{Cx, LaneIndex};
+use crate::{Cx, LaneIndex, ShardConfig};
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
@@ -30,6 +32,8 @@ pub(crate) struct Lanes {
     list: Vec<Lane>,
     /// Position in `list` for each lane id. `None`: the lane has no replica here.
     indexes: Vec<Option<LaneIndex>>,
+    /// Nothing is written to these data directories any more.
+    failed_directories: Vec<DirectoryId>,
     /// Time from a commit's write order to its completion, and from there to the completion of its flush.
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
@@ -83,8 +87,15 @@ impl Lanes {
         self.index_of(self[lane].id) != Some(lane)
     }
 
-    pub fn has_removed(&self) -> bool {
-        self.indexes().any(|lane| self.is_removed(lane))
+    /// The lanes with a replica here, without the metadata.
+    pub fn data_lanes(&self) -> Vec<LaneIndex> {
+        self.indexes.iter().skip(1).flatten().copied().collect()
+    }
+
+    /// Whether this data directory has failed, or the broker no longer has it.
+    pub fn is_unusable(&self, config: &ShardConfig, directory: DirectoryId) -> bool {
+        self.failed_directories.contains(&directory)
+            || config.present_directories().all(|it| it != directory)
     }
 
     /// Closes the vote files of removed lanes, as soon as no write to them is in flight.
@@ -130,6 +141,9 @@ impl Lanes {
 
     /// The disk failed: fails the logs of all lanes in this data directory.
     pub fn fail_directory(&mut self, directory: DirectoryId) {
+        if !self.failed_directories.contains(&directory) {
+            self.failed_directories.push(directory);
+        }
         for lane in &mut self.list {
             if lane.log.config().directory == directory
                 && matches!(lane.state, LaneState::Serving | LaneState::Recovering)

@@ -37,9 +37,14 @@ impl Parts {
     }
 
     /// Handles a request for the status of the cluster.
-    pub(super) fn on_cluster_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller) {
+    pub(super) fn on_cluster_status_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        lanes_after: LaneId,
+    ) {
         match self.controller() {
-            Some(mut handler) => handler.on_status_request(cx, caller),
+            Some(mut handler) => handler.on_status_request(cx, caller, lanes_after),
             None => self.connections.refuse(cx, caller, NOT_SHARD_ZERO),
         }
     }

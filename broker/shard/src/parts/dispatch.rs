@@ -209,7 +209,7 @@ impl Parts {
                 | AdminRequest::AccessChange(_)
                 | AdminRequest::AccessDescribe(_)
                 | AdminRequest::LiveView
-                | AdminRequest::ClusterStatus => match cx.config.shard {
+                | AdminRequest::ClusterStatus(_) => match cx.config.shard {
                     ShardId(0) => Route::Here,
                     _ => Route::Shard(ShardId(0)),
                 },
@@ -314,7 +314,9 @@ impl Parts {
                 Err(refusal) => Err(refusal),
             },
             AdminRequest::AccessDescribe(describe) => access::describe(cx, &describe),
-            AdminRequest::ClusterStatus => return self.on_cluster_status_request(cx, caller),
+            AdminRequest::ClusterStatus(page) => {
+                return self.on_cluster_status_request(cx, caller, page.lanes_after);
+            }
             AdminRequest::LiveView => Ok(live_view::reply(cx, &self.connections, &self.health)),
             AdminRequest::Health => self.health.latest(cx.now.monotonic),
             AdminRequest::Status(status) => {

@@ -12,7 +12,7 @@ use corelog_protocol::ids::LaneId;
 use super::Parts;
 use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
-use crate::lanes::lane::{Lane, LaneState, ReadOwner, ReadRole};
+use crate::lanes::lane::{LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
 use crate::step::timers::Tick;
 use crate::{Cx, LaneIndex};
@@ -156,10 +156,7 @@ impl Parts {
                 if is_metadata {
                     self.on_metadata_recovered(cx, &report);
                 } else {
-                    let next = self.lanes[lane].log().next_lsn();
-                    self.lanes[lane].log_mut().set_needed_from(next);
-                    self.lanes[lane].drop_deleted_partitions(cx.view);
-                    self.on_log_open(cx, lane);
+                    self.on_data_lane_recovered(cx, lane);
                 }
             }
             LogEvent::Rolled { first_lsn } => match &mut self.controller {
@@ -191,8 +188,19 @@ impl Parts {
             LogEvent::Stopped if self.reopen_log(cx, lane) => {
                 self.lanes[lane].log_mut().pause_cleaning(self.space.is_cleaner_paused());
             }
-            LogEvent::Stopped => self.lanes[lane].on_stopped(),
+            LogEvent::Stopped => {
+                self.lanes[lane].on_stopped();
+                self.place_lanes(cx);
+            }
         }
+    }
+
+    fn on_data_lane_recovered(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        let next = self.lanes[lane].log().next_lsn();
+        self.lanes[lane].log_mut().set_needed_from(next);
+        self.lanes[lane].drop_deleted_partitions(cx.view);
+        self.on_log_open(cx, lane);
+        self.place_lanes(cx);
     }
 
     /// Runs queued fetches. Returns whether there were any.
@@ -311,7 +319,10 @@ impl Parts {
             self.controller.as_ref().is_some_and(Controller::wants_ticks)
         });
         self.timers.schedule(Tick::Replicas, now, || {
-            !is_stopping && self.lanes.iter().any(Lane::is_replicated)
+            !is_stopping && self.lanes.iter().any(|lane| lane.is_replicated() && !lane.is_closed())
+        });
+        self.timers.schedule(Tick::Placement, now, || {
+            self.placement.is_unsettled() && !is_stopping && self.lifecycle.are_lanes_created()
         });
 
         let mut earliest = Monotonic::NEVER;

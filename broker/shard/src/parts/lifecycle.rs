@@ -3,13 +3,7 @@
 //! **Start**: shard 0 recovers the metadata and sends it to the other shards. Then each shard recovers its lanes and reports
 //! that it is ready.
 //!
-//! **New metadata** creates and removes lanes. Which lanes belong to a shard follows from the number of shards, which may
-//! differ from boot to boot. When a lane is reassigned while the broker runs:
-//! - Added: the lane is created as at a start, empty or with the files of an earlier assignment. It gets the missing
-//!   entries from its leader.
-//! - Removed: the lane's log stops once the broker is in no replica set that still counts. Its entry in the list of lanes
-//!   stays until the process ends, since disk operations refer to it by index. Its files stay as well: they contain the
-//!   replica's vote.
+//! **New metadata** opens and closes lanes (`placement.rs`) and partitions.
 //!
 //! **End**, in two phases:
 //! 1. Controlled shutdown, in a cluster only: the broker transfers its leaderships to other brokers and keeps serving, for
@@ -19,30 +13,25 @@
 
 use std::sync::Arc;
 
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::random::Random;
 use corelog_controller::view::View;
-use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::Parts;
+use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effect;
 use crate::step::lifecycle::{StopStage, leads_lanes};
-use crate::step::log_config::log_config;
 use crate::step::message::ShardMessage;
-use crate::{Cx, LaneIndex};
 
 impl Parts {
     pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
         self.lifecycle.on_start(cx.now.monotonic);
         if cx.config.shard == ShardId(0) {
             self.controller = Some(Controller::new(cx.config));
-            self.make_lane(cx, LaneId::METADATA, DirectoryId(0), false);
+            self.make_lane(cx, LaneId::METADATA, cx.config.metadata_directory, false);
         } else if cx.view.version() > 0 {
             // The metadata arrived before `Event::Start`.
-            self.make_lanes(cx);
             let view = std::mem::take(cx.view);
             self.lifecycle.set_has_view(false);
             self.on_view(cx, view);
@@ -68,7 +57,10 @@ impl Parts {
         }
         let is_known = self.lifecycle.are_lanes_created() || cx.view.is_incomplete();
         let is_recovered = self.lanes.iter().all(|lane| lane.state() != LaneState::Recovering);
-        if is_known && is_recovered {
+        // The driver deletes the recovered metadata when the broker is ready.
+        let is_stored = cx.config.recovered_metadata.is_none()
+            || self.controller.as_ref().is_none_or(Controller::is_durable);
+        if is_known && is_recovered && is_stored {
             self.lifecycle.on_ready();
             cx.effects.push(Effect::Ready);
         }
@@ -93,10 +85,8 @@ impl Parts {
         {
             cx.counters.age_registered = u64::from(own.age);
         }
-        if version > 0 && self.lanes_are_due() {
-            self.make_lanes(cx);
-        } else if version > 0 {
-            self.apply_lane_assignment(cx);
+        if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {
+            self.place_lanes(cx);
         }
         let new = Arc::clone(cx.view);
         let lanes = new.lanes_changed_since(&old);
@@ -120,110 +110,6 @@ impl Parts {
         if cx.config.shard != ShardId(0) {
             cx.send_to_shard(ShardId(0), ShardMessage::ViewApplied { version });
         }
-    }
-
-    /// Whether the lanes still have to be created.
-    pub(super) fn lanes_are_due(&self) -> bool {
-        let own = usize::from(self.controller.is_some());
-        self.lifecycle.is_started()
-            && self.lanes.len() == own
-            && !self.lifecycle.are_lanes_created()
-    }
-
-    /// Creates the lanes with a replica on this shard, and starts their recovery.
-    pub(super) fn make_lanes(&mut self, cx: &mut Cx<'_>) {
-        if cx.view.state().lanes().is_empty() {
-            return;
-        }
-        self.lifecycle.on_lanes_created();
-        let view = std::sync::Arc::clone(cx.view);
-        for record in view.lanes_of(cx.config.shard, cx.config.shards) {
-            let Some(replica) = record.replica_in_any_set(view.me()) else { continue };
-            let is_replicated = record.replicas.len() > 1;
-            self.make_lane(cx, record.id, replica.directory, is_replicated);
-        }
-    }
-
-    pub(super) fn make_lane(
-        &mut self,
-        cx: &mut Cx<'_>,
-        id: LaneId,
-        directory: DirectoryId,
-        is_replicated: bool,
-    ) {
-        let index = self.lanes.next_index();
-        let mut config = log_config(cx.config, id, directory, index.0);
-        config.replicated = is_replicated;
-        // A single broker takes its first topic only when all its lanes have started.
-        config.must_exist =
-            !cx.config.is_clustered() && cx.view.state().topics().values().next().is_some();
-        let mut log = Log::new(config, Random::new(cx.random.next_u64()));
-        log.pause_cleaning(self.space.is_cleaner_paused());
-        if directory.0 < cx.config.directories {
-            log.start(&mut cx.io());
-        } else {
-            // The configuration no longer lists this data directory.
-            log.fail();
-        }
-        self.lanes.push(Lane::new(id, log));
-        if is_replicated {
-            self.lanes[index].open_replica(cx, index);
-        }
-    }
-
-    /// Compares the lanes here with the replica sets in the view.
-    pub(super) fn apply_lane_assignment(&mut self, cx: &mut Cx<'_>) {
-        // Metadata that is not completely readable may be outdated.
-        if !self.lifecycle.are_lanes_created()
-            || self.lifecycle.is_stopping()
-            || cx.view.is_incomplete()
-        {
-            return;
-        }
-        let view = Arc::clone(cx.view);
-        let me = view.me();
-        for lane in self.lanes.indexes() {
-            let record = view.lane(self.lanes[lane].id());
-            if record.is_some_and(|record| record.replica_in_any_set(me).is_none())
-                && !self.lanes.is_removed(lane)
-            {
-                self.remove_lane(cx, lane);
-            }
-        }
-        for record in view.lanes_of(cx.config.shard, cx.config.shards) {
-            let Some(replica) = record.replica_in_any_set(me) else { continue };
-            // A lane can only return after its old files are closed.
-            let is_open = |lane: &Lane| lane.id() == record.id && !lane.is_closed();
-            // Nothing is written to a directory after a failure.
-            let has_failed = |lane: &Lane| {
-                lane.log().config().directory == replica.directory
-                    && lane.state() == LaneState::Failed
-            };
-            let is_free = !self.lanes.iter().any(|lane| is_open(lane) || has_failed(lane));
-            if self.lanes.index_of(record.id).is_none() && is_free {
-                cx.counters.lanes_adopted += 1;
-                self.make_lane(cx, record.id, replica.directory, record.is_replicated());
-                self.assignment().open_partitions_in(cx, record.id);
-            }
-        }
-    }
-
-    fn remove_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
-        let id = self.lanes[lane].id();
-        tracing::info!(lane = id.0, "replica removed: the lane was reassigned to other brokers");
-        cx.counters.lanes_parted += 1;
-        self.on_replica_failed(cx, lane);
-        self.lanes.mark_removed(id);
-        let view = Arc::clone(cx.view);
-        for topic in view.state().topics().values() {
-            for (partition, _) in topic.partitions().filter(|(_, link)| link.lane == id) {
-                if let Some(closed) = self.partitions.remove(partition) {
-                    self.fetches.force_complete_waiters(closed.into_waiters());
-                }
-            }
-        }
-        self.lanes[lane].on_removed(cx);
-        self.lanes.close_votes_of_removed(cx);
     }
 
     pub(super) fn on_stop(&mut self, cx: &mut Cx<'_>) {
@@ -290,7 +176,8 @@ impl Parts {
             handler.stop(cx, must_exit_group);
         }
         let are_logs_stopped = self.lanes.iter().all(|lane| lane.state() == LaneState::Stopped)
-            && self.lanes.close_votes(cx);
+            && self.lanes.close_votes(cx)
+            && self.placement.is_idle();
         if are_logs_stopped || is_late {
             // No commit can come any more. This shard does not wait for its own forwarded requests first: the other shard
             // may be waiting for these replies in turn.

@@ -25,6 +25,7 @@ mod kafka;
 mod lifecycle;
 mod links;
 mod observe;
+mod placement;
 mod receive;
 mod replication;
 pub mod test_access;
@@ -35,6 +36,7 @@ use corelog_coordinator::group::ConnectionId;
 use corelog_log::OpIds;
 use corelog_protocol::ids::ShardId;
 
+use self::placement::PlacementState;
 use crate::admin::space::DiskSpace;
 use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
@@ -48,6 +50,7 @@ use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
+use crate::lanes::leftovers::LEFTOVERS_OWNER;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
 use crate::observe::health::HealthExchange;
@@ -66,6 +69,7 @@ pub(crate) struct Parts {
     lifecycle: Lifecycle,
     connections: Connections,
     lanes: Lanes,
+    placement: PlacementState,
     partitions: Partitions,
     fetches: Fetches,
     offsets: OffsetsJobs,
@@ -220,8 +224,11 @@ impl Parts {
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
             Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, reply),
-            Event::SpaceMeasured { free_bytes } => {
-                self.space.on_measured(cx, &self.lanes, free_bytes)
+            Event::SpaceMeasured { directories } => {
+                self.space.on_measured(cx, &self.lanes, directories);
+                self.report_usage(cx);
+                // Old files become obsolete when the new ones are recovered or rebuilt.
+                self.place_lanes(cx);
             }
             Event::CoreSampled(sample) => self.recorder.on_core_sampled(cx.now.monotonic, sample),
             Event::DriverCounted { counters } => self.driver_counters = counters,
@@ -232,6 +239,9 @@ impl Parts {
     }
 
     fn on_disk(&mut self, cx: &mut Cx<'_>, op: OpId, done: DiskDone) {
+        if OpIds::owner(op) == LEFTOVERS_OWNER {
+            return self.on_leftovers_disk(cx, done);
+        }
         // The number of an order names the lane whose log or vote file gave it.
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {
             return self.on_vote_disk(cx, lane, done);
@@ -272,6 +282,9 @@ impl Parts {
         }
         if self.timers.take_due(Tick::Replicas, now) {
             self.tick_replicas(cx);
+        }
+        if self.timers.take_due(Tick::Placement, now) {
+            self.tick_placement(cx);
         }
         if self.timers.take_due(Tick::Connections, now) {
             for lane in self.lanes.indexes() {

@@ -52,7 +52,10 @@ impl Shard {
         if parts.controller.as_ref().is_some_and(|controller| controller.has_failed())
             && !cx.view.is_self_removed()
         {
-            observation.faults.push(Fault::LogFailed { lane: LaneId::METADATA, directory: 0 });
+            observation.faults.push(Fault::LogFailed {
+                lane: LaneId::METADATA,
+                directory: cx.config.metadata_directory.0,
+            });
         }
         if let Depth::Inventory { groups_max } = depth {
             let directories = parts.space.directories(cx, &parts.lanes);
@@ -102,6 +105,8 @@ impl Parts {
             voters: voters.copied().filter_map(broker_of).collect(),
             knows_controller: controller.knows_leader(),
             linked: self.connections.links().brokers_up(),
+            directories: cx.config.volumes.iter().map(|volume| volume.path.clone()).collect(),
+            replicas_wanted: cx.config.replicas_wanted(cx.view.state()),
             down: self.connections.links().brokers_down(),
             reports: self.health.take_reports().collect(),
         })

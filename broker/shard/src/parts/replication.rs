@@ -104,7 +104,7 @@ impl Parts {
 
     /// The log has stopped. True if it is being opened again.
     pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
-        if self.lifecycle.is_stopping() {
+        if self.lifecycle.is_stopping() || self.lanes.is_removed(lane) {
             return false;
         }
         let Some(reads) = self.lanes[lane].reopen(cx) else { return false };
@@ -310,11 +310,6 @@ impl Parts {
 
     /// Runs every `REPLICA_TICK_MS`: heartbeats, repeated messages, timeouts.
     pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
-        if self.lanes.has_removed() {
-            self.lanes.close_votes_of_removed(cx);
-            // A removed lane may have been assigned to this broker again.
-            self.apply_lane_assignment(cx);
-        }
         for lane in self.lanes.iter_mut() {
             lane.send_commit_updates(cx, &mut self.connections);
             lane.exchange_purged_round(cx, &mut self.connections);

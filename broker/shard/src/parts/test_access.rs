@@ -2,6 +2,7 @@
 //! only by rare timing. The driver uses none of this.
 
 use corelog_base::io::connection::Conn;
+use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
@@ -90,6 +91,11 @@ impl Shard {
     /// Whether a lane is refused, or still being copied again, because it has lost a file.
     pub fn has_lost_file(&self) -> bool {
         self.parts.lanes.iter().any(|lane| lane.log().lost_file().is_some())
+    }
+
+    /// Whether files of this lane in this directory are a copy that is being written, and not a log.
+    pub fn is_copying(&self, lane: LaneId, to: DirectoryId) -> bool {
+        self.parts.lanes.iter().any(|it| it.id() == lane && it.copy_target() == Some(to))
     }
 
     /// Heap bytes that count against the memory budget.

@@ -23,9 +23,11 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
     if cx.view.is_incomplete() {
         return METADATA_LOST;
     }
-    // The metadata knows the partition, but this shard has not created its lanes yet.
-    if cx.view.version() == 0 || cx.view.locate(partition, cx.config.shards).is_some() {
-        return RECOVERING;
+    match cx.view.locate(partition, cx.config.shards) {
+        Some(location) if location.broker != Some(cx.view.me()) => return NOT_LEADER,
+        None if cx.view.version() > 0 => {}
+        // This shard has not opened the partition's lane yet.
+        _ => return RECOVERING,
     }
     // Ids are never used again, so a deletion is final. Any other partition may be newer than this view.
     if cx.config.is_clustered() && !cx.view.state().is_deleted(partition) {

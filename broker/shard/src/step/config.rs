@@ -3,8 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use corelog_api::Volume;
+use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits;
+use corelog_controller::State;
 use corelog_controller::balance::BalanceConfig;
 use corelog_controller::nodes::KafkaEndpoint;
 use corelog_coordinator::group::GroupSettings;
@@ -20,9 +22,16 @@ pub struct ShardConfig {
     /// Number of shards of this broker, at least 1. May differ from boot to boot.
     pub shards: u16,
     pub cluster: ClusterId,
+    /// The cluster that the headers of this broker's segments name. Another one than `cluster` after a recovery.
+    pub files_cluster: ClusterId,
+    /// The metadata with which a recovered broker begins its new cluster, unless it has done so before.
+    pub recovered_metadata: Option<State>,
     pub incarnation: Incarnation,
-    /// Number of data directories of this broker, at least 1. The metadata lane is in the first.
+    /// Number of data directories that this broker has had, at least 1.
     pub directories: u16,
+    /// The data directories that it no longer has.
+    pub missing_directories: Vec<DirectoryId>,
+    pub metadata_directory: DirectoryId,
     /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
     pub volumes: Vec<Volume>,
     /// Lanes led per shard. Recorded in the metadata at the first boot and ignored later.
@@ -116,8 +125,12 @@ impl ShardConfig {
             shard,
             shards,
             cluster,
+            files_cluster: cluster,
+            recovered_metadata: None,
             incarnation,
             directories: 1,
+            missing_directories: Vec::new(),
+            metadata_directory: DirectoryId(0),
             volumes: Vec::new(),
             lanes_per_shard: limits::LANES_PER_SHARD_DEFAULT,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
@@ -148,6 +161,16 @@ impl ShardConfig {
             records_requests: true,
             security: None,
         }
+    }
+
+    /// The data directories that this broker has now.
+    pub fn present_directories(&self) -> impl Iterator<Item = DirectoryId> {
+        (0..self.directories).map(DirectoryId).filter(|id| !self.missing_directories.contains(id))
+    }
+
+    /// Replicas that each lane should have, if there are enough brokers.
+    pub fn replicas_wanted(&self, state: &State) -> u8 {
+        state.settings().replicas.unwrap_or(self.replicas_default)
     }
 
     /// Whether this broker belongs to a cluster.

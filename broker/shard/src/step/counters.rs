@@ -133,6 +133,8 @@ counters! {
     /// Lane replicas added to this broker while it ran, and replicas removed.
     lanes_adopted,
     lanes_parted,
+    /// Replicas whose files were deleted, since they have left for another broker or disk.
+    replicas_freed,
     /// Replica logs that resumed after a start, and logs that truncated uncommitted entries.
     lane_resumes,
     lane_truncations,

@@ -49,8 +49,8 @@ pub enum Event {
     HealthReported { report: Vec<u8> },
     /// The health evaluation has a new answer for clients.
     HealthEvaluated { reply: HealthReply },
-    /// Free space of each data directory, measured every few seconds. Only for reports to the operator.
-    SpaceMeasured { free_bytes: Vec<u64> },
+    /// Each data directory by its number, measured every few seconds. For reports to the operator and to the controller.
+    SpaceMeasured { directories: Vec<DirectoryMeasure> },
     /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.
     CoreSampled(CoreSample),
     /// The driver's own counters have changed. Always the same names in the same order. Only for reports to the operator.
@@ -62,6 +62,14 @@ pub enum Event {
     Woken,
     /// Stop in good order: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
     Stop,
+}
+
+/// A data directory as its file system sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DirectoryMeasure {
+    pub free_bytes: u64,
+    /// Size of all files in it.
+    pub file_bytes: u64,
 }
 
 /// Scheduling of the shard's thread since the previous sample.

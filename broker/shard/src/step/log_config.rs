@@ -12,22 +12,21 @@ use corelog_protocol::ids::LaneId;
 
 use super::config::ShardConfig;
 
+/// `hosted_lanes`: the data lanes with a replica on this shard now. They share its memory.
 pub(crate) fn log_config(
     shard: &ShardConfig,
     id: LaneId,
     directory: DirectoryId,
     owner: u16,
+    hosted_lanes: usize,
 ) -> LogConfig {
-    let mut config = LogConfig::new(id, directory, shard.cluster, shard.incarnation, owner);
+    let mut config = LogConfig::new(id, directory, shard.files_cluster, shard.incarnation, owner);
     let is_metadata = id == LaneId::METADATA;
     // The metadata of a cluster comes back from the other brokers. That of a single broker never goes on with a gap:
     // new topics would get the ids of lost ones, and with them their records.
     config.accepts_lost_files =
         if is_metadata { shard.may_copy_metadata() } else { shard.accepts_lost_files };
-    let metadata_bytes = match shard.has_small_metadata {
-        true => shard.segment_bytes.min(METADATA_SEGMENT_BYTES as u64),
-        false => METADATA_SEGMENT_BYTES as u64,
-    };
+    let metadata_bytes = metadata_segment_bytes(shard);
     config.segment_bytes = if is_metadata { metadata_bytes } else { shard.segment_bytes };
     config.body_bytes_max = match is_metadata {
         // The metadata's reserve is counted in segments of the regular size.
@@ -36,7 +35,8 @@ pub(crate) fn log_config(
     } as u32;
     config.segment_bytes_first = config.segment_bytes.min(SEGMENT_BYTES_FIRST as u64);
     config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
-    let lanes = u64::from(shard.lanes_per_shard).max(1);
+    let led_lanes = usize::from(shard.lanes_per_shard).max(1);
+    let lanes = hosted_lanes.max(led_lanes) as u64;
     config.tail_cache_bytes = match is_metadata {
         true => 0,
         false => (shard.memory_bytes / 32 / lanes as usize).max(4 * BLOCK_BYTES),
@@ -59,16 +59,31 @@ pub(crate) fn log_config(
     // The producer table must fit into an eighth of a segment as a checkpoint, and into a fifth of the memory. This bound
     // holds for all replicas while this one leads.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
-        .min(shard.memory_bytes / 5 / lanes as usize / PRODUCER_BYTES);
+        .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);
     // Taken from the quarter of the memory that clients cannot fill with data.
-    let uncommitted = shard.memory_bytes / 4 / lanes as usize / UNCOMMITTED_BYTES;
+    let uncommitted = shard.memory_bytes / 4 / led_lanes / UNCOMMITTED_BYTES;
     config.uncommitted_max = config.uncommitted_max.min(uncommitted).max(1_000);
     if !is_metadata {
-        let for_metadata = RESERVE_BYTES_MAX as u64 / 3;
-        config.reserve_least_bytes = (4 * metadata_bytes).min(for_metadata);
-        let least = config.reserve_least_bytes + (8 * shard.segment_bytes).min(2 * for_metadata);
-        config.reserve_bytes = least.max(shard.free_bytes_min);
+        (config.reserve_least_bytes, config.reserve_bytes) =
+            (metadata_reserve_bytes(shard), reserve_bytes(shard));
     }
     config
+}
+
+/// Free bytes of a data directory that new records must leave.
+pub(crate) fn reserve_bytes(shard: &ShardConfig) -> u64 {
+    let for_segments = (8 * shard.segment_bytes).min(2 * (RESERVE_BYTES_MAX as u64 / 3));
+    (metadata_reserve_bytes(shard) + for_segments).max(shard.free_bytes_min)
+}
+
+fn metadata_reserve_bytes(shard: &ShardConfig) -> u64 {
+    (4 * metadata_segment_bytes(shard)).min(RESERVE_BYTES_MAX as u64 / 3)
+}
+
+fn metadata_segment_bytes(shard: &ShardConfig) -> u64 {
+    match shard.has_small_metadata {
+        true => shard.segment_bytes.min(METADATA_SEGMENT_BYTES as u64),
+        false => METADATA_SEGMENT_BYTES as u64,
+    }
 }

@@ -19,12 +19,14 @@ pub(crate) enum Tick {
     Metadata,
     /// The replicas, which repeat messages that may have been lost.
     Replicas,
+    /// Replicas that come, go, move or are erased.
+    Placement,
 }
 
 #[derive(Debug)]
 pub(crate) struct Timers {
     /// When each kind of tick is due next, or `Monotonic::NEVER`.
-    ticks: [Monotonic; 3],
+    ticks: [Monotonic; 4],
     /// Deadline that the driver knows.
     wake_at: Monotonic,
     /// `Effect::Turn` was ordered, and its event has not come yet.
@@ -33,7 +35,7 @@ pub(crate) struct Timers {
 
 impl Default for Timers {
     fn default() -> Self {
-        Self { ticks: [Monotonic::NEVER; 3], wake_at: Monotonic::NEVER, is_turn_requested: false }
+        Self { ticks: [Monotonic::NEVER; 4], wake_at: Monotonic::NEVER, is_turn_requested: false }
     }
 }
 
@@ -45,7 +47,7 @@ impl Timers {
             let interval_ms = match tick {
                 Tick::Connections => TICK_MS,
                 Tick::Metadata => GROUP_TICK_MS,
-                Tick::Replicas => REPLICA_TICK_MS,
+                Tick::Replicas | Tick::Placement => REPLICA_TICK_MS,
             };
             self.ticks[tick as usize] = now + Nanos::from_millis(interval_ms);
         }

@@ -220,7 +220,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         FrameKind::TopicDelete => AdminRequest::TopicDelete(TopicDelete::decode(control)?).into(),
         FrameKind::Operate => AdminRequest::Operate(Operate::decode(control)?).into(),
         FrameKind::ClusterStatus => {
-            ClusterStatus::decode(control).map(|_| AdminRequest::ClusterStatus)?.into()
+            ClusterStatus::decode(control).map(AdminRequest::ClusterStatus)?.into()
         }
         FrameKind::Health => Health::decode(control).map(|_| AdminRequest::Health)?.into(),
         FrameKind::Status => AdminRequest::Status(Status::decode(control)?).into(),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_controller::State;
+use corelog_controller::{LaneReplica, State};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::ProducerId;
 
@@ -33,10 +33,27 @@ struct Lane {
     /// Latest version of the metadata, and whether the lane's replicas were being reassigned in it.
     version: u64,
     is_changing: bool,
+    /// Quorum of the lane's replicas in that version.
+    quorum: Option<usize>,
+    /// During a reassignment: the first epoch of the new replicas, and the quorum of the previous ones.
+    previous: Option<(u64, usize)>,
+    /// The broker of the only replica that counts. Learners may have entries that it has lost, and never committed.
+    sole: Option<usize>,
+}
+
+impl Lane {
+    /// Disks that must have a committed entry of this epoch. The previous replicas may still commit their own entries.
+    fn quorum_for(&self, epoch: u64) -> Option<usize> {
+        match self.previous {
+            Some((switched_in, previous)) if epoch < switched_in => self.quorum.min(Some(previous)),
+            _ => self.quorum,
+        }
+    }
 }
 
 #[derive(Debug)]
 pub struct Commits {
+    /// Quorum of a lane that no view has shown.
     quorum: usize,
     lanes: BTreeMap<u32, Lane>,
     /// The next offset of each partition.
@@ -88,13 +105,20 @@ impl Commits {
                 continue;
             }
             lane.version = state.version();
+            lane.quorum = Some(record.replicas.len() / 2 + 1);
+            let previous =
+                record.previous_replicas.as_ref().map(|set| (record.epoch.0, set.len() / 2 + 1));
+            lane.previous = previous.map(|new| lane.previous.unwrap_or(new));
+            let is_sole = record.replicas.len() == 1 && previous.is_none();
+            lane.sole = is_sole.then(|| record.preferred_leader().0 as usize - 1);
             let was_changing =
                 std::mem::replace(&mut lane.is_changing, record.previous_replicas.is_some());
             let Some(before) = record.previous_replicas.as_deref().filter(|_| !was_changing) else {
                 continue;
             };
             let last = lane.log.iter().enumerate().rev().take(LACKING_MAX);
-            for new in record.replicas.iter().filter(|replica| !before.contains(replica)) {
+            let is_new = |new: &&LaneReplica| before.iter().all(|old| old.broker != new.broker);
+            for new in record.replicas.iter().filter(is_new) {
                 let broker = new.broker.0 as usize - 1;
                 let has = |(lsn, entry): (usize, &Committed)| {
                     disks.at(broker, record.id.0, lsn as u64) == Some(entry.id)
@@ -125,8 +149,10 @@ impl Commits {
             if lsn >= end {
                 return Ok(());
             }
-            match disks.most_held(lane, lsn) {
-                Some((id, count)) if count >= self.quorum => {
+            let quorum = |id: Id| self.lanes[&lane].quorum_for(id.epoch).unwrap_or(self.quorum);
+            let of_sole = self.lanes[&lane].sole.and_then(|broker| disks.at(broker, lane, lsn));
+            match of_sole.map(|id| (id, 1)).or_else(|| disks.most_held(lane, lsn)) {
+                Some((id, count)) if count >= quorum(id) => {
                     self.looked += 1;
                     self.lanes.entry(lane).or_default().log.push(Committed { id, by });
                     self.on_committed(lane, lsn, id, disks)?;
@@ -248,10 +274,6 @@ impl Commits {
             Some((*lane, first as u64))
         });
         missing.next()
-    }
-
-    pub fn quorum(&self) -> usize {
-        self.quorum
     }
 }
 
@@ -413,7 +435,7 @@ mod tests {
         };
         let settled = [(1, 3)].into();
         let checks = Checks { disks, commits, corrupt, ..Checks::new(3, 3) };
-        let compare = |images: &[Image]| compare(images, &checks, &settled, 3);
+        let compare = |images: &[Image]| compare(images, &checks, &settled, |_| 3);
         assert_eq!(compare(&[disk(&[0, 1]), disk(&[0, 1]), disk(&[0, 1])]), Ok(6));
         assert!(compare(&[disk(&[0, 1, 2]), disk(&[0, 1, 2]), disk(&[0, 2])]).is_err());
     }

@@ -30,7 +30,7 @@ fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
 
 /// Returns the entries of the commit that begins here, also those behind a corrupt header. Such a header may belong to an
 /// entry that only this replica has, and the segment's index leads past it.
-fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
+pub(super) fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
     let length = CommitHeader::decode(bytes).map_or(0, |commit| commit.length as usize);
     let mut found = Vec::new();
     let mut at = COMMIT_HEADER_BYTES;
@@ -49,7 +49,7 @@ fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
 
 /// Compares the images of all brokers with the committed entries.
 ///
-/// Each entry must be on `replicas` of them. Entries that were committed while the brokers stopped (from `settled` of the
+/// Each entry must be on as many of them as its lane has replicas. Entries that were committed while the brokers stopped (from `settled` of the
 /// lane on) need a quorum. Expired entries may be missing. Returns the number of compared
 /// copies.
 ///
@@ -59,13 +59,13 @@ pub fn compare(
     images: &[Image],
     Checks { commits, corrupt, disks, .. }: &Checks,
     settled: &BTreeMap<u32, usize>,
-    replicas: usize,
+    replicas: impl Fn(u32) -> usize,
 ) -> Result<u64, Violation> {
     let found: Vec<_> = images.iter().map(|image| read(image, disks)).collect();
     let mut compared = 0;
     for (lane, log) in commits.lanes() {
         let settled = settled.get(&lane).copied().unwrap_or(0);
-
+        let replicas = replicas(lane);
         for (lsn, id) in
             log.enumerate().filter(|(lsn, _)| !corrupt.is_marked_lost(lane, *lsn as u64))
         {

@@ -25,6 +25,7 @@ pub mod medium;
 pub mod memory;
 pub mod metadata;
 pub mod order;
+pub mod placement;
 pub mod queues;
 pub mod readers;
 pub mod record;
@@ -71,7 +72,7 @@ pub struct Checks {
     pub corrupt: CorruptEntries,
     pub reserve: reserve::ReserveCheck,
     pub access: access::AccessCheck,
-
+    pub erasure: placement::ErasureCheck,
     acks: u64,
     served: u64,
     compacted_served: u64,
@@ -93,7 +94,7 @@ impl Checks {
             corrupt: CorruptEntries::default(),
             reserve: reserve::ReserveCheck::default(),
             access: access::AccessCheck::default(),
-
+            erasure: placement::ErasureCheck::default(),
             acks: 0,
             served: 0,
             compacted_served: 0,
@@ -331,6 +332,7 @@ impl Checks {
         counts.add("retries of forgotten Kafka producers stored twice", self.commits.repeated);
         counts.add("records voided by the medium", self.history.voided);
         counts.add("checked I14 new replicas", self.commits.replicas_looked);
+        counts.add("checked I16 erasures", self.erasure.looked);
         counts.add("commits written again in their place", self.disks.written_again);
         counts.add("ranges refused for rot on all disks", self.corrupt.refused);
         counts.add("records damaged, with a typed error", self.history.lost_to_damage);

@@ -7,6 +7,7 @@ mod access_operator;
 mod churn;
 mod consumers;
 pub mod groups;
+mod growth;
 mod hostile;
 mod intruder;
 pub mod kafka;
@@ -43,6 +44,8 @@ pub enum Role {
     Hostile,
     /// Moves lanes and drains brokers.
     Operator,
+    /// Changes the number of replicas, moves them between disks, and erases deleted topics.
+    GrowthOperator,
     /// Starts and disturbs the members of groups, and reads their offsets.
     Auditor,
     /// The member of a group.
@@ -74,6 +77,7 @@ pub struct Workloads {
     churn: Option<churn::Churn>,
     pub hostile: hostile::Hostile,
     operator: operator::Operator,
+    growth: growth::GrowthOperator,
     pub groups: groups::Groups,
     queues: queues::Queues,
     kafka: kafka::Kafka,
@@ -128,6 +132,9 @@ impl Workloads {
         if plan.brokers > 1 && plan.theme != Theme::Silence && cx.chance(3, 4) {
             cx.add_client(Role::Operator, |_| {});
         }
+        if plan.grows {
+            cx.add_client(Role::GrowthOperator, |_| {});
+        }
         if plan.groups > 0 {
             cx.add_client(Role::Auditor, |_| {});
         }
@@ -165,6 +172,7 @@ impl Workloads {
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.work(cx)),
             Role::Hostile => self.hostile.work(cx, client),
             Role::Operator => self.operator.work(cx, client),
+            Role::GrowthOperator => self.growth.work(cx, client),
             Role::Auditor => self.groups.auditor_work(cx, client),
             Role::Member => self.groups.member_work(cx, client),
             Role::Supervisor => self.queues.supervisor_work(cx, client),
@@ -196,6 +204,7 @@ impl Workloads {
             Role::Admin => self.topics.on_answered(cx, id, &answer),
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.on_answered(cx, &answer)),
             Role::Operator => self.operator.on_answered(cx, client, id, answer),
+            Role::GrowthOperator => self.growth.on_answered(cx, client, answer),
             Role::Worker => self.queues.on_answer_ended(cx, client, id, answer.is_ok()),
             Role::AccessOperator => self.security().operator.on_answered(cx, id, &answer),
             _ => {}

@@ -38,7 +38,8 @@ impl Operator {
         let is_begun = self.begun.is_some();
         let lane = cx.below(self.status.lanes.len().max(1) as u64) as usize;
         // The cluster keeps as many brokers as a lane has replicas.
-        let may_go = self.status.brokers.len() > cx.plan().replicas;
+        let may_go = self.status.brokers.len()
+            > usize::from(self.status.replicas_wanted).max(cx.plan().replicas);
         if self.goes.is_none() && may_go && cx.chance(1, 32) {
             self.goes = Some(broker);
         }
@@ -76,7 +77,7 @@ impl Operator {
         let check_only = cx.chance(1, 8);
         self.asked = request.clone().map(|operation| (operation, check_only));
         let request = match request {
-            None => AdminRequest::Cluster,
+            None => AdminRequest::Cluster(Default::default()),
             Some(operation) => AdminRequest::Operate { operation, check_only },
         };
         self.request = Some(cx.ask(client, request));
@@ -126,7 +127,7 @@ impl Operator {
     }
 }
 
-fn begun_name(operation: &Operation) -> &'static str {
+pub(super) fn begun_name(operation: &Operation) -> &'static str {
     match operation {
         Operation::Transfer { .. } => "transfers begun",
         Operation::Drain { .. } => "drains begun",
@@ -134,10 +135,15 @@ fn begun_name(operation: &Operation) -> &'static str {
         Operation::Replace { .. } => "changes of replicas begun",
         Operation::Remove { .. } => "removals begun",
         Operation::AddLanes { .. } => "additions of lanes begun",
+        Operation::SetReplicas { .. } => "changes of the replica count begun",
+        Operation::MoveReplica { .. } => "disk moves begun",
+        Operation::Erase { .. } => "erasures begun",
+        Operation::SetCopyRate { .. } => "changes of the copy rate begun",
+        Operation::Upgrade { .. } => "upgrades begun",
     }
 }
 
-fn done_name(operation: &Operation) -> &'static str {
+pub(super) fn done_name(operation: &Operation) -> &'static str {
     match operation {
         Operation::Transfer { .. } => "transfers done",
         Operation::Drain { .. } => "drains done",
@@ -145,5 +151,10 @@ fn done_name(operation: &Operation) -> &'static str {
         Operation::Replace { .. } => "changes of replicas done",
         Operation::Remove { .. } => "removals done",
         Operation::AddLanes { .. } => "additions of lanes done",
+        Operation::SetReplicas { .. } => "changes of the replica count done",
+        Operation::MoveReplica { .. } => "disk moves done",
+        Operation::Erase { .. } => "erasures done",
+        Operation::SetCopyRate { .. } => "changes of the copy rate done",
+        Operation::Upgrade { .. } => "upgrades done",
     }
 }

@@ -258,6 +258,26 @@ pub const SECURITY: &[&str] = &[
     "connections_rights_lost",
 ];
 
+/// Counters for runs that grow, with any number of brokers.
+pub const GROWTH: &[&str] = &[
+    "disk moves done",
+    "erasures done",
+    "replicas_freed",
+    "checked I16 erasures",
+    "checked I16 files of former replicas",
+    "fault power cut at a new placement",
+    "fault power cut in a move to another disk",
+    "fault power cut at the removal of a file",
+    "power cuts at a moment",
+];
+
+/// Further counters for such runs with several brokers.
+pub const GROWING_CLUSTER: &[&str] = &[
+    "lanes that have left one copy",
+    "lanes that are back at one copy",
+    "checked I14 new replicas",
+];
+
 /// Returns the counters that must be above zero.
 pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     match brokers {

@@ -8,15 +8,16 @@ use corelog::engine::{
     RequestId,
 };
 use corelog::{Durability, Error};
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{LaneId, Offset};
 
-use super::machine::Machine;
+use super::machine::{Machine, number};
 use super::plan::{CutStyle, CutWay, Left, RACKS, ROOMY_BYTES, rack_name};
 use super::streams::ANSWER;
 use super::{Action, BrokerAction, World};
 use crate::check::Checks;
 use crate::check::history::{PartitionRef, ReadBack};
 use crate::check::logs::compare;
+use crate::check::placement::is_placed;
 use crate::trace::Violation;
 use crate::workload::records::{Sender, compacted_partition};
 use crate::workload::{ADMIN, Role, topic_name};
@@ -533,7 +534,7 @@ impl World {
         let Checks { commits, disks, corrupt, .. } = &self.checks;
         let lacks = |broker: &usize| commits.first_missing(*broker, disks, corrupt).is_some();
         // Brokers beyond a lane's replicas never have it.
-        let is_everywhere = self.plan.replicas == self.plan.brokers;
+        let is_everywhere = self.plan.replicas == self.plan.brokers && !self.plan.grows;
         let lacking = (0..self.plan.brokers).find(lacks).filter(|_| is_everywhere);
         match lacking {
             Some(broker) if waited > CATCH_UP => {
@@ -549,7 +550,14 @@ impl World {
             None if self.plan.is_month && waited < SCRUBBED && self.check_space().is_err() => {
                 self.ending.looks_at = self.now + LOOK / 10
             }
+            None if self.plan.grows && waited < 2 * CATCH_UP && self.check_placement().is_err() => {
+                self.ending.looks_at = self.now + LOOK / 10
+            }
             None => {
+                if self.plan.grows {
+                    self.check(self.check_placement());
+                    self.counts.one("checked I16 files of former replicas");
+                }
                 if self.plan.is_month {
                     self.check(self.check_space());
                     self.counts.one("checked I16 space");
@@ -577,9 +585,14 @@ impl World {
 
     fn compare_disks(&self, settled: &BTreeMap<u32, usize>) -> Result<u64, Violation> {
         // As a power cut would leave them: a stop in good order owes nothing to luck.
-        let images: Vec<_> =
+        let mut images: Vec<_> =
             self.machines.iter().map(|machine| machine.disk.crash(|_| false)).collect();
-        compare(&images, &self.checks, settled, self.plan.replicas)
+        let state = self.checks.commits.expired.state();
+        for (broker, image) in images.iter_mut().enumerate() {
+            image.files.retain(|file, _| is_placed(state, number(broker), file));
+        }
+        let replicas = |lane| state.lane(LaneId(lane)).map_or(1, |lane| lane.replicas.len());
+        compare(&images, &self.checks, settled, replicas)
     }
 
     fn watch_stopping(&mut self, waited: u64) {

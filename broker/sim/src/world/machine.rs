@@ -8,6 +8,7 @@ use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_controller::Placement;
 use corelog_controller::balance::BalanceConfig;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_shard::effect::Effects;
@@ -40,6 +41,8 @@ pub struct ShardSim {
     pub is_stopped: bool,
     /// The version of the metadata that was compared last.
     pub version_seen: u64,
+    /// The placement of each lane on this broker, in that version.
+    pub placements: Vec<Option<Placement>>,
 }
 
 pub struct Process {
@@ -195,6 +198,9 @@ impl World {
             Some(Process { life, shards, message_arrives_at, is_stopping: false });
         for shard in 0..usize::from(count) {
             self.step(broker, shard, Event::Start);
+            if self.plan.grows {
+                self.plan_measure(broker, shard);
+            }
         }
         if was_off {
             self.pump_everything();
@@ -231,7 +237,7 @@ impl World {
         config.security = self.plan.is_secured.then(|| security_config(seed));
         config.life = seed | 1;
         config.age = self.machines[broker].lives as u32;
-        if self.plan.brokers > 1 {
+        if broker > 0 || !self.plan.is_alone_at(self.now) {
             config.scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
             let first = 0..self.plan.first();
             config.join = !first.contains(&broker);
@@ -256,6 +262,7 @@ impl World {
             is_ready: false,
             is_stopped: false,
             version_seen: 0,
+            placements: Vec::new(),
         }
     }
 

@@ -26,6 +26,7 @@ mod machine;
 pub mod month;
 mod network;
 mod peers;
+mod placement;
 pub mod plan;
 mod power;
 pub mod run;
@@ -150,6 +151,7 @@ enum Action {
 enum BrokerAction {
     DiskDone { op: OpId, fault: Option<Fault> },
     Turn,
+    MeasureSpace,
     DialFailed { dial: DialId, is_refused: bool },
     Wake { at: Monotonic },
     ShardMessage { from: ShardId, message: Box<ShardMessage> },

@@ -2,6 +2,7 @@
 //! are reached soon.
 
 mod faults;
+mod growth;
 mod lost_files;
 mod silence;
 mod workload;
@@ -62,7 +63,7 @@ pub enum Theme {
     Decay,
 }
 
-/// A message after which the promise in it must be durable.
+/// A message after which the promise in it must be durable, or a step after which a broker must find its files again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     /// A replica answers a fence: it has promised an epoch.
@@ -77,6 +78,12 @@ pub enum Moment {
     Voted,
     /// A member of the metadata group acknowledges records.
     Recorded,
+    /// No message: a broker learns that one of its replicas changes its place or its number of copies.
+    Placed,
+    /// No message: a broker gives a disk order for the copy of a replica on another disk.
+    Copying,
+    /// No message: a broker removes a file of a lane.
+    Freeing,
 }
 
 /// The brokers that lose power after such a message.
@@ -258,6 +265,9 @@ impl FaultKind {
                 Moment::Acknowledged => "fault power cut at an acknowledgment",
                 Moment::Voted => "fault power cut at a vote",
                 Moment::Recorded => "fault power cut at a record",
+                Moment::Placed => "fault power cut at a new placement",
+                Moment::Copying => "fault power cut in a move to another disk",
+                Moment::Freeing => "fault power cut at the removal of a file",
             },
             Self::Corrupt { .. } => "fault rot",
             Self::CorruptEverywhere => "fault rot on all disks",
@@ -361,6 +371,8 @@ pub struct Plan {
     pub segment_bytes: u64,
     /// Interval of retention and the cleaner, ns.
     pub retention_every: u64,
+    /// An operator changes the number of replicas, moves replicas between disks, and erases deleted topics.
+    pub grows: bool,
     /// The run measures its disk space: see [`super::month`].
     pub is_month: bool,
     pub gather_bytes: usize,
@@ -552,6 +564,7 @@ impl Plan {
             directories: pick(random, &[1, 1, 2]),
             segment_bytes,
             retention_every: SECOND >> (seed % 3 * 2),
+            grows: false,
             is_month: false,
             gather_bytes: pick(random, &[1, 1, 4 << 10, 128 << 10]),
             memory_bytes: match theme {
@@ -643,6 +656,7 @@ impl Plan {
             directories: 1,
             segment_bytes,
             retention_every: SECOND >> (seed % 3 * 2),
+            grows: false,
             is_month: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             memory_bytes: 16 << 20,

@@ -55,7 +55,8 @@ pub fn seeds_until_caught(
     bound: u64,
 ) -> Option<(u64, Violation)> {
     (0..bound).find_map(|count| {
-        let plan = Plan::draw(first + count, brokers, length_default(brokers));
+        let draw = if Bug::GROWTH.contains(&bug) { Plan::growth } else { Plan::draw };
+        let plan = draw(first + count, brokers, length_default(brokers));
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };

@@ -20,6 +20,7 @@ impl World {
         match what {
             BrokerAction::DiskDone { op, fault } => self.disk_done(broker, shard, op, fault),
             BrokerAction::Turn => self.step(broker, shard, Event::Turn),
+            BrokerAction::MeasureSpace => self.measure_space(broker, shard),
             BrokerAction::DialFailed { dial, is_refused: true } => {
                 self.step(broker, shard, Event::DialRefused { dial });
             }
@@ -97,6 +98,9 @@ impl World {
         let checked = metadata.on_view(broker, state);
         let checked = checked.and_then(|()| commits.on_view(state, disks));
         self.check(checked);
+        if self.plan.grows {
+            self.watch_placement(broker, shard);
+        }
     }
 
     fn carry_out(&mut self, broker: usize, shard: usize, effect: Effect, pieces: &[Piece]) {
@@ -177,6 +181,9 @@ impl World {
         if self.plan.is_month {
             self.count_write(broker, shard, &order);
         }
+        if self.plan.grows {
+            self.aim(self.moment_of_order(broker, &order), broker, broker);
+        }
         let fault = self.draw_fault(broker, shard, &order);
         let at = self.now + self.disk_delay(broker, &order);
         let machine = &mut self.machines[broker];
@@ -224,6 +231,11 @@ impl World {
         let disk = &self.machines[broker].disk;
         for (inode, position, content) in disk.covered_by(shard, op) {
             let Content::Bytes(bytes) = content else { continue };
+            if self.plan.grows
+                && disk.files().name_of(inode).is_some_and(|file| self.is_copy(broker, file))
+            {
+                continue;
+            }
             // A misdirected write may lie there.
             let before =
                 if self.checks.disks.is_damaged { &[] } else { disk.files().durable(inode) };

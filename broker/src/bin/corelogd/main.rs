@@ -1,6 +1,7 @@
 //! `corelogd`: runs one broker as a process, until it receives SIGTERM or SIGINT. If the broker cannot start, it prints
 //! the reason on stderr in one sentence. SIGHUP reloads the log level, the cluster key and the certificates.
 
+mod rescue;
 mod tools;
 
 use std::io::{IsTerminal, Write};
@@ -70,6 +71,10 @@ struct Arguments {
     /// A replicated lane gives their offsets to new records. Give it for one start only.
     #[arg(long)]
     accept_lost_files: bool,
+    /// Goes on without a data directory that is gone for good, although an empty one is listed or it had the metadata.
+    /// Give it for one start only.
+    #[arg(long)]
+    accept_missing_disk: bool,
     /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Defaults to one
     /// shard and small segments.
     #[arg(long)]
@@ -306,6 +311,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     }
     config.accepts_outdated_copy = arguments.accept_copy;
     config.accepts_lost_files = arguments.accept_lost_files;
+    config.accepts_missing_disk = arguments.accept_missing_disk;
     if arguments.volatile {
         if !config.cluster.brokers.is_empty() {
             return Err(ConfigError("A member of a cluster cannot be --volatile: its memory would count as a disk. Use --local-cluster.".into()).into());

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use corelog_broker::add_brokers::{Plan, Request};
 use corelog_broker::init::{self, AUTHORITIES_FILE, CONFIG_FILE, KEY_FILE, PROFILE_FILE};
 use corelog_broker::keys::RotationStep;
-use corelog_broker::{Inspection, StartError};
+use corelog_broker::{Inspection, Recovery, StartError};
 
-use crate::say;
+use crate::{rescue, say};
 
 #[derive(Subcommand)]
 pub enum Tool {
@@ -50,6 +51,49 @@ pub enum Tool {
         /// Data directories of one broker. The names of topics are in its first one.
         #[arg(required = true, value_name = "DIRECTORY")]
         directories: Vec<PathBuf>,
+        /// Writes the records of this topic to stdout instead, as `corelog produce --format json` reads them.
+        #[arg(long, value_name = "TOPIC")]
+        export: Option<String>,
+    },
+    /// Writes the files with which further brokers join this one, and says what to run where.
+    ///
+    /// Run it where this broker is started. It starts nothing, and adds the new brokers to this broker's configuration.
+    AddBrokers {
+        /// Host name or IP address of each new broker, with or without :PORT. NUMBER@ in front chooses its number.
+        #[arg(value_name = "HOST", required = true)]
+        hosts: Vec<String>,
+        /// Configuration of this broker. Written if it has none yet.
+        #[arg(long, value_name = "FILE", default_value = CONFIG_FILE)]
+        config: PathBuf,
+        /// Data directory of this broker, if it is not in the configuration. Repeat the option for several.
+        #[arg(long, value_name = "DIRECTORY")]
+        data: Vec<PathBuf>,
+        /// Where the new brokers reach this one, if it has no cluster yet.
+        #[arg(long, value_name = "HOST[:PORT]")]
+        address: Option<String>,
+        /// Gets a folder for each new broker.
+        #[arg(long, default_value = "", hide_default_value = true, value_parser = |text: &str| text.parse::<PathBuf>())]
+        folder: PathBuf,
+        /// Shows the steps, without writing anything.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Turns the data directories of one stopped broker into a broker without a cluster, when the others are gone for good.
+    ///
+    /// Shows what this copy has and lacks, and acts only with --yes. If interrupted, run it again.
+    Recover {
+        /// All data directories of one broker.
+        #[arg(required = true, value_name = "DIRECTORY")]
+        directories: Vec<PathBuf>,
+        /// Gives the old cluster up. There is no way back.
+        #[arg(long)]
+        yes: bool,
+        /// Only shows what this copy has and lacks.
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Gives up the broker's directories that are not named, with their lanes.
+        #[arg(long)]
+        accept_missing_disk: bool,
     },
 }
 
@@ -93,7 +137,27 @@ impl Tool {
             Self::RotateKey { key, profile, profiles_only: false } => {
                 say(&rotation_advice(init::rotate_key(key, profile)?, key));
             }
-            Self::Inspect { directories } => {
+            Self::AddBrokers { hosts, config, data, address, folder, dry_run } => {
+                let plan = Plan::new(&Request {
+                    config,
+                    data,
+                    address: address.as_deref(),
+                    hosts,
+                    folder,
+                })?;
+                if !dry_run {
+                    plan.write()?;
+                }
+                say(&join_advice(&plan, config, *dry_run));
+            }
+            Self::Recover { directories, yes, dry_run, accept_missing_disk } => {
+                let recovery = Recovery::prepare(directories, *accept_missing_disk)?;
+                return rescue::recover(recovery, *yes, *dry_run);
+            }
+            Self::Inspect { directories, export: Some(topic) } => {
+                return rescue::export(directories, topic);
+            }
+            Self::Inspect { directories, export: None } => {
                 let inspection = Inspection::read(directories)?;
                 say(&inspection.to_string());
                 return Ok(i32::from(inspection.damaged_files() > 0));
@@ -101,6 +165,48 @@ impl Tool {
         }
         Ok(0)
     }
+}
+
+fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
+    let mut steps = Vec::new();
+    if plan.needs_restart {
+        steps.push(format!(
+            "Stop this broker, and start it again:\n   corelogd --config {}",
+            config.display()
+        ));
+    }
+    for new in &plan.new_brokers {
+        let (folder, file) = (new.folder.display(), new.folder.join(CONFIG_FILE));
+        steps.push(format!(
+            "Copy the folder {folder} to the host of {}, check `data` and `rack` in its file, and start broker {}:\n   corelogd --config {}",
+            new.address, new.number, file.display()
+        ));
+    }
+    let copies = if plan.broker_count >= 3 && plan.broker_count - plan.new_brokers.len() < 3 {
+        "Copy all data to three brokers, then spread the load:\n   corelog cluster replicas 3"
+    } else {
+        "Give the new brokers their share:"
+    };
+    let replace = match &plan.new_brokers[..] {
+        [new] => format!(
+            "\n   If it replaces a lost broker, first: corelog cluster remove OLD --onto {}",
+            new.number
+        ),
+        _ => String::new(),
+    };
+    steps.push(format!("{copies}\n   corelog cluster balance{replace}"));
+    steps.push("Add the new addresses to your clients and profiles, so that they can start while this broker is down.".into());
+    let numbered: Vec<String> =
+        (1..).zip(steps).map(|(number, step)| format!("{number}. {step}")).collect();
+    let (verb, secret) = (
+        if is_dry_run { "Would write" } else { "Wrote" },
+        if plan.is_secured() { " Each has the cluster key: keep it secret." } else { "" },
+    );
+    format!(
+        "{verb} {}, and a folder for each new broker.{secret}\n\n{}",
+        config.display(),
+        numbered.join("\n")
+    )
 }
 
 /// Brokers on loopback share one host, so each needs its own address and its own data directory.

@@ -1,17 +1,25 @@
-//! `corelog cluster remove` and `balance`: plans with several steps. Prints each step before it begins, and its
+//! The commands of `corelog cluster` that are plans with several steps. Prints each step before it begins, and its
 //! progress.
 
+use std::time::{Duration, Instant};
+
 use corelog::cluster::{
-    ClusterStatusReply, NoPlan, Operation, PlanProgress, plan_balance, plan_removal,
+    BrokerStatus, ClusterStatusReply, NoPlan, Operation, PlanProgress, Standing, bytes_left,
+    plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
-use corelog::{Admin, BrokerId};
+use corelog::{Admin, BrokerId, LaneId};
 use serde_json::{Value, json};
 
-use super::{brokers_text, progress};
-use crate::arguments::PlanOptions;
+use super::progress::Meter;
+use super::{brokers_text, effect};
+use crate::arguments::{OperationOptions, PlanOptions};
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::Output;
+use crate::units::bytes;
+
+/// Brokers report their disks and loads within this time.
+const REPORT_WAIT: Duration = Duration::from_secs(12);
 
 pub fn remove(
     context: &Context,
@@ -38,6 +46,84 @@ pub fn balance(
     carry_out(context, output, admin, plan_balance, ("replicas and leaders are balanced", how))
 }
 
+pub fn replicas(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    count: u8,
+    how: &PlanOptions,
+) -> Result<(), Failure> {
+    admin.check(&Operation::SetReplicas { count }).map_err(|error| context.of_broker(&error))?;
+    let done = match count {
+        1 => "every lane has one copy".into(),
+        _ => format!(
+            "every lane has {count} copies; `corelog cluster balance` spreads their leaders"
+        ),
+    };
+    carry_out(context, output, admin, |status| plan_replicas(status, count), (&done, how))
+}
+
+pub fn drain_disk(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    (broker, disk): (BrokerId, u16),
+    how: &PlanOptions,
+) -> Result<(), Failure> {
+    // A mistyped number must not be reported as drained. A disk that is gone is known by its replicas alone.
+    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+    let mut replicas = status.lanes.iter().filter_map(|lane| lane.replica(broker));
+    let lacks_disk = |known: &BrokerStatus| known.disks.iter().all(|listed| listed.disk != disk);
+    if status.broker(broker).is_some_and(lacks_disk)
+        && replicas.all(|replica| replica.files.disk != disk)
+    {
+        let failure = Failure::new(Exit::NotFound, format!("broker {broker} has no disk {disk}"));
+        return Err(failure.fix("disks are numbered from 0: see `corelog cluster status --all`"));
+    }
+    let done = format!(
+        "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the broker. If it is the first one there, which has the metadata, first restart once with it at the end"
+    );
+    carry_out(context, output, admin, |status| plan_disk_drain(status, broker, disk), (&done, how))
+}
+
+/// Gives a lane other replicas, but as many as before: a forgotten broker must not cost a copy.
+pub fn move_lane(
+    context: &Context,
+    output: &mut Output,
+    admin: &Admin,
+    (lane, replicas): (LaneId, Vec<BrokerId>),
+    how: &OperationOptions,
+) -> Result<(), Failure> {
+    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+    let operation = Operation::Replace { lane, replicas: replicas.clone() };
+    let Some(known) = status.lane(lane) else {
+        return super::operate(context, output, admin, &operation, how);
+    };
+    let count = known.replicas.len();
+    let cancels = known.replicas.len() == 1
+        && known.is_reassigning()
+        && known.preferred() == replicas.first().copied();
+    match replicas[..] {
+        [to] if count <= 2 && !cancels => {
+            if how.no_wait {
+                return Err(Failure::new(
+                    Exit::Input,
+                    format!("lane {lane} has one copy, and moves in several steps"),
+                )
+                .fix("leave out --no-wait"));
+            }
+            let plan = |status: &ClusterStatusReply| plan_move_of_only_copy(status, lane, to);
+            carry_out(context, output, admin, plan, (&effect(&operation), &(*how).into()))
+        }
+        _ if replicas.len() == count => super::operate(context, output, admin, &operation, how),
+        _ => Err(Failure::new(
+            Exit::Refused,
+            format!("not done: lane {lane} needs {count} replicas, each on a different broker"),
+        )
+        .fix("change the number of copies with `corelog cluster replicas`")),
+    }
+}
+
 fn carry_out(
     context: &Context,
     output: &mut Output,
@@ -46,8 +132,20 @@ fn carry_out(
     (done, how): (&str, &PlanOptions),
 ) -> Result<(), Failure> {
     let failed = |error| context.of_broker(&error);
-    let before = admin.cluster().map_err(failed)?;
-    let steps = plan(&before).map_err(|why| context.of_broker(&corelog::Error::NoPlan(why)))?;
+    let until = Instant::now() + REPORT_WAIT;
+    let (before, steps) = loop {
+        let status = admin.cluster().map_err(failed)?;
+        match plan(&status) {
+            Ok(steps) => break (status, steps),
+            // These pass within seconds of a start. The other temporary obstacles may last as long as a copy does.
+            Err(NoPlan::SpaceNotKnown { .. } | NoPlan::VotersNotReady)
+                if Instant::now() < until =>
+            {
+                std::thread::sleep(Duration::from_millis(200));
+            }
+            Err(why) => return Err(context.of_broker(&corelog::Error::NoPlan(why))),
+        }
+    };
     if how.dry_run {
         if output.json {
             return output.json(&json!({ "dry-run": true, "steps": steps_json(&steps) }));
@@ -55,13 +153,17 @@ fn carry_out(
         if steps.is_empty() {
             return output.line("nothing would change");
         }
-        output.line(&format!("planned, in {}:", count_of(steps.len())))?;
+        let copied = match steps.iter().map(|step| bytes_left(step, &before)).sum() {
+            0 => String::new(),
+            sum => format!(", copying {}", bytes(Some(sum))),
+        };
+        output.line(&format!("planned, in {}{copied}:", count_of(steps.len())))?;
         return steps
             .iter()
             .try_for_each(|step| output.line(&format!("  {}", step_text(step, &before))));
     }
     let mut left_said = usize::MAX;
-    let mut out = output.progress();
+    let mut out = Meter::new(output);
     let on_progress = |now: &PlanProgress<'_>| {
         let Some(step) = now.steps.first() else { return };
         if now.steps.len() != left_said {
@@ -69,11 +171,15 @@ fn carry_out(
             let left = count_of(left_said);
             out.say(format!("{} ({left} left)", step_text(step, now.status)));
         }
-        if matches!(now.standing, corelog::cluster::Standing::InProgress { .. }) {
-            out.say(progress(step, now.standing, now.status));
+        if matches!(now.standing, Standing::InProgress { .. }) {
+            out.show_steps(now.steps, now.standing, now.status);
         }
     };
     let after = admin.carry_out_plan(plan, how.patience, on_progress).map_err(failed)?;
+    if !steps.is_empty() {
+        // A script may ask for the health next, which must not be that of the last step.
+        std::thread::sleep(super::survey::EVALUATION);
+    }
     if output.json {
         return output.json(&json!({
             "done": true, "version": after.version, "steps": steps_json(&steps),
@@ -101,13 +207,25 @@ fn step_text(step: &Operation, status: &ClusterStatusReply) -> String {
             let removed: Vec<BrokerId> =
                 had.iter().map(|it| it.broker).filter(|id| !replicas.contains(id)).collect();
             match (&added[..], &removed[..]) {
+                ([], []) if status.lane(*lane).is_some_and(|it| !it.adding.is_empty()) => {
+                    format!("lane {lane}: cancel the current reassignment")
+                }
                 ([], []) => format!("lane {lane}: wait for the current reassignment"),
+                (added, []) => format!("lane {lane}: add a copy on {}", brokers_text(added)),
+                ([], removed) => format!("lane {lane}: drop the copy on {}", brokers_text(removed)),
                 (added, removed) => format!(
                     "lane {lane}: move a replica to {} from {}",
                     brokers_text(added),
                     brokers_text(removed)
                 ),
             }
+        }
+        Operation::MoveReplica { lane, broker, disk } => {
+            format!("lane {lane}: move the replica on broker {broker} to disk {disk}")
+        }
+        Operation::SetReplicas { count } => format!("set the number of copies to {count}"),
+        Operation::Erase { .. } | Operation::SetCopyRate { .. } | Operation::Upgrade { .. } => {
+            effect(step)
         }
         Operation::Drain { broker } => format!("drain broker {broker}"),
         Operation::Undrain { broker } => format!("undrain broker {broker}"),
@@ -128,6 +246,14 @@ fn steps_json(steps: &[Operation]) -> Vec<Value> {
             "operation": "replace", "lane": lane.0,
             "replicas": replicas.iter().map(|id| id.0).collect::<Vec<_>>(),
         }),
+        Operation::MoveReplica { lane, broker, disk } => {
+            json!({ "operation": "move-replica", "lane": lane.0, "broker": broker.0, "disk": disk })
+        }
+        Operation::SetReplicas { count } => json!({ "operation": "set-replicas", "count": count }),
+        // No plan has these.
+        Operation::Erase { .. } | Operation::SetCopyRate { .. } | Operation::Upgrade { .. } => {
+            json!({ "operation": effect(step) })
+        }
         Operation::Drain { broker } => json!({ "operation": "drain", "broker": broker.0 }),
         Operation::Undrain { broker } => json!({ "operation": "undrain", "broker": broker.0 }),
         Operation::Remove { broker } => json!({ "operation": "remove", "broker": broker.0 }),

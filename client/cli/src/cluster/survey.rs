@@ -16,7 +16,7 @@ use crate::failure::Failure;
 /// Time for the answers of the other brokers.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Brokers evaluate their health once a second. After this time they have noticed a peer that has just started.
-const EVALUATION: Duration = Duration::from_millis(1_500);
+pub const EVALUATION: Duration = Duration::from_millis(1_500);
 
 const CUT_OFF: &str = "broker_cut_off";
 /// Findings whose advice is to start or replace their broker.
@@ -97,10 +97,20 @@ fn is_cut_off(health: &HealthReply) -> bool {
     health.findings.iter().any(|finding| finding.condition == CUT_OFF)
 }
 
+/// Whether the broker says that it has not joined the other brokers since its start, or no longer follows them.
+fn is_not_ready(health: &HealthReply) -> bool {
+    let own = health.broker.to_string();
+    health
+        .findings
+        .iter()
+        .any(|finding| finding.condition == "broker_not_ready" && finding.subject == own)
+}
+
 fn combine(answers: &[Answer]) -> Survey {
     let isolation = |answer: &&Answer| {
         (
             is_cut_off(&answer.health),
+            is_not_ready(&answer.health),
             answer.health.peers.iter().filter(|peer| !peer.is_reachable).count(),
         )
     };
@@ -145,12 +155,22 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
         let subject = broker.to_string();
         let about_it =
             all().flat_map(|health| &health.findings).filter(|finding| finding.subject == subject);
+        let advice = match all().any(|health| health.broker == broker && is_not_ready(health)) {
+            true => format!("read its log. If the cluster has refused its disk as new or outdated, start a broker with a new number, and run `corelog cluster remove {broker} --onto NEW`. Otherwise check the network"),
+            false => "check the network and the firewalls between these brokers; none of them needs to be replaced".into(),
+        };
         findings.push(Finding {
             condition: CUT_OFF.into(),
             severity: Severity::Degraded,
-            summary: format!("broker {broker}{address} runs, but is cut off from {}", listed("broker", others)),
-            advice: "check the network and the firewalls between these brokers; none of them needs to be replaced".into(),
-            since_ms: about_it.map(|finding| finding.since_ms).min().unwrap_or_else(|| jiff::Timestamp::now().as_millisecond()),
+            summary: format!(
+                "broker {broker}{address} runs, but is cut off from {}",
+                listed("broker", others)
+            ),
+            advice,
+            since_ms: about_it
+                .map(|finding| finding.since_ms)
+                .min()
+                .unwrap_or_else(|| jiff::Timestamp::now().as_millisecond()),
             subject,
         });
         cuts.remove(&broker);
@@ -203,6 +223,20 @@ mod tests {
             health.headline(),
             "degraded: broker 1 (host1) runs, but is cut off from broker 2"
         );
+    }
+
+    #[test]
+    fn broker_that_the_cluster_has_not_admitted_may_need_a_replacement() {
+        let mut refused = answer(1, &[]);
+        let condition = "broker_not_ready".into();
+        refused.health.findings.push(Finding {
+            condition,
+            subject: "1".into(),
+            ..Finding::default()
+        });
+        let health = combine(&[refused, answer(2, &[1]), answer(3, &[1])]).health;
+        assert_eq!(health.broker, BrokerId(2));
+        assert!(health.findings[0].advice.contains("remove 1 --onto NEW"), "{health:?}");
     }
 
     #[test]

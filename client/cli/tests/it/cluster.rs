@@ -147,10 +147,12 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     host.refused(&["cluster", "transfer", "--to", "1"], 2, "--lane");
     let moved = |replicas| ["cluster", "move", "--lane", &lane, "--replicas", replicas];
     host.refused(&moved("1,2"), 1, "needs 3 replicas");
-    host.refused(&moved("1,2,2"), 1, "needs 3 replicas");
+    host.refused(&moved("1,2,2"), 1, "each on a different broker");
     host.refused(&moved("3,1,2"), 1, "has these replicas already");
     host.refused(&moved("1,2,7"), 4, "broker 7");
     host.refused(&["cluster", "drain", "9", "--dry-run"], 4, "broker 9");
+    host.refused(&["cluster", "drain", "1", "--disk", "1"], 4, "broker 1 has no disk 1");
+    host.refused(&["cluster", "copy-rate", "1KiB"], 2, "at least 64");
 
     // A drained broker leads no lane. Once undrained, it gets back the lanes that prefer it.
     let planned = host.ok(&["cluster", "drain", "1", "--dry-run"]);

@@ -1,8 +1,9 @@
 //! Plans for scripted cluster states. `carry_out` changes the state as the cluster would.
 
 use super::*;
+use crate::cluster::{Standing, standing};
 use corelog_protocol::ids::{Epoch, Incarnation};
-use corelog_protocol::message::{BrokerStatus, LaneLoad, ReplicaStatus};
+use corelog_protocol::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
 use corelog_protocol::random::Random;
 
 /// A cluster status. `lanes`: the replicas of each lane, as in "123 231"; the first one leads. `racks`: the rack of
@@ -17,20 +18,19 @@ fn status(lanes: &str, racks: &str) -> ClusterStatusReply {
         is_alive: Some(true),
         is_draining: false,
         kafka: String::new(),
+        disks: Vec::new(),
+        cluster_version: 1,
     };
     let lane = |(id, text): (u32, &str)| {
         let brokers = text.chars().filter_map(|digit| digit.to_digit(10)).map(BrokerId);
-        let replica = |broker| ReplicaStatus { broker, behind: Some(0), is_caught_up: true };
         let replicas: Vec<_> = brokers.map(replica).collect();
         LaneStatus {
             lane: LaneId(id),
             epoch: Epoch(1),
             leader: replicas.first().map(|it| it.broker),
             is_serving: true,
-            moving_to: None,
             replicas,
-            before: Vec::new(),
-            load: None,
+            ..LaneStatus::default()
         }
     };
     let brokers: Vec<_> = (1..).zip(racks.chars()).map(broker).collect();
@@ -42,7 +42,12 @@ fn status(lanes: &str, racks: &str) -> ClusterStatusReply {
         learners: brokers.iter().skip(3).map(|it| it.id).collect(),
         brokers,
         lanes: (1..).zip(lanes.split_whitespace()).map(lane).collect(),
+        ..ClusterStatusReply::default()
     }
+}
+
+fn replica(broker: BrokerId) -> ReplicaStatus {
+    ReplicaStatus { broker, behind: Some(0), is_caught_up: true, ..ReplicaStatus::default() }
 }
 
 fn text(steps: &[Operation]) -> String {
@@ -56,6 +61,9 @@ fn text(steps: &[Operation]) -> String {
         Operation::Undrain { broker } => format!("undrain {broker}"),
         Operation::Remove { broker } => format!("remove {broker}"),
         Operation::AddLanes { broker, up_to } => format!("{broker} up to {up_to}"),
+        Operation::SetReplicas { count } => format!("replicas {count}"),
+        Operation::MoveReplica { lane, broker, disk } => format!("{lane}→{broker}/{disk}"),
+        other => unreachable!("{other:?} is never planned"),
     };
     steps.iter().map(step).collect::<Vec<_>>().join(", ")
 }
@@ -73,10 +81,11 @@ fn carry_out(status: &mut ClusterStatusReply, step: &Operation) {
             let lane = status.lanes.iter_mut().find(|it| it.lane == *lane).expect("a lane");
             assert!(lane.leader.is_some_and(|leader| replicas.contains(&leader)), "{lane:?}");
             let stay = lane.replicas.iter().filter(|it| replicas.contains(&it.broker)).count();
-            assert_eq!(stay + 1, replicas.len(), "one at a time");
-            for (replica, broker) in lane.replicas.iter_mut().zip(replicas) {
-                replica.broker = *broker;
-            }
+            assert!(
+                replicas.len() != lane.replicas.len() || stay + 1 == replicas.len(),
+                "one at a time"
+            );
+            lane.replicas = replicas.iter().copied().map(replica).collect();
             // The preferred leader takes over when it is caught up.
             lane.leader = lane.preferred();
         }
@@ -92,7 +101,7 @@ fn carry_out(status: &mut ClusterStatusReply, step: &Operation) {
                 status.metadata_leader = Some(BrokerId(broker.0 % 3 + 1));
             }
         }
-        Operation::Undrain { .. } => unreachable!("never planned"),
+        Operation::SetReplicas { count } => status.replicas_wanted = *count,
         Operation::Remove { broker } => {
             let is_there = |lane: &LaneStatus| lane.replicas.iter().any(|it| it.broker == *broker);
             assert!(!status.lanes.iter().any(is_there));
@@ -109,8 +118,6 @@ fn carry_out(status: &mut ClusterStatusReply, step: &Operation) {
             };
             let mut new = Vec::new();
             for id in status.lanes.len() as u32 + 1..=up_to.0 {
-                let replica =
-                    |broker| ReplicaStatus { broker, behind: Some(0), is_caught_up: true };
                 let set = [*broker].into_iter().chain(others(id)).take(3);
                 new.push(LaneStatus {
                     lane: LaneId(id),
@@ -122,6 +129,7 @@ fn carry_out(status: &mut ClusterStatusReply, step: &Operation) {
             assert!(!new.is_empty(), "all lanes exist already");
             status.lanes.extend(new);
         }
+        other => unreachable!("{other:?} is not expected"),
     }
     status.version += 1;
 }
@@ -202,9 +210,8 @@ fn idle_cores_get_new_lanes_when_lanes_are_fewer_than_cores() {
     assert_eq!(status.lanes.len(), 5);
     let leads = leads(&status);
     assert!(leads[3] >= 1 && leads.iter().all(|&count| count >= 1), "{leads:?}");
-    // No lanes are added if lanes have a single replica, since those could not be moved either.
-    let alone = self::status("1 2", "---");
-    assert_eq!(text(&plan_balance(&alone).expect("a plan")), "");
+    let single_copies = self::status("1 2", "---");
+    assert_eq!(text(&plan_balance(&single_copies).expect("a plan")), "3 up to 3");
 }
 
 #[test]
@@ -260,7 +267,8 @@ fn impossible_removal_names_its_reason() {
     let mut drains = status("123", "----");
     drains.brokers[3].is_draining = true;
     assert_eq!(plan_removal(&drains, broker, &[]), Err(NoPlan::NoPlace { lane, broker }));
-    let single = status("3", "----");
+    let mut single = status("3", "----");
+    single.brokers[2].is_alive = Some(false);
     assert_eq!(plan_removal(&single, broker, &[]), Err(NoPlan::OnlyCopy { lane, broker }));
     let mut unknown = status("123", "----");
     unknown.brokers.iter_mut().for_each(|it| it.is_alive = None);
@@ -321,6 +329,75 @@ fn balancing_never_puts_all_replicas_into_one_rack() {
         }
     }
     assert_eq!(plan_balance(&status), Ok(vec![]));
+}
+
+/// Checks a plan's text, and that it goes on with the remaining steps after an interruption at any step.
+fn expect_plan(
+    status: &mut ClusterStatusReply,
+    plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
+    expected: &str,
+) {
+    let steps = plan(status).expect("a plan");
+    assert_eq!(text(&steps), expected);
+    for (done, step) in steps.iter().enumerate() {
+        assert_eq!(plan(status).expect("a plan"), steps[done..]);
+        carry_out(status, step);
+    }
+}
+
+#[test]
+fn more_replicas_go_to_other_racks_and_fewer_keep_the_racks_apart() {
+    let mut status = status("1 1", "aabcc");
+    expect_plan(&mut status, |status| plan_replicas(status, 3), "replicas 3, 1:134, 2:153");
+    expect_plan(&mut status, |status| plan_replicas(status, 5), "replicas 5, 1:13425, 2:15324");
+    assert_eq!(plan_replicas(&status, 5), Err(NoPlan::VotersNotReady));
+    expect_plan(&mut status, |status| plan_replicas(status, 3), "replicas 3, 1:134, 2:153");
+    let too_few = NoPlan::TooFewBrokers { wanted: 7, available: 5 };
+    assert_eq!(plan_replicas(&status, 7), Err(too_few));
+}
+
+#[test]
+fn only_copy_moves_through_a_second_replica() {
+    let to_3 = |status: &ClusterStatusReply| plan_move_of_only_copy(status, LaneId(1), BrokerId(3));
+    expect_plan(&mut status("1", "---"), to_3, "1:13, 1→3, 1:3");
+    let removal = |status: &ClusterStatusReply| plan_removal(status, BrokerId(1), &[]);
+    expect_plan(&mut status("1 2", "--"), removal, "1:12, drain 1, 1:2, remove 1");
+}
+
+#[test]
+fn copies_that_a_plan_makes_pointless_are_canceled_and_not_awaited() {
+    let is_ordered = |step: &Operation, status: &ClusterStatusReply| {
+        standing(step, status) == Standing::Canceled
+    };
+    let mut moving = status("123", "----");
+    moving.lanes[0].adding = vec![replica(BrokerId(4))];
+    moving.lanes[0].moving_to = Some(BrokerId(1));
+    assert!(!is_ordered(&plan_balance(&moving).expect("a plan")[0], &moving));
+    moving.brokers[3].is_alive = Some(false);
+    let removal = plan_removal(&moving, BrokerId(4), &[]).expect("a plan");
+    assert_eq!(text(&removal), "1:123, remove 4");
+    assert!(is_ordered(&removal[0], &moving));
+
+    let mut growing = status("1", "---");
+    growing.lanes[0].adding = [2, 3].map(BrokerId).map(replica).into();
+    growing.lanes[0].moving_to = Some(BrokerId(1));
+    assert_eq!(text(&plan_replicas(&growing, 3).expect("a plan")), "replicas 3, 1:123");
+    assert_eq!(text(&plan_replicas(&growing, 1).expect("a plan")), "replicas 1, 1:1");
+}
+
+#[test]
+fn disk_is_drained_onto_the_disks_with_room() {
+    let mut status = status("1 1 1", "-");
+    let disk =
+        |(disk, free_bytes)| DiskStatus { disk, free_bytes: Some(free_bytes), has_failed: false };
+    status.brokers[0].disks = [(0, 0), (1, 60 << 30), (2, 40 << 30)].map(disk).into();
+    for (lane, gigabytes) in status.lanes.iter_mut().zip([20, 45, 5]) {
+        lane.replicas[0].files.bytes = Some(gigabytes << 30);
+    }
+    let (lane, broker) = (LaneId(1), BrokerId(1));
+    assert_eq!(text(&plan_disk_drain(&status, broker, 0).expect("a plan")), "2→1/1, 1→1/2, 3→1/2");
+    status.brokers[0].disks[2].has_failed = true;
+    assert_eq!(plan_disk_drain(&status, broker, 0), Err(NoPlan::NoRoom { lane, broker }));
 }
 
 const UNIT: u64 = 100 << 10;

@@ -8,11 +8,12 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClusterStatusReply,
-    ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC, GroupReply, GroupRequest,
-    HealthReply, OperateReply, Operation, QueueReply, QueueRequest, SlowRequests,
-    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges, TopicConfig,
-    TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings, TopicSummary,
+    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClusterStatus,
+    ClusterStatusReply, ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC,
+    GroupReply, GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest,
+    SlowRequests, SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
+    TopicConfig, TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings,
+    TopicSummary,
 };
 use std::time::Duration;
 
@@ -42,8 +43,8 @@ pub enum AdminRequest {
     Status { prefix: String },
     /// The slowest produce requests of the answering broker.
     SlowRequests(SlowRequests),
-    /// Status of the cluster's brokers and lanes.
-    Cluster,
+    /// Status of the cluster's brokers, and of a page of its lanes.
+    Cluster(ClusterStatus),
     /// Health of the cluster.
     Health,
     /// Changes users, roles and rules.
@@ -238,7 +239,7 @@ pub(super) fn read_answer(
         (AdminRequest::Health, FrameKind::HealthReply) => {
             AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
         }
-        (AdminRequest::Cluster, FrameKind::ClusterStatusReply) => {
+        (AdminRequest::Cluster(_), FrameKind::ClusterStatusReply) => {
             AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Operate { check_only, .. }, FrameKind::OperateReply) => {

@@ -161,6 +161,19 @@ fn login_that_gets_no_answer_moves_on_soon_unless_no_address_is_left() {
 }
 
 #[test]
+fn hanging_broker_does_not_keep_a_new_client_from_one_that_was_recovering() {
+    let addresses = [1, 2].map(super::three_brokers::address).into();
+    let mut scene = with_password(Config { addresses, ..config() });
+    scene.ask(AdminRequest::ListTopics);
+    let recovering = hello(&mut scene);
+    scene.refuse(&recovering, ErrorCode::Recovering, 0);
+    scene.sleep(20);
+    let unanswered = hello(&mut scene);
+    scene.sleep(1_500);
+    assert!(!scene.open_links().contains(&unanswered.link));
+}
+
+#[test]
 fn login_at_a_recovering_broker_is_repeated_with_a_new_nonce() {
     let mut scene = with_password(config());
     scene.ask(AdminRequest::ListTopics);

@@ -103,7 +103,6 @@ fn previous_replica_set_counts_until_the_new_leader_has_committed() {
         replicas(1, &[2, 3, 4]),
         replicas(2, &[2, 3, 5]),
         replicas(2, &[2, 3, 3]),
-        replicas(2, &[2]),
         replicas(2, &[]),
         settled(1),
     ] {
@@ -228,7 +227,7 @@ fn reassignment_is_a_transfer_of_the_leader_to_itself() {
     };
     let broker = BrokerId(3);
     for (command, obstacle) in [
-        (replace(1, &[3, 4]), FailedPrecondition::BadReplicas { lane: LANE, count: 3 }),
+        (replace(1, &[3, 4, 4]), FailedPrecondition::BadReplicas { lane: LANE }),
         (replace(1, &[3, 2, 1]), FailedPrecondition::SameReplicas { lane: LANE }),
         (replace(1, &[1, 2, 4]), FailedPrecondition::LeaderNotInNewReplicas { lane: LANE, broker }),
         (replace(1, &[3, 2, 9]), FailedPrecondition::UnknownBroker { broker: BrokerId(9) }),
@@ -280,32 +279,24 @@ fn reassignment_is_a_transfer_of_the_leader_to_itself() {
     assert_eq!(state.apply(&replace(2, &[3, 2, 1])), Outcome::Applied);
 }
 
+/// The reassignment was built before the move was complete. The old directory would be an empty replica.
 #[test]
-fn returning_replica_gets_its_former_directory() {
+fn reassignment_keeps_the_directory_to_which_a_replica_has_moved_meanwhile() {
     let mut state = cluster(4);
-    let on = |state: &State, brokers: &[u32]| -> Vec<(u32, u16)> {
-        let brokers: Vec<BrokerId> = brokers.iter().copied().map(BrokerId).collect();
-        let set = state.replicas_on(LANE, &brokers).expect("all are known");
-        set.iter().map(|it| (it.broker.0, it.directory.0)).collect()
-    };
-    let is_new = on(&state, &[3, 2, 4]);
-    // The directory that a new replica would not get.
-    let other = DirectoryId(1 - is_new[2].1);
-    let fourth = LaneReplica { broker: BrokerId(4), directory: other };
-    let mut with = set(&[3, 2, 4]).to_vec();
-    with[2] = fourth;
-    let change = |epoch, replicas: Arc<[LaneReplica]>| Command::LaneForceReplicas {
-        lane: LANE,
-        epoch: Epoch(epoch),
-        replicas,
-    };
-    state.apply(&change(2, with.into()));
-    state.apply(&lead(2, 3));
-    state.apply(&settled(2));
-    assert_eq!(state.apply(&change(3, set(&[3, 2, 1]))), Outcome::Applied);
-    let read = State::from_image(&state.image()).expect("as it was written");
-    assert_eq!(read, state);
-    assert_eq!(on(&read, &[3, 2, 4])[2], (4, other.0));
+    let (lane, epoch, broker) = (LANE, Epoch(1), BrokerId(3));
+    state.apply(&Command::LaneLeader { lane, epoch, broker, position: Position::default() });
+    let replicas =
+        crate::usage::Usage::default().replicas_on(&state, lane, &[3, 2, 4].map(BrokerId)).unwrap();
+    let to = DirectoryId(1 - replicas[0].directory.0);
+    state.apply(&Command::LaneMoveDisk { lane, broker, to });
+    let number = state.version();
+    let ended = |life| Command::LaneEndDiskMove { lane, number, life, is_complete: true };
+    assert_eq!(state.apply(&ended(9)), Outcome::Invalid, "from an earlier process");
+    assert_eq!(state.apply(&ended(1)), Outcome::Applied);
+    assert_eq!(state.apply(&Command::LaneReassign { lane, epoch, replicas }), Outcome::Applied);
+    state.apply(&Command::LaneFinishTransfer { lane, epoch, number: state.version() });
+    assert_eq!(state.lane(lane).unwrap().replicas[0], LaneReplica { broker, directory: to });
+    assert_eq!(State::from_image(&state.image()), Ok(state));
 }
 
 #[test]
@@ -342,7 +333,7 @@ fn lane_with_one_replica_keeps_its_leader_forever() {
 }
 
 #[test]
-fn boot_with_unknown_brokers_or_directories_is_refused() {
+fn boot_with_unknown_brokers_is_refused() {
     let mut state = State::default();
     let boot = |sets: &[&[u32]]| Command::Boot {
         lanes: sets.iter().map(|brokers| set(brokers)).collect(),
@@ -355,8 +346,6 @@ fn boot_with_unknown_brokers_or_directories_is_refused() {
     for sets in [&[&[1, 2, 4][..]][..], &[&[4]], &[&[]], &[&[1, 2, 3], &[1, 1, 2]]] {
         assert_refused(&mut state, &boot(sets));
     }
-    let no_disk = LaneReplica { broker: BrokerId(1), directory: DirectoryId(2) };
-    assert_refused(&mut state, &Command::Boot { lanes: vec![[no_disk].into()] });
     assert_eq!(state.apply(&boot(&[&[1, 2, 3], &[3]])), Outcome::Done(TopicId(0)));
     assert_eq!(lane(&state), (1, None));
     assert_refused(&mut state, &boot(&[&[1, 2, 3]]));

@@ -289,7 +289,7 @@ fn broker_that_may_have_missed_changes_refuses_to_list_topics() {
         cluster.ask(0, &list),
         cluster.ask(0, &TopicDescribe { name: "old".into() }),
         cluster.ask(0, &Status { prefix: String::new() }),
-        cluster.ask(0, &ClusterStatus),
+        cluster.ask(0, &ClusterStatus::default()),
     ] {
         assert_eq!(refusal(&mut cluster, 0, client), ErrorCode::Recovering);
     }

@@ -98,7 +98,7 @@ impl Story {
 
     /// Cluster status as reported by this broker.
     pub(super) fn status(&mut self, broker: usize) -> ClusterStatusReply {
-        let frame = self.cluster.call(broker, &ClusterStatus, Nanos(0));
+        let frame = self.cluster.call(broker, &ClusterStatus::default(), Nanos(0));
         assert_eq!(frame.kind, FrameKind::ClusterStatusReply, "{frame:?}");
         ClusterStatusReply::decode(&frame.control).unwrap()
     }
@@ -520,7 +520,7 @@ fn lane_is_reassigned_under_load_and_back_again() {
     let replace = |replicas: [BrokerId; 3]| Operation::Replace { lane, replicas: replicas.into() };
     let controller_leader = story.metadata_leader();
     for (replicas, obstacle) in [
-        ([leader, stays, leader], FailedPrecondition::BadReplicas { lane, count: 3 }),
+        ([leader, stays, leader], FailedPrecondition::BadReplicas { lane }),
         ([stays, leaves, leader], FailedPrecondition::SameReplicas { lane }),
         (
             [leaves, stays, joins],

@@ -115,10 +115,11 @@ fn cluster_grown_from_one_to_three_brokers_survives_the_loss_of_any_one() {
     let mut story = Story::of(1);
     // The single broker leads, and its startup work is complete.
     story.run_under_load(100);
-    for (joins, voters) in [(1, &[1, 2][..]), (2, &[1, 2, 3])] {
+    // The second broker gets no vote by itself: its stop would stop the first one.
+    for (joins, voters, learners) in [(1, &[1][..], &[2][..]), (2, &[1, 2, 3], &[])] {
         assert_eq!(story.cluster.join(&[0]), joins);
         story.run_under_load(60);
-        assert_eq!(story.members(0), (ids(voters), vec![]));
+        assert_eq!(story.members(0), (ids(voters), ids(learners)));
     }
     for lost in 0..3 {
         story.cluster.kill(lost);
@@ -456,7 +457,8 @@ fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
     let (mut story, controller_leader, other) = removed_and_needed();
     story.cluster.world(other).fail_writes = true;
     story.run_under_load(20);
-    let status = story.cluster.call(other, &corelog_protocol::message::ClusterStatus, Nanos(0));
+    let status =
+        story.cluster.call(other, &corelog_protocol::message::ClusterStatus::default(), Nanos(0));
     assert_eq!(status.error().code, ErrorCode::StorageUnavailable, "it takes no part");
     story.cluster.kill(3);
     story.cluster.restart(3);

@@ -15,6 +15,7 @@ mod forwarding;
 mod founding;
 mod full_disks;
 mod groups;
+mod growth;
 mod held_replies;
 mod idempotence;
 mod kafka_connections;

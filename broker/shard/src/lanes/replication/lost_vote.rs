@@ -7,9 +7,13 @@
 //!
 //! It also records the epoch as accepted, since it may have been. Then it keeps the entries that it took in that epoch,
 //! reports its unreadable entries with it, and does not begin to lead it a second time.
+//!
+//! Two kinds of logs get a vote this way without having lost one. A log that has come from another disk has made its last
+//! promise before the metadata switched to it. A log that had one copy has numbered its epochs itself, perhaps beyond the metadata.
 
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::Lsn;
+use corelog_controller::LaneRecord;
+use corelog_protocol::ids::{Epoch, Lsn};
 use corelog_replica::{Replica, Vote};
 
 use super::context::{Member, StoredVote};
@@ -51,16 +55,24 @@ impl Lane {
             }
             StoredVote::Missing | StoredVote::Unusable => {
                 let record = cx.view.lane(self.id).filter(|_| cx.is_view_caught_up());
-                let vote = record.map(|it| Vote { promised: it.epoch, accepted: it.epoch });
+                let had_one_copy = record.is_some_and(LaneRecord::is_leaving_one_copy);
+                let own_epoch = match had_one_copy {
+                    true => self.log.accepted().max(self.log.promised()),
+                    false => Epoch(0),
+                };
+                let epoch = record.map(|record| record.epoch.max(own_epoch));
+                let vote = epoch.map(|epoch| Vote { promised: epoch, accepted: epoch });
                 // The metadata is older than the log if it was restored from a backup.
                 let Some(vote) = vote.filter(|vote| !is_outdated(*vote)) else { return false };
-                cx.counters.votes_lost += 1;
-                tracing::error!(
-                    lane = self.id.0,
-                    epoch = vote.promised.0,
-                    "votes/{}.vote is missing, unreadable or an old copy: promising the lane's current epoch instead",
-                    self.id
-                );
+                if !had_one_copy && self.log.promised() > Epoch(0) {
+                    cx.counters.votes_lost += 1;
+                    tracing::error!(
+                        lane = self.id.0,
+                        epoch = vote.promised.0,
+                        "votes/{}.vote is missing, unreadable or an old copy: promising the lane's current epoch instead",
+                        self.id
+                    );
+                }
                 *stored = StoredVote::Pending;
                 context.vote.create(cx, vote);
             }

@@ -30,4 +30,4 @@ pub(crate) use context::{Reopen, StoredVote, view_of};
 pub(crate) use incoming::{AppendOutcome, ReceivedEntries};
 pub(crate) use member::{EpochStart, lane_of_vote};
 pub(crate) use sending::{LeaderState, send_heartbeats};
-pub(crate) use vote_file::VoteEvent;
+pub(crate) use vote_file::{VoteEvent, vote_folder};

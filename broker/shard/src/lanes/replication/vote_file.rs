@@ -16,6 +16,11 @@ use crate::step::effect::Effect;
 
 const FOLDER: &str = "votes";
 
+/// The folder with the votes of all replicas in a data directory.
+pub fn vote_folder(directory: DirectoryId) -> DiskPath {
+    DiskPath { directory, path: FOLDER.into() }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     New,
@@ -117,7 +122,7 @@ impl VoteFile {
         assert_eq!(self.step, Step::None);
         self.file = Some(cx.ops.next_file(self.owner));
         self.stored = VoteRecord { number: 0, vote };
-        let place = DiskPath { directory: self.directory, path: FOLDER.into() };
+        let place = vote_folder(self.directory);
         self.submit(cx, Step::MakingFolder, DiskOrder::MakeFolder { place });
     }
 
@@ -225,7 +230,7 @@ impl VoteFile {
                 self.submit(cx, Step::Renaming, DiskOrder::Rename { file, to });
             }
             (Step::Renaming, None) => {
-                let place = DiskPath { directory: self.directory, path: FOLDER.into() };
+                let place = vote_folder(self.directory);
                 self.submit(cx, Step::SyncingFolder, DiskOrder::SyncFolder { place });
             }
             (Step::SyncingFolder, None) => {

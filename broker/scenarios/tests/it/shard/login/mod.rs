@@ -76,7 +76,7 @@ fn set_password(name: &str, password: &str, keep_previous_ms: u64) -> AccessEdit
 
 /// Whether a session has a right that only some principals have.
 fn may_describe_cluster(world: &mut World, client: Client) -> bool {
-    let frame = world.call(client, 9, &ClusterStatus);
+    let frame = world.call(client, 9, &ClusterStatus::default());
     frame.kind == FrameKind::ClusterStatusReply || {
         assert_eq!(frame.error().code, ErrorCode::AccessDenied);
         false

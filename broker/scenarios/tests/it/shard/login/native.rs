@@ -80,14 +80,20 @@ fn request_in_the_middle_of_a_login_is_refused() {
     let mut world = World::secured(1);
     let client = world.connect_with(0, Transport::Tls);
     world.call(client, 1, &hello(SHA_256.name(), "n,,n=admin,r=abc")).challenge().unwrap();
-    assert_eq!(world.call(client, 2, &ClusterStatus).error().code, ErrorCode::AuthRequired);
+    assert_eq!(
+        world.call(client, 2, &ClusterStatus::default()).error().code,
+        ErrorCode::AuthRequired
+    );
     assert!(world.is_closed(client));
 
     // The driver is still checking a valid token.
     world.held_verdicts = Some(Vec::new());
     let client = world.connect_with(0, Transport::Tls);
     world.ask(client, 1, &hello("OAUTHBEARER", bearer(&world, "robot", 60_000)));
-    assert_eq!(world.call(client, 2, &ClusterStatus).error().code, ErrorCode::AuthRequired);
+    assert_eq!(
+        world.call(client, 2, &ClusterStatus::default()).error().code,
+        ErrorCode::AuthRequired
+    );
     // The closed connection's verdict must not reach the next connection with the same index.
     let next = world.connect_with(0, Transport::Tls);
     assert_eq!(next, client);

@@ -133,7 +133,7 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
             sample!(alter, &[(Alter, Topic, topic), (AlterConfigs, Topic, topic)])
         }
         FrameKind::Status => sample!(Status::default(), &[on_cluster(Describe)]),
-        FrameKind::ClusterStatus => sample!(ClusterStatus, &[on_cluster(Describe)]),
+        FrameKind::ClusterStatus => sample!(ClusterStatus::default(), &[on_cluster(Describe)]),
         FrameKind::Operate => sample!(drain(), &[on_cluster(AlterConfigs)]),
         FrameKind::Health => sample!(Health, &report),
         FrameKind::SlowRequests => sample!(SlowRequests::default(), &report),

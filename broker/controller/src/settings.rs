@@ -1,0 +1,38 @@
+//! Settings of the whole cluster, which an operator changes while it runs.
+
+use corelog_base::codec::fields;
+use corelog_base::limits::{
+    COPY_BYTES_PER_SECOND_DEFAULT, COPY_BYTES_PER_SECOND_MIN, REPLICAS_MAX,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterSettings {
+    /// Decides which formats the brokers write. Never decreases.
+    pub version: u16,
+    /// Replicas that each lane should have. `None`: as the configuration of the brokers says.
+    pub replicas: Option<u8>,
+    /// Speed at which a replica is copied to another broker or disk, besides the lane's new entries.
+    pub copy_bytes_per_second: u64,
+}
+
+impl Default for ClusterSettings {
+    fn default() -> Self {
+        Self { version: 1, replicas: None, copy_bytes_per_second: COPY_BYTES_PER_SECOND_DEFAULT }
+    }
+}
+
+impl ClusterSettings {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.version > 0
+            && self.replicas.is_none_or(|count| count % 2 == 1 && count <= REPLICAS_MAX)
+            && self.copy_bytes_per_second >= COPY_BYTES_PER_SECOND_MIN
+    }
+}
+
+/// Replicas per lane with so many brokers: at most those wanted, and rounded down to an odd number.
+pub fn replicas_possible(wanted: usize, brokers: usize) -> usize {
+    let count = wanted.min(brokers).clamp(1, usize::from(REPLICAS_MAX));
+    count - usize::from(count.is_multiple_of(2))
+}
+
+fields!(ClusterSettings { version, replicas, copy_bytes_per_second } if ClusterSettings::is_valid);

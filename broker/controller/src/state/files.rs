@@ -1,0 +1,116 @@
+//! The files of replicas: moves between the disks of one broker, erasure, and the recovery of one broker's files as a
+//! new cluster.
+
+use std::sync::Arc;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
+use corelog_protocol::message::FailedPrecondition;
+
+use super::{Outcome, PartitionRange, State, insert_merged};
+use crate::Command;
+use crate::lane::{DiskMove, LaneRecord, LaneReplica};
+
+impl State {
+    pub(super) fn begin_disk_move(
+        &mut self,
+        id: LaneId,
+        broker: BrokerId,
+        to: DirectoryId,
+    ) -> Outcome {
+        let Some(replica) = self.lane(id).and_then(|lane| lane.replica(broker)) else {
+            return Outcome::PreconditionFailed(FailedPrecondition::NoReplica { lane: id, broker });
+        };
+        let disk_move =
+            (replica.directory != to).then_some(DiskMove { broker, to, number: self.version });
+        self.change(id, |lane| lane.disk_move = disk_move)
+    }
+
+    /// The move that a report of the process `life` may end.
+    ///
+    /// A process opens a moving replica only after its registration. So a late report of an earlier process is refused
+    /// before the old files get entries that the copy lacks.
+    fn reported_disk_move(&self, id: LaneId, number: u64, life: u64) -> Option<DiskMove> {
+        let disk_move = self.lane(id)?.disk_move.filter(|disk_move| disk_move.number == number)?;
+        // A broker without a cluster is not registered, and its commands are never late.
+        self.broker(disk_move.broker).is_none_or(|broker| broker.life == life).then_some(disk_move)
+    }
+
+    /// Builds the command that ends a move. `None` if the report is outdated.
+    pub fn disk_move_ended(
+        &self,
+        lane: LaneId,
+        number: u64,
+        life: u64,
+        is_complete: bool,
+    ) -> Option<Command> {
+        self.reported_disk_move(lane, number, life).map(|_| Command::LaneEndDiskMove {
+            lane,
+            number,
+            life,
+            is_complete,
+        })
+    }
+
+    pub(super) fn end_disk_move(
+        &mut self,
+        id: LaneId,
+        number: u64,
+        life: u64,
+        is_complete: bool,
+    ) -> Outcome {
+        let Some(DiskMove { broker, to, .. }) = self.reported_disk_move(id, number, life) else {
+            return Outcome::Invalid;
+        };
+        self.change(id, |lane| {
+            lane.disk_move = None;
+            if is_complete {
+                lane.set_directory(broker, to);
+            }
+        })
+    }
+
+    pub(super) fn begin_erasure(&mut self, ids: &[LaneId]) -> Outcome {
+        if let Some(&lane) = ids.iter().find(|id| self.lane(**id).is_none()) {
+            return Outcome::PreconditionFailed(FailedPrecondition::UnknownLane { lane });
+        }
+        let lanes = Arc::make_mut(&mut self.lanes).iter_mut();
+        for lane in lanes.filter(|lane| ids.is_empty() || ids.contains(&lane.id)) {
+            lane.erasure = Some(self.version);
+        }
+        Outcome::Applied
+    }
+
+    pub(super) fn end_erasure(&mut self, id: LaneId, number: u64) -> Outcome {
+        match self.lane(id) {
+            Some(lane) if lane.erasure == Some(number) => {
+                self.change(id, |lane| lane.erasure = None)
+            }
+            _ => Outcome::Invalid,
+        }
+    }
+
+    /// The state for a broker without a cluster, made from the files of one survivor. Topics, users and rules stay. Each
+    /// lane has one copy, in the directory that `directory_of` names.
+    pub fn recovered(&self, directory_of: impl Fn(&LaneRecord) -> DirectoryId) -> Self {
+        let with_one_copy = |lane: &LaneRecord| {
+            let replica = LaneReplica { broker: BrokerId(1), directory: directory_of(lane) };
+            LaneRecord { erasure: lane.erasure, ..LaneRecord::new(lane.id, [replica].into()) }
+        };
+        let mut state = self.clone();
+        state.lanes = Arc::new(self.lanes.iter().map(with_one_copy).collect());
+        (state.brokers, state.removed_brokers, state.draining) = Default::default();
+        state.first_lanes = 0;
+        state
+    }
+
+    /// Marks the unassigned partition ids below `end` as deleted. Lanes may have records of partitions that are newer than
+    /// recovered metadata. A new topic with such an id would serve them.
+    pub fn give_up_partitions_below(&mut self, end: PartitionId) {
+        let first = PartitionId(self.next_partition.max(1));
+        if end > first {
+            insert_merged(&mut self.deleted, PartitionRange { first, count: end.0 - first.0 });
+            self.next_partition = end.0;
+        }
+    }
+}

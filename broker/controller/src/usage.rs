@@ -1,0 +1,173 @@
+//! The use of the brokers' disks, as they report it to the controller leader, and the decisions that depend on it: the
+//! disk of a new replica, the relief of a full disk, and the end of an erasure.
+//!
+//! Reports are some seconds old, and a new leader has none. No invariant depends on them, except that an erasure ends only
+//! when every replica has reported that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_base::io::disk::DirectoryId;
+use corelog_protocol::disk_balance::{Disk, Disks};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_replica::{DiskUsage, ErasureProgress, ReplicaUsage};
+
+use super::broker::BrokerRecord;
+use super::command::Command;
+use super::lane::{LaneRecord, LaneReplica};
+use super::state::State;
+
+/// Assumed for a disk that was not reported yet. All such disks are equal, and everything fits.
+const UNKNOWN_FREE_BYTES: u64 = 1 << 50;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Usage {
+    disks: BTreeMap<BrokerId, Vec<DiskUsage>>,
+    replicas: BTreeMap<(LaneId, BrokerId), ReplicaUsage>,
+}
+
+impl Usage {
+    /// A broker reports its disks.
+    pub fn on_disks(&mut self, from: BrokerId, disks: Vec<DiskUsage>) {
+        self.disks.insert(from, disks);
+    }
+
+    /// A broker reports a replica. Returns the command that ends the lane's erasure, if this was the last replica.
+    pub fn on_replica(
+        &mut self,
+        state: &State,
+        from: BrokerId,
+        usage: ReplicaUsage,
+    ) -> Option<Command> {
+        let lane = state.lane(usage.lane).filter(|lane| lane.placement(from).is_some())?;
+        let before = self.replicas.insert((lane.id, from), usage);
+        if before.is_some_and(|before| before.directory != usage.directory) {
+            // The last report still counts the old files.
+            self.disks.remove(&from);
+        }
+        let number = lane.erasure?;
+        let all = lane.replicas_in_all_sets().map(|replica| self.erasure(lane, replica.broker));
+        let all: Vec<ErasureProgress> = all.collect::<Option<_>>()?;
+        // A follower that lags may still get batches of a deleted topic. So each log must reach the highest start.
+        let start_lsn = all.iter().map(|progress| progress.start_lsn).max()?;
+        let is_over =
+            all.iter().all(|progress| progress.bytes_left == 0 && progress.end >= start_lsn);
+        is_over.then_some(Command::LaneErased { lane: lane.id, number })
+    }
+
+    /// Forgets the reports about brokers and replicas that are gone.
+    pub fn prune(&mut self, state: &State, broker: BrokerId) {
+        let is_placed =
+            |lane| state.lane(lane).is_some_and(|lane| lane.placement(broker).is_some());
+        self.replicas.retain(
+            |&(lane, of), _| if of == broker { is_placed(lane) } else { !state.is_removed(of) },
+        );
+        self.disks.retain(|of, _| !state.is_removed(*of));
+    }
+
+    /// The last report about a replica.
+    pub fn replica(&self, lane: LaneId, broker: BrokerId) -> Option<&ReplicaUsage> {
+        self.replicas.get(&(lane, broker))
+    }
+
+    /// The progress of a replica in the lane's present erasure.
+    pub fn erasure(&self, lane: &LaneRecord, broker: BrokerId) -> Option<ErasureProgress> {
+        self.replica(lane.id, broker)?
+            .erasure
+            .filter(|progress| Some(progress.number) == lane.erasure)
+    }
+
+    /// Size of the lane's largest replica. 0 if none was reported.
+    pub fn lane_bytes(&self, lane: &LaneRecord) -> u64 {
+        let reports = lane.replicas.iter().filter_map(|it| self.replica(lane.id, it.broker));
+        reports.map(|usage| usage.bytes).max().unwrap_or(0)
+    }
+
+    /// The broker's last report about its disks, unless a replica has changed its disk since.
+    pub fn reported_disks(&self, state: &State, broker: BrokerId) -> Option<&[DiskUsage]> {
+        let has_moved = |lane: &LaneRecord| {
+            let reported = self.replica(lane.id, broker).zip(lane.replica(broker));
+            reported.is_some_and(|(usage, replica)| usage.directory != replica.directory)
+        };
+        self.disks.get(&broker).filter(|_| !state.lanes().iter().any(has_moved)).map(Vec::as_slice)
+    }
+
+    /// The working disks of a broker, with its replicas in all sets.
+    pub fn disks(&self, state: &State, broker: &BrokerRecord) -> Disks {
+        let reported = self.disks.get(&broker.id).map_or(&[][..], Vec::as_slice);
+        let disk = |directory: &DirectoryId| {
+            let free_bytes = match reported.iter().find(|usage| usage.directory == *directory) {
+                Some(usage) => usage.free_bytes?,
+                None => UNKNOWN_FREE_BYTES,
+            };
+            let is_here = |lane: &&LaneRecord| {
+                lane.placement(broker.id).is_some_and(|it| it.directory == *directory)
+            };
+            let size = |lane: &LaneRecord| {
+                (lane.id, self.replica(lane.id, broker.id).map_or(0, |it| it.bytes))
+            };
+            let replicas = state.lanes().iter().filter(is_here).map(size).collect();
+            Some(Disk { number: directory.0, free_bytes, replicas })
+        };
+        Disks(broker.directories.iter().filter_map(disk).collect())
+    }
+
+    /// Replicas of the lane on these brokers. A new one gets the least filled disk on which it fits. `None` if the lane or a broker is
+    /// unknown, or a broker has no working disk.
+    pub fn replicas_on(
+        &self,
+        state: &State,
+        id: LaneId,
+        brokers: &[BrokerId],
+    ) -> Option<Arc<[LaneReplica]>> {
+        let lane = state.lane(id)?;
+        let place = |&broker: &BrokerId| match lane.replica(broker) {
+            Some(replica) => Some(*replica),
+            None => {
+                let disks = self.disks(state, state.broker(broker)?);
+                let directory = DirectoryId(disks.best_for(self.lane_bytes(lane))?.number);
+                Some(LaneReplica { broker, directory })
+            }
+        };
+        brokers.iter().map(place).collect()
+    }
+
+    /// Builds the command that moves a replica from a full disk of the broker to one with room. One at a time.
+    pub fn relieve_full_disk(&self, state: &State, broker: &BrokerRecord) -> Option<Command> {
+        let is_moving = |lane: &LaneRecord| lane.disk_move.is_some_and(|it| it.broker == broker.id);
+        if broker.directories.len() < 2 || state.lanes().iter().any(is_moving) {
+            return None;
+        }
+        self.reported_disks(state, broker.id)?;
+        let mut disks = self.disks(state, broker);
+        let is_movable = |id: LaneId| {
+            let is_free =
+                |lane: &LaneRecord| lane.disk_move.is_none() && lane.replica(broker.id).is_some();
+            state.lane(id).is_some_and(is_free) && self.replica(id, broker.id).is_some()
+        };
+        disks.0.iter_mut().for_each(|disk| disk.replicas.retain(|(lane, _)| is_movable(*lane)));
+        let (lane, to) = disks.next_move(Disk::is_full)?;
+        Some(Command::LaneMoveDisk { lane, broker: broker.id, to: DirectoryId(to) })
+    }
+}
+
+impl Field for Usage {
+    fn write(&self, writer: &mut Writer) {
+        writer.put(&self.disks.clone().into_iter().collect::<Vec<_>>());
+        writer.put(
+            &self.replicas.iter().map(|((_, broker), usage)| (*broker, *usage)).collect::<Vec<_>>(),
+        );
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let disks: Vec<(BrokerId, Vec<DiskUsage>)> = reader.get()?;
+        let replicas: Vec<(BrokerId, ReplicaUsage)> = reader.get()?;
+        let are_sorted = disks.is_sorted_by(|one, next| one.0 < next.0)
+            && replicas.is_sorted_by(|one, next| (one.1.lane, one.0) < (next.1.lane, next.0));
+        let replicas = replicas.into_iter().map(|(broker, usage)| ((usage.lane, broker), usage));
+        are_sorted
+            .then(|| Self { disks: disks.into_iter().collect(), replicas: replicas.collect() })
+            .ok_or(DecodeError)
+    }
+}

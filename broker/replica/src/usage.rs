@@ -1,0 +1,46 @@
+//! Reports of a broker to the controller about its disks, and about the files of its replicas.
+
+use corelog_base::codec::{fields, read_optional, write_optional};
+use corelog_base::io::disk::DirectoryId;
+use corelog_protocol::ids::{LaneId, Lsn};
+
+/// A data directory of the reporting broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskUsage {
+    pub directory: DirectoryId,
+    /// Free space less the reserve. `None`: the directory has failed.
+    pub free_bytes: Option<u64>,
+}
+
+/// The files of a replica on the reporting broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReplicaUsage {
+    pub lane: LaneId,
+    pub directory: DirectoryId,
+    /// Bytes that were written to them.
+    pub bytes: u64,
+    /// Bytes that a move has copied to another disk.
+    pub moved_bytes: u64,
+    pub erasure: Option<ErasureProgress>,
+    /// The log has failed, or has entries that cannot be read.
+    pub is_damaged: bool,
+    /// The broker was started with the permission to give up lost records.
+    pub accepts_loss: bool,
+}
+
+/// How far a replica is with the erasure of deleted topics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ErasureProgress {
+    /// The erasure's number in the metadata.
+    pub number: u64,
+    /// Size of the files that may still have such bytes. At least 1 until the last of them is gone.
+    pub bytes_left: u64,
+    /// End of the log when the erasure began here. This replica appends no batch of a deleted topic by itself above it.
+    pub start_lsn: Lsn,
+    /// End of the log now. A replica that is behind may still get batches of deleted topics.
+    pub end: Lsn,
+}
+
+fields!(DiskUsage { directory, free_bytes(read_optional, write_optional) });
+fields!(ReplicaUsage { lane, directory, bytes, moved_bytes, erasure(read_optional, write_optional), is_damaged, accepts_loss });
+fields!(ErasureProgress { number, bytes_left, start_lsn, end });

@@ -1,0 +1,222 @@
+//! Deletes the files of replicas that have left a data directory: for another broker, or for another disk.
+//!
+//! Every log has a manifest before it has other files, so the manifests say which lanes a directory has. The manifest is
+//! deleted last. Until then the remains look like a log that has lost files, and the next start finds them again.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_log::format::name;
+use corelog_protocol::ids::LaneId;
+
+use super::replication::vote_folder;
+use crate::Cx;
+use crate::step::effect::Effect;
+
+/// Owner in the numbers of this module's disk orders. No lane has this index.
+pub(crate) const LEFTOVERS_OWNER: u16 = u16::MAX;
+
+/// Time for which unused files stay, so that an interrupted reassignment can go on with them: 30 ticks of the logs, which
+/// are 30 s. A failed deletion is repeated after the same time.
+fn grace(cx: &Cx<'_>) -> Nanos {
+    Nanos(30 * cx.config.retention_every.0)
+}
+
+/// The files of one lane in one data directory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct LaneFolder {
+    pub lane: LaneId,
+    pub directory: DirectoryId,
+}
+
+/// The decision about the files in a [`LaneFolder`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Disposal {
+    Keep,
+    /// The replica may come back soon.
+    DeleteAfterGrace,
+    DeleteNow,
+}
+
+#[derive(Debug, Default)]
+enum Job {
+    #[default]
+    None,
+    /// Lists the manifests of this directory.
+    Searching(DirectoryId),
+    Listing(LaneFolder),
+    /// The orders that remain, the next one last.
+    Deleting(LaneFolder, Vec<DiskOrder>),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Leftovers {
+    /// All folders that may have files, and since when they are not needed.
+    folders: BTreeMap<LaneFolder, Option<Monotonic>>,
+    /// Directories below this number have been searched.
+    searched: u16,
+    /// A deletion has failed. The next one begins no earlier than this.
+    retry_at: Monotonic,
+    job: Job,
+}
+
+impl Leftovers {
+    /// A log is about to write to this folder.
+    pub fn on_used(&mut self, folder: LaneFolder) {
+        self.folders.insert(folder, None);
+    }
+
+    /// True if the folder is known to have no files.
+    pub fn is_empty(&self, folder: LaneFolder) -> bool {
+        folder.directory.0 < self.searched && !self.folders.contains_key(&folder)
+    }
+
+    /// True if the lane may have files in more than one directory.
+    pub fn has_several(&self, lane: LaneId) -> bool {
+        self.folders.keys().filter(|folder| folder.lane == lane).nth(1).is_some()
+    }
+
+    pub fn is_deleting(&self, folder: LaneFolder) -> bool {
+        matches!(self.job, Job::Listing(busy) | Job::Deleting(busy, _) if busy == folder)
+    }
+
+    /// True if no disk order is in flight.
+    pub fn is_idle(&self) -> bool {
+        matches!(self.job, Job::None)
+    }
+
+    /// Begins the next search or deletion that is due. True if any files wait for their deletion.
+    pub fn advance(
+        &mut self,
+        cx: &mut Cx<'_>,
+        disposal_of: impl Fn(&Cx<'_>, LaneFolder) -> Disposal,
+    ) -> bool {
+        let (now, grace) = (cx.now.monotonic, grace(cx));
+        let mut due = None;
+        for (folder, unused_since) in &mut self.folders {
+            let disposal = disposal_of(cx, *folder);
+            *unused_since = (disposal != Disposal::Keep).then(|| unused_since.unwrap_or(now));
+            if disposal == Disposal::DeleteNow
+                || unused_since.is_some_and(|since| now >= since + grace)
+            {
+                due = due.or(Some(*folder));
+            }
+        }
+        let unsearched = cx.config.present_directories().find(|id| id.0 >= self.searched);
+        match (unsearched, due) {
+            _ if !self.is_idle() || now < self.retry_at => {}
+            (Some(directory), _) => {
+                self.give(
+                    cx,
+                    Job::Searching(directory),
+                    DiskOrder::List { place: name::manifests(directory) },
+                );
+            }
+            (None, Some(folder)) => {
+                let place = name::folder(folder.directory, folder.lane);
+                self.give(cx, Job::Listing(folder), DiskOrder::List { place });
+            }
+            (None, None) => {}
+        }
+        unsearched.is_some() || self.folders.values().any(Option::is_some)
+    }
+
+    fn give(&mut self, cx: &mut Cx<'_>, job: Job, order: DiskOrder) {
+        self.job = job;
+        let op = cx.ops.next(LEFTOVERS_OWNER);
+        cx.effects.push(Effect::Disk { op, order });
+    }
+
+    /// The order in flight is complete. `is_stopping`: no further one is given.
+    pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone, is_stopping: bool) {
+        let (folder, mut orders) = match (std::mem::take(&mut self.job), done) {
+            (Job::Searching(directory), done) => return self.on_searched(cx, directory, done),
+            (Job::Listing(folder), DiskDone::Listed { files }) => {
+                (folder, deletion(folder, files.iter().map(|file| &*file.name)))
+            }
+            // A lane with one copy has no folder of votes, and a copy may have none of segments yet.
+            (
+                Job::Deleting(folder, orders),
+                DiskDone::Done | DiskDone::Failed(DiskError::Missing),
+            ) => (folder, orders),
+            _ => {
+                self.retry_at = cx.now.monotonic + grace(cx);
+                return;
+            }
+        };
+        match orders.pop() {
+            Some(_) if is_stopping => {}
+            Some(order) => self.give(cx, Job::Deleting(folder, orders), order),
+            None => {
+                self.folders.remove(&folder);
+                cx.counters.replicas_freed += 1;
+                tracing::info!(
+                    lane = folder.lane.0,
+                    directory = folder.directory.0,
+                    "deleted the files of a replica that has left"
+                );
+            }
+        }
+    }
+
+    /// Notes the lanes of this shard that have a manifest in the directory. If it cannot be read, a copy to it fails too.
+    fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, done: DiskDone) {
+        self.searched = directory.0 + 1;
+        let DiskDone::Listed { files } = done else { return };
+        let lanes = files
+            .iter()
+            .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
+            .map(LaneId);
+        for lane in lanes.filter(|lane| {
+            *lane != LaneId::METADATA && lane.shard(cx.config.shards) == cx.config.shard
+        }) {
+            self.folders.entry(LaneFolder { lane, directory }).or_default();
+        }
+    }
+}
+
+/// The orders that delete a lane's segments with these names, then its vote, then its manifest. The first one is last.
+fn deletion<'a>(
+    LaneFolder { lane, directory }: LaneFolder,
+    names: impl Iterator<Item = &'a str>,
+) -> Vec<DiskOrder> {
+    let inside = |folder: &DiskPath, name: &str| DiskPath {
+        directory,
+        path: format!("{}/{name}", folder.path).into(),
+    };
+    let (segments, votes) = (name::folder(directory, lane), vote_folder(directory));
+    let mut orders: Vec<_> =
+        names.map(|name| DiskOrder::Remove { place: inside(&segments, name) }).collect();
+    orders.extend([
+        DiskOrder::SyncFolder { place: segments },
+        DiskOrder::Remove { place: inside(&votes, &format!("{lane}.vote")) },
+        // A power cut may have interrupted the creation of the vote.
+        DiskOrder::Remove { place: inside(&votes, &format!("{lane}.new")) },
+        DiskOrder::SyncFolder { place: votes },
+        DiskOrder::Remove { place: name::manifest(directory, lane) },
+        DiskOrder::SyncFolder { place: name::manifests(directory) },
+    ]);
+    orders.reverse();
+    orders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletion_takes_an_unfinished_vote_too_and_the_manifest_last() {
+        let folder = LaneFolder { lane: LaneId(5), directory: DirectoryId(0) };
+        let mut removed = Vec::new();
+        for order in deletion(folder, ["1.seg"].into_iter()).iter().rev() {
+            if let DiskOrder::Remove { place } = order {
+                removed.push(place.path.to_string());
+            }
+        }
+        assert_eq!(
+            removed,
+            ["lanes/5/1.seg", "votes/5.vote", "votes/5.new", "manifests/5.manifest"]
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! I16 for replicas that move and topics that are erased: a broker keeps no files of a replica that has left, and no file
+//! has a batch of a deleted topic once its lane's erasure is over.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::disk::DiskPath;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_controller::State;
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::ids::{BrokerId, LaneId};
+
+use super::logs::entries_of_commit;
+use crate::disk::Files;
+use crate::trace::{Checked, Violation};
+
+/// The data lane of a segment, manifest or vote.
+pub fn lane_of(file: &DiskPath) -> Option<LaneId> {
+    let number = file.path.split(['/', '.']).nth(1)?.parse().ok();
+    number.map(LaneId).filter(|lane| *lane != LaneId::METADATA)
+}
+
+/// Whether the metadata places the file's lane in this directory of the broker.
+pub fn is_placed(state: &State, broker: BrokerId, file: &DiskPath) -> bool {
+    let Some(lane) = lane_of(file).and_then(|lane| state.lane(lane)) else { return true };
+    lane.placement(broker).is_some_and(|placement| placement.directory == file.directory)
+}
+
+/// Checks that a broker has only files of its replicas. A removed broker is exempt.
+pub fn check_freed(state: &State, broker: BrokerId, files: &Files) -> Checked {
+    match files.names().keys().find(|file| !is_placed(state, broker, file)) {
+        Some(file) if !state.is_removed(broker) => {
+            Err(Violation::new("I16", format!("broker {broker} keeps {file:?}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct ErasureCheck {
+    /// The latest metadata of any broker.
+    latest: State,
+    /// For each running erasure, the metadata before its start. The topics that were deleted then must vanish.
+    running: BTreeMap<LaneId, (u64, State)>,
+    pub looked: u64,
+}
+
+impl ErasureCheck {
+    pub fn on_view<'a>(&mut self, state: &State, files: impl Fn(usize) -> &'a Files) -> Checked {
+        if state.version() <= self.latest.version() {
+            return Ok(());
+        }
+        let previous = std::mem::replace(&mut self.latest, state.clone());
+        for lane in state.lanes() {
+            if let Some(number) = lane.erasure {
+                if self.running.get(&lane.id).is_none_or(|(known, _)| *known != number) {
+                    self.running.insert(lane.id, (number, previous.clone()));
+                }
+            } else if let Some((_, before)) = self.running.remove(&lane.id) {
+                self.looked += 1;
+                for replica in lane.replicas.iter() {
+                    check_erased(
+                        &before,
+                        lane.id,
+                        replica.broker,
+                        files(replica.broker.0 as usize - 1),
+                    )?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Looks at every block of the lane's files in all directories, also behind the end of the log.
+fn check_erased(before: &State, lane: LaneId, broker: BrokerId, files: &Files) -> Checked {
+    for (file, inode) in files.names().iter().filter(|(file, _)| lane_of(file) == Some(lane)) {
+        let bytes = files.live(*inode);
+        let entries = (0..bytes.len())
+            .step_by(BLOCK_BYTES)
+            .flat_map(|block| entries_of_commit(&bytes[block..]));
+        let mut batches =
+            entries.map(|(header, _)| header).filter(|header| header.kind == EntryKind::Batch);
+        if let Some(header) = batches.find(|header| before.is_deleted(header.partition)) {
+            let text = format!(
+                "the erasure of lane {lane} is over, and {file:?} of broker {broker} has {header:?}"
+            );
+            return Err(Violation::new("I16", text));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! The placement of replicas, in runs that change it: reports of free space, the moments for power cuts, and the checks
+//! that space is freed and deleted topics are erased.
+
+use corelog_base::io::disk::{DirectoryId, DiskOrder, DiskPath};
+use corelog_controller::State;
+use corelog_shard::event::{DirectoryMeasure, Event};
+
+use super::machine::number;
+use super::plan::Moment;
+use super::{BrokerAction, World};
+use crate::check::placement::{check_freed, lane_of};
+use crate::trace::{Checked, Violation};
+
+/// More often than a real driver, since runs are short.
+const MEASURE_EVERY: u64 = 200_000_000;
+
+impl World {
+    pub(super) fn plan_measure(&mut self, broker: usize, shard: usize) {
+        self.for_broker(self.now + MEASURE_EVERY, broker, shard, BrokerAction::MeasureSpace);
+    }
+
+    pub(super) fn measure_space(&mut self, broker: usize, shard: usize) {
+        let disk = &self.machines[broker].disk;
+        let measure = |directory| DirectoryMeasure {
+            free_bytes: disk.free_bytes(directory),
+            file_bytes: disk.files().used_bytes(directory),
+        };
+        let directories = (0..self.plan.directories).map(DirectoryId).map(measure).collect();
+        self.step(broker, shard, Event::SpaceMeasured { directories });
+        self.plan_measure(broker, shard);
+    }
+
+    /// Whether the file belongs to a copy that its broker is writing. Such a file is written in pieces, not in commits.
+    pub(super) fn is_copy(&self, broker: usize, file: &DiskPath) -> bool {
+        let mut shards = self.machines[broker].process.iter().flat_map(|process| &process.shards);
+        lane_of(file)
+            .is_some_and(|lane| shards.any(|sim| sim.shard.is_copying(lane, file.directory)))
+    }
+
+    pub(super) fn moment_of_order(&self, broker: usize, order: &DiskOrder) -> Option<Moment> {
+        match order {
+            DiskOrder::Remove { .. } => Some(Moment::Freeing),
+            _ => {
+                let names = self.machines[broker].disk.files().names();
+                let is_armed = self.aimed.iter().any(|aimed| aimed.moment == Moment::Copying);
+                (is_armed && names.keys().any(|file| self.is_copy(broker, file)))
+                    .then_some(Moment::Copying)
+            }
+        }
+    }
+
+    /// A shard has a new view of the metadata.
+    pub(super) fn watch_placement(&mut self, broker: usize, shard: usize) {
+        let Some(sim) = self.machines[broker].shard(shard) else { return };
+        let state = sim.shard.view().state().clone();
+        let placements: Vec<_> =
+            state.lanes().iter().map(|lane| lane.placement(number(broker))).collect();
+        let before = std::mem::replace(&mut sim.placements, placements);
+        if shard == 0 && !before.is_empty() && before != sim.placements {
+            self.aim(Some(Moment::Placed), broker, broker);
+        }
+        let files = |broker: usize| self.machines[broker].disk.files();
+        let checked = self.checks.erasure.on_view(&state, files);
+        self.check(checked);
+    }
+
+    /// At the end: every move and erasure is over, and no broker has files of a replica that has left.
+    pub(super) fn check_placement(&self) -> Checked {
+        let state: &State = self.checks.commits.expired.state();
+        let mut busy = state.lanes().iter().filter(|lane| {
+            let is_reassigning = lane.target_replicas.is_some() || lane.previous_replicas.is_some();
+            is_reassigning || lane.disk_move.is_some() || lane.erasure.is_some()
+        });
+        if let Some(lane) = busy.next() {
+            return Err(Violation::new("I14", format!("an operation does not end: {lane:?}")));
+        }
+        (0..self.plan.brokers).try_for_each(|broker| {
+            check_freed(state, number(broker), self.machines[broker].disk.files())
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! Shows the progress of an operation on stderr, with the bytes and the time that are left.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use corelog::BrokerId;
+use corelog::cluster::{ClusterStatusReply, Operation, Standing, bytes_left};
+
+use super::{brokers_text, listed};
+use crate::output::{Output, Progress};
+use crate::units::bytes;
+
+/// A line that differs from the last one only in its figures is printed this often.
+const FIGURES_EVERY: Duration = Duration::from_secs(2);
+
+pub struct Meter {
+    out: Progress,
+    /// The last line without its figures, and when it was printed.
+    last: (String, Instant),
+    /// The most bytes that the present step has had left, and when.
+    peak: (u64, Instant),
+}
+
+impl Meter {
+    pub fn new(output: &Output) -> Self {
+        Self {
+            out: output.progress(),
+            last: (String::new(), Instant::now()),
+            peak: (0, Instant::now()),
+        }
+    }
+
+    pub fn say(&mut self, line: String) {
+        self.out.say(line);
+    }
+
+    pub fn show(
+        &mut self,
+        operation: &Operation,
+        standing: &Standing,
+        status: &ClusterStatusReply,
+    ) {
+        self.show_steps(std::slice::from_ref(operation), standing, status);
+    }
+
+    /// Shows the first of these steps, with the figures for all of them.
+    pub fn show_steps(
+        &mut self,
+        steps: &[Operation],
+        standing: &Standing,
+        status: &ClusterStatusReply,
+    ) {
+        let Some(step) = steps.first() else { return };
+        let (text, now) = (describe(step, standing, status), Instant::now());
+        let left: u64 = steps.iter().map(|step| bytes_left(step, status)).sum();
+        let is_new = text != self.last.0;
+        if is_new || left > self.peak.0 {
+            self.peak = (left, now);
+        }
+        if !is_new && now < self.last.1 + FIGURES_EVERY {
+            return;
+        }
+        let line = match left {
+            0 => text.clone(),
+            _ => format!(
+                "{text}; {} left, about {}",
+                bytes(Some(left)),
+                self.time_left(left, status)
+            ),
+        };
+        self.out.say(line);
+        self.last = (text, now);
+    }
+
+    /// Estimates from the progress so far, or from the allowed rate while there is none.
+    fn time_left(&self, left: u64, status: &ClusterStatusReply) -> humantime::FormattedDuration {
+        let (done, seconds) = (self.peak.0 - left, self.peak.1.elapsed().as_secs());
+        let measured = done.checked_div(seconds).filter(|rate| *rate > 0);
+        let rate = measured.unwrap_or(u64::MAX).min(status.copy_bytes_per_second).max(1);
+        humantime::format_duration(Duration::from_secs(left.div_ceil(rate)))
+    }
+}
+
+/// Says what an operation is waiting for.
+fn describe(operation: &Operation, standing: &Standing, status: &ClusterStatusReply) -> String {
+    match (operation, standing) {
+        (_, Standing::Done) => "done".into(),
+        (Operation::Transfer { lane, to }, Standing::InProgress { .. }) => {
+            format!("lane {lane}: transferring leadership to broker {to}")
+        }
+        (Operation::Replace { lane, .. }, Standing::InProgress { .. }) => {
+            let adding = status
+                .lane(*lane)
+                .iter()
+                .flat_map(|it| &it.adding)
+                .map(|it| it.broker)
+                .collect::<Vec<_>>();
+            match adding.is_empty() {
+                true => format!("lane {lane}: switching to its new replicas"),
+                false => format!("lane {lane}: copying to {}", brokers_text(&adding)),
+            }
+        }
+        (Operation::Drain { broker }, Standing::InProgress { lanes }) if lanes.is_empty() => {
+            format!("broker {broker} leads no lanes; transferring the metadata leadership")
+        }
+        (Operation::Drain { broker }, Standing::InProgress { lanes }) => {
+            format!("broker {broker} still leads {}", listed("lane", lanes))
+        }
+        (Operation::Undrain { broker }, Standing::InProgress { .. }) => {
+            format!("broker {broker} may lead again")
+        }
+        (Operation::Remove { broker }, Standing::InProgress { .. }) => {
+            format!("broker {broker}: removing it from the metadata voters")
+        }
+        (Operation::AddLanes { .. }, Standing::InProgress { lanes }) => {
+            format!("{}: created, waiting for leaders", listed("lane", lanes))
+        }
+        (Operation::MoveReplica { lane, broker, disk }, Standing::InProgress { .. }) => {
+            format!("lane {lane}: copying to disk {disk} of broker {broker}")
+        }
+        (Operation::Erase { .. }, Standing::InProgress { lanes }) => {
+            let replicas = lanes
+                .iter()
+                .filter_map(|lane| status.lane(*lane))
+                .flat_map(|it| it.replicas.iter().chain(&it.adding));
+            let is_down =
+                |id: &BrokerId| status.broker(*id).is_some_and(|it| it.is_alive == Some(false));
+            let down: BTreeSet<BrokerId> = replicas.map(|it| it.broker).filter(is_down).collect();
+            match down.is_empty() {
+                true => format!("{}: erasing", listed("lane", lanes)),
+                false => format!(
+                    "{}: erasing; not running: {}",
+                    listed("lane", lanes),
+                    listed("broker", down)
+                ),
+            }
+        }
+        (
+            Operation::SetReplicas { .. }
+            | Operation::SetCopyRate { .. }
+            | Operation::Upgrade { .. },
+            Standing::InProgress { .. },
+        ) => "changing the setting".into(),
+        (_, Standing::Canceled) => "the operation was canceled: retrying".into(),
+    }
+}

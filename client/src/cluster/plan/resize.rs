@@ -1,0 +1,136 @@
+//! Plans that change the number of a lane's replicas: for the whole cluster, or for a moment, to move a lane with one copy.
+
+use std::cmp::Reverse;
+
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::{ClusterStatusReply, Operation, ReplicaStatus};
+
+use super::{Model, NoPlan, cancellation, unfinished_reassignment};
+
+/// The metadata has at most this many voters.
+const VOTERS_MAX: usize = 5;
+
+/// Steps that give every lane `count` replicas, one lane at a time. The lanes serve meanwhile, and keep their leaders.
+///
+/// New replicas go to racks without one, then to the brokers with the fewest replicas per core. Replicas are taken from
+/// dead and draining brokers first, then from racks with several, then from the brokers with the most.
+///
+/// # Errors
+/// [`NoPlan`] says why there is no plan.
+pub fn plan_replicas(status: &ClusterStatusReply, count: u8) -> Result<Vec<Operation>, NoPlan> {
+    let (mut model, wanted) = (Model::of(status)?, usize::from(count));
+    let mut steps = Vec::new();
+    if status.replicas_wanted != count {
+        steps.push(Operation::SetReplicas { count });
+    }
+    for lane in &status.lanes {
+        // A single new replica belongs to a move, which may go on if it can end.
+        let is_down = |new: &ReplicaStatus| {
+            status.broker(new.broker).is_none_or(|it| it.is_alive != Some(true))
+        };
+        let is_pointless = lane.adding.len() > 1 || lane.adding.iter().any(is_down);
+        match is_pointless && lane.replicas.len() >= wanted {
+            true => steps.push(cancellation(lane)),
+            false => steps.extend(unfinished_reassignment(lane)),
+        }
+    }
+    let too_few = NoPlan::TooFewBrokers { wanted, available: model.candidates.len() };
+    for lane in &status.lanes {
+        let id = lane.lane;
+        let adding: Vec<BrokerId> = lane.adding.iter().map(|it| it.broker).collect();
+        if lane.replicas.len() == wanted || lane.replicas.len() + adding.len() == wanted {
+            continue;
+        }
+        if let [only] = lane.replicas[..]
+            && status.broker(only.broker).is_none_or(|it| it.is_alive != Some(true))
+        {
+            return Err(NoPlan::OnlyCopy { lane: id, broker: only.broker });
+        }
+        while model.lanes[&id].replicas.len() < wanted {
+            model.add(id, model.best_target(id, None).ok_or(too_few)?)?;
+        }
+        while let Some(broker) =
+            model.spare_replica(id).filter(|_| model.lanes[&id].replicas.len() > wanted)
+        {
+            model.remove(id, broker);
+        }
+        steps.push(model.replace(id));
+    }
+    let lacks_voters = !status.voters.is_empty() && status.voters.len() < wanted.min(VOTERS_MAX);
+    if steps.is_empty() && lacks_voters { Err(NoPlan::VotersNotReady) } else { Ok(steps) }
+}
+
+/// Steps that move a lane with one copy to another broker. It has two replicas in between.
+///
+/// # Errors
+/// [`NoPlan`] says why there is no plan.
+pub fn plan_move_of_only_copy(
+    status: &ClusterStatusReply,
+    lane: LaneId,
+    to: BrokerId,
+) -> Result<Vec<Operation>, NoPlan> {
+    status.broker(to).ok_or(NoPlan::UnknownBroker { broker: to })?;
+    let mut model = Model::of(status)?;
+    // The broker says that the lane is unknown.
+    let Some(known) = status.lane(lane) else {
+        return Ok(vec![Operation::Replace { lane, replicas: vec![to] }]);
+    };
+    let mut steps: Vec<Operation> = unfinished_reassignment(known).into_iter().collect();
+    if known.replica(to).is_none() {
+        model.add(lane, to)?;
+        steps.push(model.replace(lane));
+    }
+    if model.lanes[&lane].replicas.len() > 1 {
+        steps.extend(model.keep_only(lane, to));
+    }
+    Ok(steps)
+}
+
+impl Model {
+    pub(super) fn add(&mut self, id: LaneId, broker: BrokerId) -> Result<(), NoPlan> {
+        self.take_space(id, broker)?;
+        self.lanes.entry(id).and_modify(|lane| lane.replicas.push(broker));
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, id: LaneId, broker: BrokerId) {
+        self.lanes.entry(id).and_modify(|lane| lane.replicas.retain(|it| *it != broker));
+    }
+
+    /// Steps that leave this broker as the lane's only replica.
+    pub(super) fn keep_only(&mut self, id: LaneId, broker: BrokerId) -> Vec<Operation> {
+        let transfer = (self.lanes[&id].leader != Some(broker)).then(|| self.transfer(id, broker));
+        self.lanes.entry(id).and_modify(|lane| lane.replicas = vec![broker]);
+        transfer.into_iter().chain([self.replace(id)]).collect()
+    }
+
+    /// Steps that finish the moves of lanes with one copy. Such a lane has two replicas, and stays on the emptier broker.
+    pub(super) fn finish_moves_of_only_copies(&mut self) -> Vec<Operation> {
+        let moving: Vec<LaneId> =
+            self.lanes.iter().filter(|(_, it)| it.replicas.len() == 2).map(|(id, _)| *id).collect();
+        let mut steps = Vec::new();
+        for id in moving {
+            let able =
+                self.lanes[&id].replicas.iter().copied().filter(|it| self.candidates.contains(it));
+            if let Some(stays) = able.min_by_key(|it| self.per_core(self.copies(*it), *it)) {
+                steps.extend(self.keep_only(id, stays));
+            }
+        }
+        steps
+    }
+
+    /// The replica that the lane needs least. Never the leader.
+    fn spare_replica(&self, id: LaneId) -> Option<BrokerId> {
+        let lane = &self.lanes[&id];
+        let leader = lane.leader.or(lane.replicas.first().copied());
+        let followers = lane.replicas.iter().copied().filter(|it| Some(*it) != leader);
+        followers.min_by_key(|it| {
+            let is_apart = !self.shares_rack(lane, Some(*it), *it);
+            (
+                self.candidates.contains(it),
+                is_apart,
+                Reverse((self.per_core(self.copies(*it), *it), *it)),
+            )
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Spreads the replicas of one broker over its disks. Brokers use this to place new replicas and to relieve a full disk,
+//! and clients to plan a balance. Both follow the same rule, so that neither undoes the work of the other.
+//!
+//! The *fill* of a disk is the share of its room that its replicas take. Each replica counts as a little larger than it
+//! is, so that empty ones are spread as well.
+
+use crate::ids::LaneId;
+
+/// Added to the size of each replica when fills are compared.
+const REPLICA_WEIGHT_BYTES: u64 = 64 << 20;
+/// A disk must have this much free space besides the replica that it gets: its first segments.
+const MARGIN_BYTES: u64 = 16 << 20;
+
+/// A working data directory with its replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Disk {
+    /// The disk's number on its broker.
+    pub number: u16,
+    /// Free space less the reserve.
+    pub free_bytes: u64,
+    /// The lane and the bytes of each replica on it.
+    pub replicas: Vec<(LaneId, u64)>,
+}
+
+impl Disk {
+    /// The bytes that the disk lacks for a replica of this size. 0 if it fits.
+    #[must_use]
+    pub fn lacks(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(MARGIN_BYTES).saturating_sub(self.free_bytes)
+    }
+
+    /// Whether the disk has no room for more records.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.lacks(0) > 0
+    }
+
+    /// The fill with one more replica of this size, or as it is. A fixed-point number with 40 fractional bits.
+    fn fill(&self, added: Option<u64>) -> u128 {
+        let sizes = || self.replicas.iter().map(|(_, bytes)| *bytes);
+        let weight = |bytes: u64| u128::from(bytes) + u128::from(REPLICA_WEIGHT_BYTES);
+        let room = sizes().map(u128::from).sum::<u128>() + u128::from(self.free_bytes);
+        (sizes().chain(added).map(weight).sum::<u128>() << 40) / room.max(1)
+    }
+}
+
+/// The working disks of one broker, as they will be after the moves that were planned so far.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Disks(pub Vec<Disk>);
+
+impl Disks {
+    /// The disk for a new replica of this size: the one that is least filled with it, if possible one where it fits.
+    #[must_use]
+    pub fn best_for(&self, bytes: u64) -> Option<&Disk> {
+        self.0.iter().min_by_key(|disk| (disk.lacks(bytes), disk.fill(Some(bytes))))
+    }
+
+    /// The next move that evens the fills: a lane and its new disk. `None` if no move is worth it.
+    ///
+    /// The target must stay a tenth below the source's present fill, so no move is undone by a later one. A full disk
+    /// also gives a replica to any disk that is left with more free space. `is_source` selects the disks to relieve.
+    #[must_use]
+    pub fn next_move(&self, is_source: impl Fn(&Disk) -> bool) -> Option<(LaneId, u16)> {
+        let mut sources: Vec<&Disk> = self.0.iter().filter(|disk| is_source(disk)).collect();
+        sources.sort_by_key(|disk| std::cmp::Reverse((disk.is_full(), disk.fill(None))));
+        sources.into_iter().find_map(|source| {
+            let mut replicas = source.replicas.clone();
+            replicas.sort_by_key(|(lane, bytes)| (std::cmp::Reverse(*bytes), *lane));
+            let fill = source.fill(None);
+            replicas.into_iter().find_map(|(lane, bytes)| {
+                let target = self.best_for(bytes)?;
+                let is_even = 10 * target.fill(Some(bytes)) < 9 * fill;
+                let helps = target.lacks(bytes) == 0 && (is_even || source.is_full());
+                helps.then_some((lane, target.number))
+            })
+        })
+    }
+
+    /// Puts the lane's replica on this disk, and takes it from any other.
+    pub fn place(&mut self, lane: LaneId, bytes: u64, number: u16) {
+        for disk in &mut self.0 {
+            if let Some(at) = disk.replicas.iter().position(|(known, _)| *known == lane) {
+                disk.free_bytes = disk.free_bytes.saturating_add(disk.replicas.remove(at).1);
+            }
+            if disk.number == number {
+                disk.free_bytes = disk.free_bytes.saturating_sub(bytes);
+                disk.replicas.push((lane, bytes));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    /// Disks with their free space and the sizes of their replicas, in GiB.
+    fn disks(layout: &[(u64, &[u64])]) -> Disks {
+        let mut lanes = (1..).map(LaneId);
+        let disk = |(number, (free, sizes)): (u16, &(u64, &[u64]))| Disk {
+            number,
+            free_bytes: free * GIB,
+            replicas: sizes.iter().map(|size| (lanes.next().unwrap(), size * GIB)).collect(),
+        };
+        Disks((0..).zip(layout).map(disk).collect())
+    }
+
+    /// The number of replicas on each disk when no move is left.
+    fn balanced(mut disks: Disks) -> Vec<usize> {
+        for _ in 0..100 {
+            let Some((lane, to)) = disks.next_move(|_| true) else {
+                return disks.0.iter().map(|disk| disk.replicas.len()).collect();
+            };
+            let mut replicas = disks.0.iter().flat_map(|disk| &disk.replicas);
+            let bytes = replicas.find(|(known, _)| *known == lane).unwrap().1;
+            disks.place(lane, bytes, to);
+        }
+        panic!("the moves never end: {disks:?}");
+    }
+
+    #[test]
+    fn added_disk_gets_its_share_also_of_empty_replicas() {
+        assert_eq!(balanced(disks(&[(60, &[10; 4]), (100, &[])])), [2, 2]);
+        assert_eq!(balanced(disks(&[(100, &[0; 4]), (100, &[])])), [2, 2]);
+        assert_eq!(balanced(disks(&[(20, &[10; 8]), (300, &[])])), [2, 6], "three times as large");
+        assert_eq!(balanced(disks(&[(90, &[10]), (100, &[])])), [1, 0], "no gain");
+    }
+
+    #[test]
+    fn full_disk_gives_a_replica_only_to_a_disk_where_it_fits() {
+        assert_eq!(balanced(disks(&[(0, &[100]), (105, &[])])), [0, 1]);
+        assert_eq!(balanced(disks(&[(0, &[100]), (100, &[])])), [1, 0]);
+        assert_eq!(
+            disks(&[(0, &[70, 30]), (50, &[])]).next_move(Disk::is_full),
+            Some((LaneId(2), 1))
+        );
+        assert_eq!(disks(&[(5, &[70, 30]), (50, &[])]).next_move(Disk::is_full), None);
+    }
+}
