@@ -20,8 +20,15 @@ pub enum Plan {
     Poisson { per_second: f64 },
     /// Rises from one rate to another in equal steps.
     Step { from_per_second: f64, to_per_second: f64, steps: u32 },
-    /// A constant rate, and for a while a multiple of it.
-    Spike { per_second: f64, times: f64, at_seconds: f64, for_seconds: f64 },
+    /// A constant rate, and for a while a multiple of it. With `every_seconds`, the spike is repeated.
+    Spike {
+        per_second: f64,
+        times: f64,
+        at_seconds: f64,
+        for_seconds: f64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        every_seconds: Option<f64>,
+    },
     /// Times from a file: one per line, in seconds since the start.
     Trace { file: String },
     /// Closed loop: a fixed number of messages in flight, so each answer triggers the next message. A slow broker gets
@@ -46,11 +53,17 @@ impl Plan {
                 let until = |step| (end as f64 * f64::from(step + 1) / f64::from(steps)) as u64;
                 piecewise((0..steps).map(|step| (until(step), rate(step))).collect())
             }
-            Self::Spike { per_second, times, at_seconds, for_seconds } => piecewise(vec![
-                ((at_seconds * SECOND) as u64, per_second),
-                (((at_seconds + for_seconds) * SECOND) as u64, per_second * times),
-                (end, per_second),
-            ]),
+            Self::Spike { per_second, times, at_seconds, for_seconds, every_seconds } => {
+                let starts =
+                    std::iter::successors(Some(at_seconds), |start| Some(start + every_seconds?));
+                let mut pieces = Vec::new();
+                for start in starts.take_while(|start| *start < seconds) {
+                    pieces.push(((start * SECOND) as u64, per_second));
+                    pieces.push((((start + for_seconds) * SECOND) as u64, per_second * times));
+                }
+                pieces.push((end, per_second));
+                piecewise(pieces)
+            }
             Self::Trace { .. } => Box::new(Vec::from(times).into_iter()),
             Self::Closed { .. } => return None,
         };
@@ -61,7 +74,8 @@ impl Plan {
     #[must_use]
     pub fn scaled(&self, scale: f64) -> Self {
         let mut scaled = self.clone();
-        if let Self::Spike { at_seconds, for_seconds, .. } = &mut scaled {
+        if let Self::Spike { at_seconds, for_seconds, every_seconds, .. } = &mut scaled {
+            *every_seconds = every_seconds.map(|every| every * scale);
             *at_seconds *= scale;
             *for_seconds *= scale;
         }
@@ -83,7 +97,11 @@ impl Plan {
                 positive("to_per_second", to_per_second)?;
                 positive("steps", f64::from(steps))
             }
-            Self::Spike { per_second, times, at_seconds, for_seconds } => {
+            Self::Spike { per_second, times, at_seconds, for_seconds, every_seconds } => {
+                ensure!(
+                    every_seconds.is_none_or(|every| every > for_seconds && every >= 0.01),
+                    "`schedule.every_seconds` must be at least 0.01, and above `schedule.for_seconds`"
+                );
                 positive("per_second", per_second)?;
                 positive("times", times)?;
                 positive("at_seconds", at_seconds)?;
@@ -185,9 +203,16 @@ mod tests {
 
     #[test]
     fn a_spike_multiplies_the_rate_and_is_left_out_after_the_end() {
-        let plan = Plan::Spike { per_second: 50.0, times: 20.0, at_seconds: 3.0, for_seconds: 2.0 };
-        assert_eq!(rates(&plan, 10.0), [50, 50, 50, 1000, 1000, 50, 50, 50, 50, 50]);
-        assert_eq!(rates(&plan, 1.0), [50]);
+        let plan = |every_seconds| Plan::Spike {
+            per_second: 50.0,
+            times: 20.0,
+            at_seconds: 3.0,
+            for_seconds: 2.0,
+            every_seconds,
+        };
+        assert_eq!(rates(&plan(None), 10.0), [50, 50, 50, 1000, 1000, 50, 50, 50, 50, 50]);
+        assert_eq!(rates(&plan(Some(4.0)), 8.0), [50, 50, 50, 1000, 1000, 50, 50, 1000]);
+        assert_eq!(rates(&plan(None), 1.0), [50]);
     }
 
     #[test]

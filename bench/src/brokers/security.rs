@@ -52,9 +52,18 @@ impl Brokers {
             role: BuiltInRole::Monitor.principal(),
             member,
         }));
-        let client = Client::builder().address(self.network.address(0)).profile(admin).connect()?;
-        client.admin().create_user(USER, &password, &edits)?;
+        self.admin_client()?.admin().create_user(USER, &password, &edits)?;
         Ok(Profile { login: Some(Login::password(USER, password)), ..admin.clone() })
+    }
+
+    /// A client with all rights.
+    pub fn admin_client(&self) -> Result<Client> {
+        let builder = Client::builder().profile(&self.admin_profile.clone().unwrap_or_default());
+        Ok(self
+            .addresses()
+            .into_iter()
+            .fold(builder, |builder, address| builder.address(address))
+            .connect()?)
     }
 
     /// Whether a broker completes a hello, with a login if it has a key.

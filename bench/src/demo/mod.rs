@@ -90,7 +90,7 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> Result<bool> {
     // A topic for each level, with and without keys. In one topic the levels would wait for each other, since a batch
     // has one level and a partition keeps the order.
     scenario.topics =
-        Topics { count: Durability::ALL.len() as u32, partitions: 6, retention_mib: 0 };
+        Topics { count: Durability::ALL.len() as u32, partitions: 6, ..Topics::default() };
     let streams = scenario.streams_with(|producer, topic| Stream {
         topic,
         keys: u64::from(producer) * 1000,

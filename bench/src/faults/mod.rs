@@ -48,7 +48,7 @@ fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     let producers = 2 * PRODUCERS.len() as u32;
     scenario.messages = Messages { bytes: 120, producers, connections: 2, ..Messages::default() };
-    scenario.topics = Topics { count: 3, partitions: 4, retention_mib: 0 };
+    scenario.topics = Topics { count: 3, partitions: 4, ..Topics::default() };
     let streams = scenario.streams_with(|producer, topic| {
         let (keys, level) = PRODUCERS[producer as usize / 2];
         Stream { topic, keys, level }

@@ -13,7 +13,7 @@ use super::drivers::About;
 use super::floors::{self, Floor};
 use super::host::Host;
 use super::results::ShardStages;
-use super::run::{CatchUp, Measured};
+use super::run::{CatchUp, Measured, Resources};
 use super::scenario::Scenario;
 use super::target::{Origin, Session};
 use crate::latency::{Latencies, Quantiles, show};
@@ -48,6 +48,8 @@ pub struct Outcome {
     pub stages: Vec<Stages>,
     pub shards: Vec<Shard>,
     pub catch_up: Vec<CatchUp>,
+    #[serde(default)]
+    pub resources: Vec<Resources>,
     pub floor: Option<Floor>,
     pub ratios: Vec<Ratio>,
 }
@@ -220,6 +222,7 @@ impl Outcome {
             stages: stages(measured),
             shards: shards(measured),
             catch_up: measured.catch_up.clone(),
+            resources: measured.resources.clone(),
             ratios: ratios(scenario, &figures, &floor),
             figures,
             floor: Some(floor),

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 
 use super::drivers::{self, Driver};
 use super::run::{self, Measured, Progress};
-use super::scenario::Scenario;
+use super::scenario::{FaultKind, Scenario};
+use crate::brokers::network::Network;
 use crate::brokers::{Brokers, Program, all_cores};
 use crate::{os, place};
 
@@ -267,7 +268,9 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
         0 => cores.broker.len(),
         shards => shards,
     };
-    let mut brokers = Brokers::new(program.clone(), folder, wanted.count, &config)?;
+    let joins = scenario.faults.iter().filter(|fault| fault.what == FaultKind::Join).count();
+    let network = Network::loopback(wanted.count + joins)?;
+    let mut brokers = Brokers::in_network(program.clone(), folder, wanted.count, &config, network)?;
     for at in brokers.members() {
         brokers.set_variables(at, &target.variables);
         if target.layout.is_some() {

@@ -3,7 +3,7 @@
 use super::outcome::{Outcome, Ratio, Spread, Stages};
 use super::scenario::Fault;
 use crate::latency::show;
-use crate::report::{Table, thousands, with_two_digits};
+use crate::report::{Table, megabytes, thousands, with_two_digits};
 
 /// Part of every report of a closed loop.
 pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so a slow broker gets less load. A pause is one slow answer, \
@@ -24,6 +24,9 @@ pub fn render(outcome: &Outcome) -> String {
     }
     if !outcome.ratios.is_empty() {
         text += &format!("\n{}", ratios(outcome));
+    }
+    if !outcome.resources.is_empty() {
+        text += &format!("\n{}", resources(outcome));
     }
     for of in &outcome.stages {
         let mut table = Table::new("stage | mean | p50 | p99 | share");
@@ -68,6 +71,17 @@ pub fn ratios(outcome: &Outcome) -> Table {
     for Ratio { what, value, floor, of, ratio } in outcome.ratios.iter().cloned() {
         let shown = if ratio < 0.1 { with_two_digits(ratio) } else { format!("{ratio:.2}") };
         table.row([what, value, floor, shown, of]);
+    }
+    table
+}
+
+/// The highest values of any broker in each part of a long run.
+pub fn resources(outcome: &Outcome) -> Table {
+    let mut table = Table::new("most of any broker, until | memory | open files | disk");
+    for most in &outcome.resources {
+        let (until, open_files) =
+            (format!("{:.0} s", most.until_seconds), thousands(most.open_files as f64));
+        table.row([until, megabytes(most.resident_bytes), open_files, megabytes(most.disk_bytes)]);
     }
     table
 }

@@ -169,7 +169,7 @@ fn frozen_follower_does_not_stop_acknowledgments() {
     let folder = tempfile::tempdir().unwrap();
     let fault = "[[faults]]\nwhat = 'freeze_follower'\nat_seconds = 0.5\nfor_seconds = 3\n";
     let out = folder.path().join("out");
-    fails(run(&[&scenario(folder.path(), fault)], &out), "a single broker has none");
+    fails(run(&[&scenario(folder.path(), fault)], &out), "need a cluster");
 
     let scenario = scenario(folder.path(), &format!("{fault}[broker]\ncount = 3\n"));
     let result = verified(&[&scenario], &out);

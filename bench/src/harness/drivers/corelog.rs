@@ -168,7 +168,7 @@ impl Driver for Corelog {
         let settings = TopicSettings {
             partitions: plan.partitions,
             replicas: 0,
-            retention_ms: None,
+            retention_ms: plan.retention_ms,
             retention_bytes: plan.retention_bytes,
             cleanup: Default::default(),
         };

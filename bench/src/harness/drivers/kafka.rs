@@ -93,7 +93,9 @@ impl Kafka {
 
     fn create_topics(&self, names: &[String], plan: &TopicPlan) -> Result<()> {
         let retention_bytes = plan.retention_bytes.map(|bytes| bytes.to_string());
+        let retention_ms = plan.retention_ms.map(|ms| ms.to_string());
         let mut configs = Vec::new();
+        configs.extend(retention_ms.as_deref().map(|ms| ("retention.ms", ms)));
         configs.extend(retention_bytes.as_deref().map(|bytes| ("retention.bytes", bytes)));
         if self.messages.level.is_durable() {
             configs.push(("flush.messages", "1"));

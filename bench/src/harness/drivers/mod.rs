@@ -83,6 +83,7 @@ pub struct TopicPlan {
     pub partitions: u32,
     /// Retention of each partition.
     pub retention_bytes: Option<u64>,
+    pub retention_ms: Option<u64>,
 }
 
 impl TopicPlan {

@@ -64,6 +64,7 @@ impl Driver for Nats {
                 name: name.clone(),
                 subjects: vec![name],
                 max_bytes: plan.retention_bytes.map_or(-1, |bytes| bytes as i64),
+                max_age: std::time::Duration::from_millis(plan.retention_ms.unwrap_or(0)),
                 storage: stream::StorageType::File,
                 ..stream::Config::default()
             };

@@ -64,8 +64,8 @@ impl Driver for Redis {
 
     fn make_topics(&self, plan: &TopicPlan) -> Result<()> {
         ensure!(
-            plan.retention_bytes.is_none(),
-            "`topics.retention_mib`: Redis trims streams by entries, not by bytes"
+            plan.retention_bytes.or(plan.retention_ms).is_none(),
+            "`topics` has a retention, and the driver for Redis trims no streams"
         );
         Ok(())
     }

@@ -79,6 +79,9 @@ pub fn body(outcome: &Outcome) -> String {
     body = paragraphs(body, &text::longest_stages(outcome));
     body += &floor(outcome);
     body += &cores(outcome);
+    if !outcome.resources.is_empty() {
+        body += &format!("<h2>Resources</h2>{}", table(&text::resources(outcome)));
+    }
     body + &facts(outcome)
 }
 

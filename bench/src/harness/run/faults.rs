@@ -3,22 +3,28 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use corelog::cluster::{ClusterStatusReply, NoPlan, plan_balance};
 
 use super::Run;
+use super::resources::{ResourceMeter, Resources};
 use super::work::WorkMeter;
 use crate::brokers::Brokers;
 use crate::harness::drivers::Driver;
 use crate::harness::scenario::FaultKind;
 
-/// Inflicts all faults at their times, or as many as the run leaves time for.
+/// Inflicts all faults at their times, or as many as the run leaves time for. Returns the brokers' use of resources.
 pub fn inflict(
     run: &Run<'_>,
     driver: &dyn Driver,
     brokers: Option<&mut Brokers>,
     work: &mut WorkMeter,
-) -> Result<()> {
-    let Some(brokers) = brokers else { return Ok(()) };
-    for fault in run.scenario.faults.iter().take_while(|fault| run.lasts_until(fault.at_seconds)) {
+) -> Result<Vec<Resources>> {
+    let Some(brokers) = brokers else { return Ok(Vec::new()) };
+    let mut meter = ResourceMeter::default();
+    for fault in &run.scenario.faults {
+        if !meter.watch_until(run, brokers, fault.at_seconds) {
+            break;
+        }
         let length = Duration::from_secs_f64(fault.for_seconds);
         match fault.what {
             FaultKind::Freeze => freeze(brokers, &brokers.members(), length)?,
@@ -35,9 +41,21 @@ pub fn inflict(
                 std::thread::sleep(length);
                 brokers.start(victim)?;
             }
+            FaultKind::Join => {
+                let joined = brokers.add()?;
+                let client = brokers.admin_client()?;
+                // The plan leaves out a broker that the controller does not know yet.
+                let plan = |status: &ClusterStatusReply| match status.broker(brokers.id(joined)) {
+                    Some(broker) if broker.is_alive == Some(true) => plan_balance(status),
+                    _ => Err(NoPlan::SpaceNotKnown { broker: brokers.id(joined) }),
+                };
+                let balanced =
+                    client.admin().carry_out_plan(plan, length, |_| meter.sample(run, brokers));
+                balanced.context("the balance after the join")?;
+            }
         }
     }
-    Ok(())
+    Ok(meter.finish(run, brokers))
 }
 
 /// Index of the broker that leads the first partition, or of the first broker if there is no leader.

@@ -6,6 +6,7 @@
 mod faults;
 mod progress;
 mod reading;
+mod resources;
 mod send;
 mod work;
 
@@ -29,6 +30,7 @@ use crate::os::{self, join};
 use progress::Meter;
 pub use progress::Progress;
 pub use reading::{Batches, CatchUp};
+pub use resources::Resources;
 
 /// Between the creation of the clients and the first message.
 const LEAD_TIME: Duration = Duration::from_millis(50);
@@ -128,6 +130,7 @@ impl<'a> Prepared<'a> {
             count: topics.count,
             partitions: topics.partitions,
             retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
+            retention_ms: topics.retention_seconds.map(|seconds| u64::from(seconds) * 1_000),
         };
         driver.make_topics(&plan)?;
         let consumers = match &scenario.readers.shared {
@@ -269,6 +272,8 @@ pub struct Measured {
     /// Work of the broker's cores during the run.
     pub shards: Vec<ShardWork>,
     pub broker_cpu_seconds: Option<f64>,
+    /// Empty for a short run, and for brokers that the bench has not started.
+    pub resources: Vec<Resources>,
     /// Time from the first message to the last answer.
     pub seconds: f64,
 }
@@ -303,7 +308,7 @@ pub fn measure(
     let own_cpu = os::cpu_seconds();
     let jitter = Jitter::start();
     let begin = Instant::now();
-    let ((), finished) = prepared
+    let (resources, finished) = prepared
         .run(progress, |run| faults::inflict(run, driver, brokers.as_deref_mut(), &mut work))?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
@@ -334,6 +339,7 @@ pub fn measure(
         },
         began,
         shards: work.sums,
+        resources,
         // The time of a killed process is lost.
         broker_cpu_seconds: cpu.filter(|_| !is_killed),
         seconds,

@@ -86,6 +86,9 @@ pub struct Topics {
     pub partitions: u32,
     /// Retention of each partition; 0: unlimited.
     pub retention_mib: u64,
+    /// Retention by age. `None`: unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention_seconds: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -147,7 +150,7 @@ pub struct Brokers {
 pub struct Fault {
     pub what: FaultKind,
     pub at_seconds: f64,
-    /// Time until the broker continues, or is started again.
+    /// Time until the broker continues, or is started again. After a join: the longest time without progress.
     pub for_seconds: f64,
 }
 
@@ -160,6 +163,8 @@ pub enum FaultKind {
     FreezeFollower,
     /// SIGKILL of the leader of the first partition, then a start.
     Kill,
+    /// A new broker joins, and the cluster is balanced.
+    Join,
 }
 
 impl FaultKind {
@@ -169,6 +174,7 @@ impl FaultKind {
             Self::Freeze => "frozen",
             Self::FreezeFollower => "follower frozen",
             Self::Kill => "leader killed",
+            Self::Join => "broker joins",
         }
     }
 }
@@ -201,7 +207,7 @@ impl Default for Messages {
 
 impl Default for Topics {
     fn default() -> Self {
-        Self { count: 1, partitions: 1, retention_mib: 0 }
+        Self { count: 1, partitions: 1, retention_mib: 0, retention_seconds: None }
     }
 }
 
@@ -323,8 +329,8 @@ impl Scenario {
             within("faults.at_seconds", fault.at_seconds, 0.0, self.seconds)?;
             within("faults.for_seconds", fault.for_seconds, 0.01, self.seconds)?;
             ensure!(
-                fault.what != FaultKind::FreezeFollower || self.broker.count > 1,
-                "`faults` freeze a follower, and a single broker has none: set `broker.count` to 3"
+                matches!(fault.what, FaultKind::Freeze | FaultKind::Kill) || self.broker.count > 1,
+                "`faults` need a cluster: set `broker.count` to 3"
             );
         }
         let kills = self.faults.iter().any(|fault| fault.what == FaultKind::Kill);
@@ -335,9 +341,10 @@ impl Scenario {
                 "`faults` kill a broker, and `messages.level` need not survive that: losses would prove nothing"
             );
         }
-        if self.topics.retention_mib > 0 && self.readers.catch_up > 0 {
+        let expires = self.topics.retention_mib > 0 || self.topics.retention_seconds.is_some();
+        if expires && self.readers.catch_up > 0 {
             bail!(
-                "`readers.catch_up` read from the beginning, which `topics.retention_mib` removes"
+                "`readers.catch_up` read from the beginning, which the retention in `topics` removes"
             );
         }
         Ok(())
@@ -354,8 +361,13 @@ mod tests {
                     at_seconds = 20\nfor_seconds = 60\n[[faults]]\nwhat = 'freeze'\nat_seconds = 50\nfor_seconds = 1\n";
         let scaled = toml::from_str::<Scenario>(text).unwrap().scaled(0.1);
         assert_eq!(scaled.seconds, 10.0);
-        let expected =
-            Plan::Spike { per_second: 10.0, times: 20.0, at_seconds: 2.0, for_seconds: 6.0 };
+        let expected = Plan::Spike {
+            per_second: 10.0,
+            times: 20.0,
+            at_seconds: 2.0,
+            for_seconds: 6.0,
+            every_seconds: None,
+        };
         assert_eq!(scaled.schedule, expected);
         assert_eq!((scaled.faults[0].at_seconds, scaled.faults[0].for_seconds), (5.0, 1.0));
     }

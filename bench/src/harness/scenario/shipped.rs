@@ -21,6 +21,7 @@ shipped! {
     "large-messages",
     "spike",
     "retention-for-hours",
+    "month-in-minutes",
     "catch-up-beside-live",
     "end-to-end",
     "consumer-group",
