@@ -11,6 +11,7 @@ mod kafka_nodes;
 mod lost_files;
 mod nearest;
 mod recover;
+mod releases;
 mod replicated;
 mod security;
 mod space;
