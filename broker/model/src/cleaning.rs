@@ -4,7 +4,7 @@
 //! The lane has one partition with one key, retention and compaction. Any replica may turn any single entry into a gap
 //! when the rules allow it, which covers every choice of segments. The rules are in `README.md`, under "Cleaning".
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use stateright::{Model, Property};
 
 /// The bounds of an exploration, and its planted error.
 #[derive(Clone, Copy, Debug)]
@@ -117,24 +117,6 @@ impl Cleaning {
         Self { entries: 5, epochs: 1, truncations: 0, ..Self::SMALL },
         Self { replicas: 3, epochs: 1, truncations: 0, ..Self::SMALL },
     ];
-
-    /// Returns the number of states.
-    ///
-    /// # Errors
-    /// A broken property with its steps, or an example that never occurred.
-    pub fn explore(self) -> Result<usize, (&'static str, Vec<Action>)> {
-        let checker = self.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
-        for property in self.properties() {
-            let path = checker.discovery(property.name);
-            if path.is_some() == property.expectation.discovery_is_failure() {
-                return Err((
-                    property.name,
-                    path.map(|path| path.into_actions()).unwrap_or_default(),
-                ));
-            }
-        }
-        Ok(checker.unique_state_count())
-    }
 
     fn has(&self, error: Error) -> bool {
         self.planted == Some(error)

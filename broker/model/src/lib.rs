@@ -15,3 +15,4 @@ mod repair;
 mod replica;
 pub mod search;
 pub mod state;
+pub mod transactions;

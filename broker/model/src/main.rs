@@ -2,16 +2,23 @@
 //!
 //! - `corelog-model small | large [name]`: explores bounds exhaustively, and prints the number of states.
 //! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted errors.
+//! - `corelog-model transactions`: the same for the rules of transactions.
 //! - `corelog-model planted`: prints the shortest counterexample for each planted error.
 //! - `corelog-model show <error>`: prints the steps of that counterexample.
 
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use corelog_model::cleaning::{self, Cleaning};
 use corelog_model::explorations::{Exploration, LARGE, SMALL};
 use corelog_model::planted::Planted;
-use corelog_model::search::{Counterexample, explore, shortest_counterexample};
+use corelog_model::search::{Counterexample, count_states, explore, shortest_counterexample};
+use corelog_model::transactions::compaction::{self, Compaction};
+use corelog_model::transactions::one_lane::{self, OneLane};
+use corelog_model::transactions::protocol::{self, Protocol};
+use stateright::Model;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -19,13 +26,16 @@ fn main() -> ExitCode {
     let done = match args[..] {
         [] => explore_each(&SMALL, "") && explore_cleaning(),
         ["cleaning"] => explore_cleaning(),
+        ["transactions"] => explore_transactions(),
         ["small"] => explore_each(&SMALL, ""),
         ["large"] => explore_each(&LARGE, ""),
         ["large", name] => explore_each(&LARGE, name),
         ["planted"] => hunt_each(),
         ["show", name] => show(name),
         _ => {
-            eprintln!("corelog-model small | large [name] | cleaning | planted | show <error>");
+            eprintln!(
+                "corelog-model small | large [name] | cleaning | transactions | planted | show <error>"
+            );
             false
         }
     };
@@ -56,16 +66,37 @@ fn explore_each(explorations: &[Exploration], wanted: &str) -> bool {
 }
 
 fn explore_cleaning() -> bool {
-    let planted =
-        cleaning::Error::ALL.map(|error| Cleaning { planted: Some(error), ..Cleaning::SMALL });
-    Cleaning::LARGE.into_iter().chain(planted).all(|bounds| {
-        let found = bounds.explore();
-        match &found {
-            Ok(states) => println!("{bounds:?}: {states} states, no counterexample"),
-            Err((property, steps)) => println!("{bounds:?} breaks \"{property}\": {steps:?}"),
-        }
-        found.is_err() == bounds.planted.is_some()
-    })
+    let planted = |error| Cleaning { planted: Some(error), ..Cleaning::SMALL };
+    Cleaning::LARGE.into_iter().all(holds)
+        && cleaning::Error::ALL.map(planted).into_iter().all(|planted| !holds(planted))
+}
+
+fn explore_transactions() -> bool {
+    let one_lane = |error| OneLane { planted: Some(error), ..OneLane::BOUNDS };
+    let compaction = |error| Compaction { planted: Some(error), ..Compaction::SMALL };
+    Protocol::SMALL.into_iter().all(holds)
+        && protocol::Error::ALL.into_iter().all(|error| !holds(error.bounds()))
+        && holds(OneLane::BOUNDS)
+        && one_lane::Error::ALL.map(one_lane).into_iter().all(|planted| !holds(planted))
+        && compaction::Error::ALL.map(compaction).into_iter().all(|planted| !holds(planted))
+        && holds(Compaction::LARGE)
+        && Protocol::LARGE.into_iter().all(holds)
+}
+
+/// Explores one of the smaller models, and prints the result. True if it has no counterexample.
+fn holds<M>(model: M) -> bool
+where
+    M: Model + Debug + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq + Debug,
+{
+    print!("{model:?}");
+    let found = count_states(model);
+    match &found {
+        Ok(states) => println!(": {states} states, no counterexample"),
+        Err((property, steps)) => println!(" breaks \"{property}\": {steps:?}"),
+    }
+    found.is_ok()
 }
 
 fn hunt_each() -> bool {

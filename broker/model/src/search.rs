@@ -1,5 +1,7 @@
 //! Runs the checker: a whole exploration, or the hunt for the shortest counterexample.
 
+use std::hash::Hash;
+
 use stateright::{Checker, HasDiscoveries, Model, Path};
 
 use crate::action::Action;
@@ -46,6 +48,26 @@ pub fn explore(config: Config, threads: usize) -> Result<Explored, Box<Counterex
         steps: checker.state_count(),
         depth: checker.max_depth(),
     })
+}
+
+/// Visits every state of one of the smaller models, and returns their number.
+///
+/// # Errors
+/// A broken property with its steps, or an example that never occurred, without steps.
+pub fn count_states<M>(model: M) -> Result<usize, (&'static str, Vec<M::Action>)>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq,
+{
+    let checker = model.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    for property in checker.model().properties() {
+        let path = checker.discovery(property.name);
+        if path.is_some() == property.expectation.discovery_is_failure() {
+            return Err((property.name, path.map(Path::into_actions).unwrap_or_default()));
+        }
+    }
+    Ok(checker.unique_state_count())
 }
 
 /// Returns the shortest counterexample within the bounds, if there is one.

@@ -3,3 +3,4 @@
 mod cleaning;
 mod planted;
 mod protocol;
+mod transactions;

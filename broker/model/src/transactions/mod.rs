@@ -1,0 +1,22 @@
+//! Models of transactions, on top of the guarantees that the model of replication proves: a committed log only grows,
+//! and a new leader has all of it and some prefix of the rest.
+//!
+//! - [`protocol`]: producers, their coordinator and the lanes.
+//! - [`one_lane`]: a transaction that needs no coordinator.
+//! - [`compaction`]: cleaning of a partition with aborted records.
+//!
+//! The rules are in `TRANSACTIONS.md`.
+
+pub mod compaction;
+mod coordinator;
+mod lane;
+pub mod one_lane;
+mod properties;
+pub mod protocol;
+
+/// How a transaction ends.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Outcome {
+    Commit,
+    Abort,
+}
