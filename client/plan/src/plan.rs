@@ -1,11 +1,8 @@
 //! Plans: sequences of cluster operations that change the number of replicas, remove a broker or a disk, or balance the
-//! lanes. Pure functions of a cluster
-//! status.
+//! lanes. Pure functions of a cluster status.
 //!
 //! A plan is computed anew from each status, and only its first step is executed. So an interrupted plan continues from
-//! the current state, and adapts to changes in the meantime. [`Admin::carry_out_plan`] does that.
-//!
-//! [`Admin::carry_out_plan`]: crate::Admin::carry_out_plan
+//! the current state, and adapts to changes in the meantime. `Admin::carry_out_plan` does that.
 
 mod disks;
 mod load;
