@@ -111,6 +111,11 @@ groups:
         expr: max by (job) (corelog_health_findings{condition="group_lost_records"}) > 0
         labels: { severity: warning }
         annotations: { summary: "Records were deleted before a consumer group read them. Run `corelog cluster status` for the next step." }
+      - alert: CorelogTransactionStuck
+        expr: max by (job) (corelog_health_findings{condition="transaction_stuck"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "A transaction stays open, or a lane takes no new ones. Run `corelog cluster status` for the next step." }
       - alert: CorelogQueueStuck
         expr: max by (job) (corelog_health_findings{condition="queue_stuck"}) > 0
         for: 1m

@@ -29,6 +29,7 @@ pub mod queue;
 mod record;
 mod seed;
 mod thread;
+pub mod transaction;
 mod unreachable;
 
 pub use corelog_protocol::Durability;
@@ -46,8 +47,8 @@ pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowR
 pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};
 pub use engine::{
-    BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, ObjectiveReport,
-    ObjectiveState, OutOfRange, Position, Session,
+    BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, Isolation,
+    ObjectiveReport, ObjectiveState, OutOfRange, Position, Session,
 };
 pub use error::{Error, Refusal};
 pub use leader::Leader;

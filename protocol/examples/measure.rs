@@ -144,6 +144,7 @@ fn main() {
             8
         ],
         any_replica: false,
+        read_committed: false,
     };
     let reply = FetchReply {
         partitions: vec![
@@ -154,6 +155,8 @@ fn main() {
                 committed_end: Offset(9),
                 bytes: 4096,
                 corrupt: None,
+                aborted: Vec::new(),
+                stable_end: Offset(9)
             };
             8
         ],

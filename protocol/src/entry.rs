@@ -92,11 +92,13 @@ pub enum EntryKind {
     Gap = 13,
     /// The whole state of the lane, from its leader. It replaces the entries that gaps below it stand for.
     LaneCheckpoint = 14,
+    /// A transaction begins or ends in the lane.
+    Transaction = 15,
 }
 
 impl EntryKind {
     /// All kinds, ordered by number.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Batch,
         Self::EpochStart,
         Self::GroupOffsets,
@@ -111,6 +113,7 @@ impl EntryKind {
         Self::Consensus,
         Self::Gap,
         Self::LaneCheckpoint,
+        Self::Transaction,
     ];
 
     /// Returns the kind with this number, or `None` if it is unknown to this version.
@@ -130,6 +133,7 @@ impl EntryKind {
             12 => Some(Self::Consensus),
             13 => Some(Self::Gap),
             14 => Some(Self::LaneCheckpoint),
+            15 => Some(Self::Transaction),
             _ => None,
         }
     }

@@ -184,6 +184,24 @@ error_codes! {
     /// The change would leave the role `admin` without a member that can log in.
     LastAdmin = 163, definite, final_;
 
+    // Transactions.
+    /// The cluster's version has no transactions yet: run `corelog cluster upgrade`.
+    UpgradeRequired = 176, definite, final_;
+    /// The coordinator does not know this transactional id, or this producer id.
+    UnknownTransactionalId = 177, definite, final_;
+    /// The request does not fit the state of the transaction.
+    InvalidTransactionState = 178, definite, final_;
+    /// The transaction was aborted, for example after its timeout. Nothing of it takes effect.
+    TransactionAborted = 179, definite, final_;
+    /// The previous transaction of this id has not ended in all lanes, or the coordinator does not answer.
+    TransactionBusy = 180, definite, retry;
+    /// The parts of a write to a transaction lie in different lanes.
+    NotOneLane = 181, definite, final_;
+    /// The lease of a job has ended, so a transaction cannot accept it.
+    LeaseEnded = 182, definite, final_;
+    /// The producer has used a newer connection since, so this request may be a delayed one.
+    StaleConnection = 183, definite, retry;
+
     // 104 to 127 are reserved for groups, 129 to 159 for queues.
     /// A code that this version does not know. Never sent.
     Unrecognized = 65535, indefinite, final_;

@@ -184,6 +184,24 @@ frame_kinds! {
     QueueDescribeReply = 102,
     /// Releases or cancels records of a queue.
     QueueEdit = 103,
+    /// Takes over a transactional id.
+    TransactionInit = 112,
+    /// Commits or aborts a transaction.
+    TransactionEnd = 113,
+    /// An operator aborts the open transaction of an id.
+    TransactionAbort = 114,
+    /// The answer to these three, and to a `TransactionWrite`.
+    TransactionChanged = 115,
+    /// Adds records, acceptances and offsets within one lane to a transaction.
+    TransactionWrite = 116,
+    /// Asks for the transactional ids of one home.
+    TransactionList = 117,
+    /// The answer to a `TransactionList`.
+    TransactionListReply = 118,
+    /// Asks for the producers of a partition, and their open transactions.
+    TransactionProducers = 119,
+    /// The answer to a `TransactionProducers`.
+    TransactionProducersReply = 120,
     /// The first frame between two brokers. Fixed control.
     PeerHello = 128,
     /// The answer to a `PeerHello`. Fixed control.
@@ -206,6 +224,8 @@ frame_kinds! {
     PeerHealth = 137,
     /// A client's request for a partition that the receiver leads. The reply is an ordinary frame, on the same connection.
     PeerRelay = 138,
+    /// A message between the coordinator of a transaction and a lane.
+    PeerTransaction = 139,
 }
 
 impl FrameKind {

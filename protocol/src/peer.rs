@@ -11,7 +11,7 @@ use crate::malformed::MalformedError;
 
 /// The newest version of the broker-to-broker protocol that this crate supports. It grows with each release that
 /// changes a message between brokers or a command of the metadata.
-pub const PEER_VERSION: u16 = 4;
+pub const PEER_VERSION: u16 = 5;
 
 /// The version for a link to a broker whose newest version is `other`. `None` if the two must not run together: a
 /// broker speaks its own version and the one before, so an upgrade cannot skip a version.

@@ -1,6 +1,7 @@
 """Clusters of Corelog and of Kafka on loopback, a process per broker, with the same settings where both have them."""
 
 import json
+import threading
 import tomllib
 from dataclasses import dataclass, field
 
@@ -35,6 +36,7 @@ class Cluster:
         self.replicas = min(layout.brokers, 3)
         self.bootstrap = ",".join(f"127.0.0.1:{self.advertised_port(number)}" for number in self.numbers)
         self.login = None
+        self.all_brokers_up = threading.Lock()  # a `Killer` holds it while a broker is away
         self._folder = folder
         self._processes = {}
         self._port_retries = 3
@@ -97,7 +99,8 @@ class Cluster:
         wait_until(is_complete, 300, f"every broker of {self.name} lists all nodes")
 
     def create_topic(self, name, partitions, configs=None):
-        wire.create_topic(self.port(1), self.login, name, partitions, configs or {})
+        with self.all_brokers_up:
+            wire.create_topic(self.port(1), self.login, name, partitions, configs or {})
 
     def processor_seconds(self):
         return sum(process.processor_seconds() for process in self._processes.values())
@@ -193,7 +196,8 @@ class Kafka(Cluster):
             "offsets.topic.replication.factor": self.replicas,
             "offsets.topic.num.partitions": 4,
             "transaction.state.log.replication.factor": self.replicas,
-            "transaction.state.log.min.isr": 1,
+            "transaction.state.log.min.isr": self.replicas // 2 + 1,
+            "transaction.state.log.num.partitions": 4,
             "share.coordinator.state.topic.replication.factor": self.replicas,
             "share.coordinator.state.topic.min.isr": self.replicas // 2 + 1,
             "share.coordinator.state.topic.num.partitions": 4,

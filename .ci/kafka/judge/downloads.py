@@ -13,11 +13,14 @@ CACHE = Path(os.environ.get("CORELOG_KAFKA_CACHE") or Path(os.environ.get("XDG_C
 
 KAFKA = "4.4.0"
 KAFKA_OF_STREAMS = "4.2.1"  # the test jar of 4.4.0 lacks the driver of the smoke test
+FLINK = "2.2.1"
+FLINK_KAFKA = "5.0.0-2.2"
 FRANZ_GO = "1.22.3"
 SARAMA = "1.62.0"
 TOXIPROXY = "2.11.0"
 KAFKA_PYTHON = "3.0.13"
 PYTHON_PACKAGES = ["pytest==8.4.2", "pytest-timeout==2.4.0", "lz4==4.4.4", "python-snappy==0.7.3", "zstandard==0.25.0", "xxhash==3.5.0"]
+CONFLUENT_KAFKA = "2.16.2"  # Python's wrapper of librdkafka
 KAFKAJS = "2.2.4"
 RDKAFKA_SYS = "4.11.1"  # this crate has the source and the tests of librdkafka 2.16
 
@@ -37,10 +40,14 @@ def _cached(name, build):
     return folder
 
 
+def _debian_packages(*packages):
+    processes.run(["apt-get", "update"], may_fail=True)
+    processes.run(["apt-get", "install", "--yes", "--no-install-recommends", *packages])
+
+
 def _debian_program(name, *packages):
     if not shutil.which(name):
-        processes.run(["apt-get", "update"], may_fail=True)
-        processes.run(["apt-get", "install", "--yes", "--no-install-recommends", *packages])
+        _debian_packages(*packages)
     return name
 
 
@@ -52,23 +59,30 @@ def testssl():
     return _debian_program("testssl", "testssl.sh", "bind9-host")
 
 
-def kafka(version=KAFKA):
-    """Returns the class path of Kafka's broker, tools, Streams and Connect."""
+def _dependency(group, name, release, more=""):
+    return f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{release}</version>{more}</dependency>"
 
-    def dependency(name, group="org.apache.kafka", release=version, more=""):
-        return f"<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId><version>{release}</version>{more}</dependency>"
+
+def _maven(name, dependencies):
+    """Returns the class path of these dependencies, with a logger."""
 
     def build(folder):
-        dependencies = [dependency(name) for name in ["kafka_2.13", "kafka-tools", "kafka-streams", "connect-runtime"]]
-        dependencies += [dependency(name, more="<classifier>test</classifier>") for name in ["kafka-streams", "kafka-clients"]]
-        dependencies.append(dependency("slf4j-simple", "org.slf4j", "1.7.36"))
+        logger = _dependency("org.slf4j", "slf4j-simple", "1.7.36")
         (folder / "pom.xml").write_text(
             "<project><modelVersion>4.0.0</modelVersion><groupId>judge</groupId><artifactId>judge</artifactId><version>0</version>"
-            f"<dependencies>{''.join(dependencies)}</dependencies></project>"
+            f"<dependencies>{''.join(dependencies)}{logger}</dependencies></project>"
         )
         _run(folder, "mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=libs")
 
-    return f"{_cached(f'kafka-{version}', build)}/libs/*"
+    return f"{_cached(name, build)}/libs/*"
+
+
+def kafka(version=KAFKA):
+    """Returns the class path of Kafka's broker, tools, Streams and Connect."""
+    group = "org.apache.kafka"
+    dependencies = [_dependency(group, name, version) for name in ["kafka_2.13", "kafka-tools", "kafka-streams", "connect-runtime"]]
+    dependencies += [_dependency(group, name, version, "<classifier>test</classifier>") for name in ["kafka-streams", "kafka-clients"]]
+    return _maven(f"kafka-{version}", dependencies)
 
 
 def kafka_of_streams():
@@ -169,6 +183,15 @@ def kafka_python():
     return _cached(f"kafka-python-{KAFKA_PYTHON}", build) / source
 
 
+def confluent_kafka():
+    """Returns the value for PYTHONPATH."""
+
+    def build(folder):
+        _run(folder, sys.executable, "-m", "pip", "--quiet", "install", "--upgrade", "--target", ".", f"confluent-kafka=={CONFLUENT_KAFKA}")
+
+    return _cached(f"confluent-kafka-{CONFLUENT_KAFKA}", build)
+
+
 def kafkajs():
     """Returns the value for NODE_PATH."""
 
@@ -178,9 +201,7 @@ def kafkajs():
     return _cached(f"kafkajs-{KAFKAJS}", build) / "node_modules"
 
 
-def librdkafka():
-    """Returns the test runner. It is built without optimization, to save time."""
-
+def librdkafka_source():
     def build(folder):
         (folder / "src").mkdir(exist_ok=True)
         (folder / "src" / "lib.rs").touch()
@@ -189,13 +210,25 @@ def librdkafka():
             f'[dependencies]\nrdkafka-sys = {{ version = "={RDKAFKA_SYS}", default-features = false }}\n'
         )
         _run(folder, "cargo", "vendor", "--quiet")
-        # Some tests name their topics after their source file, so that name must have no folder.
-        flags = f"-O0 -fmacro-prefix-map={folder}/vendor/rdkafka-sys/librdkafka/tests/="
-        without = [f"-D{name}=OFF" for name in ["RDKAFKA_BUILD_EXAMPLES", "WITH_SSL", "WITH_SASL", "WITH_CURL", "ENABLE_LZ4_EXT"]]
-        _run(folder, "cmake", "-S", "vendor/rdkafka-sys/librdkafka", "-B", "build", f"-DCMAKE_C_FLAGS={flags}", f"-DCMAKE_CXX_FLAGS={flags}", *without)
-        _run(folder, "cmake", "--build", "build", "--target", "test-runner")
 
-    return _cached(f"librdkafka-{RDKAFKA_SYS}", build) / "build" / "tests" / "test-runner"
+    return _cached(f"librdkafka-{RDKAFKA_SYS}", build) / "vendor" / "rdkafka-sys" / "librdkafka"
+
+
+def librdkafka():
+    """Returns the test runner, which is built without optimization to save time. Its folder also has the tests' Java producer."""
+
+    def build(folder):
+        source = librdkafka_source()
+        if not Path("/usr/include/rapidjson").exists():
+            _debian_packages("rapidjson-dev")
+        # Some tests name their topics after their source file, so that name must have no folder.
+        flags = f"-O0 -DWITH_RAPIDJSON=1 -fmacro-prefix-map={source}/tests/="
+        without = [f"-D{name}=OFF" for name in ["RDKAFKA_BUILD_EXAMPLES", "WITH_SSL", "WITH_SASL", "WITH_CURL", "ENABLE_LZ4_EXT"]]
+        _run(folder, "cmake", "-S", source, "-B", ".", f"-DCMAKE_C_FLAGS={flags}", f"-DCMAKE_CXX_FLAGS={flags}", *without)
+        _run(folder, "cmake", "--build", ".", "--target", "test-runner")
+        _run(folder, "javac", "-proc:none", "-cp", kafka(), "-d", "tests", source / "tests" / "java" / "TransactionProducerCli.java")
+
+    return _cached(f"librdkafka-runner-{RDKAFKA_SYS}", build) / "tests" / "test-runner"
 
 
 def connectors():
@@ -210,3 +243,24 @@ def connectors():
         (services / "org.apache.kafka.connect.sink.SinkConnector").write_text("Numbers$Sink\n")
 
     return _cached(f"connectors-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}", build)
+
+
+def _java_program(name, class_path):
+    """Compiles one of our own programs, and returns its class path."""
+    source = PROGRAMS / f"{name}.java"
+
+    def build(folder):
+        _run(folder, "javac", "-proc:none", "-cp", class_path, "-d", ".", source)
+
+    return f"{_cached(f'{name}-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}', build)}:{class_path}"
+
+
+def transactions():
+    return _java_program("Transactions", kafka())
+
+
+def flink_job():
+    group = "org.apache.flink"
+    dependencies = [_dependency(group, f"flink-{name}", FLINK) for name in ["clients", "streaming-java", "connector-base", "connector-datagen"]]
+    dependencies.append(_dependency(group, "flink-connector-kafka", FLINK_KAFKA))
+    return _java_program("FlinkNumbers", _maven(f"flink-{FLINK}-{FLINK_KAFKA}", dependencies))

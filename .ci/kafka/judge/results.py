@@ -53,6 +53,10 @@ class Results:
         self._counts["omitted"] += len(wanted) - len(selected)
         return selected
 
+    def omitted_subtests(self):
+        """Returns the patterns of omitted parts of Go's tests, whose names have a slash."""
+        return [known.pattern for known in self._known if known.kind == "omitted" and "/" in known.pattern]
+
     def add(self, test, outcome, details=""):
         self._counts[outcome] += 1
         if outcome == PASSED:

@@ -3,11 +3,13 @@
 from contextlib import contextmanager
 
 from .clusters import Corelog, Kafka, Layout
+from .killer import Killer
 from .processes import Failure
 from .results import FAILED, PASSED
 
-# A suite's clusters have this many ports each. Other listeners follow after the second cluster.
+# A suite's clusters have this many ports each. Other listeners follow after the last cluster.
 CLUSTER_PORTS = 100
+CLUSTERS_AT_ONCE_MAX = 3
 
 
 class Trial:
@@ -21,21 +23,25 @@ class Trial:
         return max(1, round(count * self.options.scale))
 
     def spare_port(self, index):
-        return self.options.port + 2 * CLUSTER_PORTS + index
+        return self.options.port + CLUSTERS_AT_ONCE_MAX * CLUSTER_PORTS + index
 
     @contextmanager
     def cluster(self, product=None, **layout):
         """Runs a cluster as the options describe it. `layout` overrides them. The suite fails if a broker ends by itself."""
         product = product or self.options.against
-        first_port = self.options.port + self._clusters_started % 2 * CLUSTER_PORTS
+        first_port = self.options.port + self._clusters_started % CLUSTERS_AT_ONCE_MAX * CLUSTER_PORTS
         layout = Layout(**{"brokers": self.options.brokers, "nodes": self.options.nodes, "secure": self.options.secure, "first_port": first_port} | layout)
         name = product + (f"-run{self._clusters_started + 1}" if self._clusters_started else "")
         self._clusters_started += 1
         cluster = Kafka(name, self.folder, layout) if product == "kafka" else Corelog(name, self.folder, layout, self.options.corelogd)
         cluster.start()
+        period = self.options.kill_every
+        killer = Killer(cluster, period, self.options.seed) if period else None
         try:
             yield cluster
         finally:
+            if killer:
+                killer.stop()
             cluster.kill()
 
     @contextmanager

@@ -153,6 +153,7 @@ impl Generator {
                     bytes_max: u32::MAX,
                     partitions: vec![wanted; 1],
                     any_replica: true,
+                    read_committed: false,
                 };
                 Encoder::new().encode(&fetch, 3).to_vec()
             }

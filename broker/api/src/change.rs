@@ -10,7 +10,9 @@ use corelog_protocol::message::{
 };
 
 use crate::kafka_group::{ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest};
+use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, Refusal, Reply, Request};
+use corelog_protocol::ids::ProducerId;
 
 /// Offsets of a reset or deletion that its description lists.
 const OFFSETS_MAX: usize = 16;
@@ -39,6 +41,7 @@ impl Request {
             Self::Group(request) => describe_group_change(view, request),
             Self::KafkaGroup(request) => describe_kafka_group_change(view, request),
             Self::Queue(request) => describe_queue_change(view, request),
+            Self::Transaction(request) => describe_transaction_change(view, request),
             Self::Admin(request) => describe_admin_change(view, request),
         }
     }
@@ -69,6 +72,23 @@ impl ChangeOutcome {
             Err(refusal) if refusal.code.may_retry() => Self::Routine,
             Err(refusal) => Self::Refused(refusal.message.into()),
         }
+    }
+}
+
+fn describe_transaction_change(view: &View, request: &TransactionRequest) -> Option<String> {
+    match request {
+        TransactionRequest::Coordinate(Coordination { id, action, .. }) => match action {
+            Action::Abort => Some(format!("abort the transaction of {id:?}")),
+            Action::Init { .. } | Action::Add { .. } | Action::End { .. } => None,
+        },
+        TransactionRequest::Producers(request) => (request.abort != ProducerId::NONE).then(|| {
+            format!(
+                "abort the transaction of producer {} in {}",
+                request.abort.0,
+                name_partition(view, request.partition)
+            )
+        }),
+        TransactionRequest::List(_) | TransactionRequest::Write(_) => None,
     }
 }
 

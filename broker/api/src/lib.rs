@@ -23,6 +23,7 @@ mod relay;
 mod reply;
 mod reply_bytes;
 mod request;
+pub mod transaction;
 mod validate;
 
 pub use access::{

@@ -29,6 +29,7 @@ impl Refusal {
         match *self {
             TOPIC_DENIED => Some(ResourceKind::Topic),
             GROUP_DENIED => Some(ResourceKind::Group),
+            TRANSACTIONAL_ID_DENIED => Some(ResourceKind::TransactionalId),
             _ => (self.code == ErrorCode::AccessDenied).then_some(ResourceKind::Cluster),
         }
     }
@@ -40,6 +41,8 @@ pub const TOPIC_DENIED: Refusal =
 pub const GROUP_DENIED: Refusal =
     Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the group or queue");
 
+pub const TRANSACTIONAL_ID_DENIED: Refusal =
+    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the transactional id");
 pub const CLUSTER_DENIED: Refusal =
     Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the cluster");
 
@@ -70,8 +73,10 @@ pub const METADATA_LOST: Refusal =
 pub const UNKNOWN_PARTITION: Refusal =
     Refusal::new(ErrorCode::UnknownPartition, "no such partition");
 
-pub const INTERNAL_TOPIC: Refusal =
-    Refusal::new(ErrorCode::InvalidTopic, "the topic __groups is internal: only brokers change it");
+pub const INTERNAL_TOPIC: Refusal = Refusal::new(
+    ErrorCode::InvalidTopic,
+    "the topics __groups and __transactions are internal: only brokers change them",
+);
 
 pub const AUDIT_TOPIC_RESERVED: Refusal = Refusal::new(
     ErrorCode::InvalidTopic,
@@ -85,6 +90,11 @@ pub const SECURITY_DISABLED: Refusal = Refusal::new(
 
 pub const NO_FIRST_ADMIN: Refusal =
     Refusal::retry_soon(ErrorCode::Recovering, "the cluster has not stored its first admin yet");
+
+pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "transactions need cluster version 2: upgrade all brokers, then run `corelog cluster upgrade`",
+);
 
 /// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.
 pub const CANCELED: Refusal =

@@ -14,6 +14,7 @@ use corelog_protocol::message::{
 use corelog_protocol::produce::ProduceAck;
 
 use crate::kafka_group::KafkaGroupReply;
+use corelog_protocol::message::TransactionReply;
 
 /// The result of a request that was not refused. Large and rare kinds are boxed.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ pub enum Reply {
     Group(Box<GroupReply>),
     KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
+    Transaction(Box<TransactionReply>),
     TopicList(TopicListReply),
     TopicDescribed(Box<TopicInfo>),
     /// Like all replies to changes, sent when the change is in force on every shard.
@@ -160,6 +162,12 @@ impl Reply {
 impl From<GroupReply> for Reply {
     fn from(reply: GroupReply) -> Self {
         Self::Group(Box::new(reply))
+    }
+}
+
+impl From<TransactionReply> for Reply {
+    fn from(reply: TransactionReply) -> Self {
+        Self::Transaction(Box::new(reply))
     }
 }
 

@@ -5,6 +5,7 @@ use corelog_protocol::message::{
 };
 
 use crate::{Payload, Reply};
+use corelog_protocol::message::{TransactionReply, TransactionStatus};
 
 impl Reply {
     /// Heap bytes that count against a shard's budget while this reply travels to another shard. 0 for the kinds that are
@@ -16,6 +17,16 @@ impl Reply {
             Self::Group(reply) => group_reply_bytes(reply),
             Self::KafkaGroup(reply) => reply.heap_bytes(),
             Self::Queue(reply) => queue_reply_bytes(reply),
+            Self::Transaction(reply) => match &**reply {
+                TransactionReply::Changed(_) => 0,
+                TransactionReply::List(page) => {
+                    let bytes = |status: &TransactionStatus| {
+                        size_of_val(status) + status.id.len() + size_of_val(&status.partitions[..])
+                    };
+                    page.transactions.iter().map(bytes).sum()
+                }
+                TransactionReply::Producers(page) => size_of_val(&page.producers[..]),
+            },
             Self::AccessDescribed(page) => page.entries() * ACCESS_ENTRY_BYTES_MAX,
             _ => 0,
         }

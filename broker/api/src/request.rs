@@ -16,6 +16,7 @@ use corelog_protocol::produce::Produce;
 
 use crate::LeaderRequest;
 use crate::kafka_group::KafkaGroupRequest;
+use crate::transaction::TransactionRequest;
 
 /// A request to a broker. Large and rare kinds are boxed, so that a produce request moves few bytes.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub enum Request {
     Group(Box<GroupRequest>),
     KafkaGroup(Box<KafkaGroupRequest>),
     Queue(Box<QueueRequest>),
+    Transaction(Box<TransactionRequest>),
     Admin(Box<AdminRequest>),
 }
 
@@ -50,6 +52,8 @@ pub enum Dialect {
         /// An earlier batch of this producer and partition, on the same connection, is open or was refused. So this batch
         /// must not be appended as the first one that the lane knows of its producer.
         follows_unconfirmed: bool,
+        /// A transactional batch may add its lane to the transaction, as in version 2 of Kafka's transactions.
+        may_join: bool,
     },
 }
 
@@ -142,7 +146,7 @@ pub enum RequestClass {
     Batch,
     /// Watches of queues. A worker keeps one open for each partition.
     Watch,
-    /// Other requests of groups and queues. They wait for one commit at most, except in a classic rebalance.
+    /// Other requests of groups, queues and transactions. They wait for one commit at most, except in a classic rebalance.
     Coordination,
     /// Fetches and all other requests. Each may hold much memory.
     General,
@@ -161,7 +165,9 @@ impl Request {
             Self::Queue(request) if matches!(**request, QueueRequest::Watch(_)) => {
                 RequestClass::Watch
             }
-            Self::Group(_) | Self::KafkaGroup(_) | Self::Queue(_) => RequestClass::Coordination,
+            Self::Group(_) | Self::KafkaGroup(_) | Self::Queue(_) | Self::Transaction(_) => {
+                RequestClass::Coordination
+            }
             Self::Fetch(..) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
                 RequestClass::General
             }

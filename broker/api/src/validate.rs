@@ -7,14 +7,18 @@ use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     ACCESS_EDITS_MAX, AccessChange, AccessEdit, ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX,
-    Fetch, GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupRequest, LANE_REPLICAS_MAX, Operation,
-    QueueRequest, TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate, is_queue_name,
+    Fetch, GROUP_NAME_BYTES_MAX, GroupRequest, LANE_REPLICAS_MAX, Operation, QueueRequest,
+    TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate, is_queue_name,
 };
 use corelog_protocol::{ErrorCode, MalformedError};
 
 use crate::kafka_group::SHARE_GROUP_NAME_RULE;
 use crate::refusal::{AUDIT_TOPIC_RESERVED, INTERNAL_TOPIC};
+use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, FetchDialect, Refusal, Request, TopicCheck};
+use corelog_protocol::message::{
+    BESIDE_CONFIG, TRANSACTION_TIMEOUT_MS_MAX, is_state_topic, is_transactional_id,
+};
 
 /// A rule that a request violates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +55,7 @@ impl Request {
                 Err(Invalid::Refused(AUDIT_TOPIC_RESERVED))
             }
             Self::Queue(request) => Ok(validate_queue(request)?),
+            Self::Transaction(request) => validate_transaction(request),
             Self::Admin(request) => validate_admin(request),
         }
     }
@@ -77,7 +82,7 @@ pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> 
         retention_bytes: create.settings.retention_bytes,
         cleanup: create.settings.cleanup,
     })?);
-    for config in &create.configs {
+    for config in create.configs.iter().filter(|config| config.name != BESIDE_CONFIG) {
         let edit = ConfigEdit::new(&config.name, ConfigAction::Set, &config.value);
         edit.and_then(|edit| configs.edit(&edit)).map_err(invalid_config)?;
     }
@@ -169,6 +174,26 @@ fn validate_queue(request: &QueueRequest) -> Result<(), MalformedError> {
     }
 }
 
+/// The native decoder has checked the bounds of lists, and Kafka's translations divide theirs.
+fn validate_transaction(request: &TransactionRequest) -> Result<(), Invalid> {
+    match request {
+        TransactionRequest::Coordinate(Coordination { id, .. }) if !is_transactional_id(id) => {
+            Err(Invalid::Malformed("a transactional id has 1 to 1,024 bytes"))
+        }
+        TransactionRequest::Coordinate(Coordination {
+            action: Action::Init { timeout_ms, .. },
+            ..
+        }) if !(1..=TRANSACTION_TIMEOUT_MS_MAX).contains(timeout_ms) => {
+            let rule = "the timeout of a transaction is 1 ms to one hour";
+            Err(Invalid::Refused(Refusal::new(ErrorCode::InvalidConfig, rule)))
+        }
+        TransactionRequest::List(list) => Ok(list.check()?),
+        TransactionRequest::Coordinate(_)
+        | TransactionRequest::Write(_)
+        | TransactionRequest::Producers(_) => Ok(()),
+    }
+}
+
 fn validate_access_change(change: &AccessChange) -> Result<(), Invalid> {
     if change.edits.len() > ACCESS_EDITS_MAX {
         return Err(Invalid::Malformed("access change: too many edits"));
@@ -234,7 +259,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         | AdminRequest::Space(_)
         | AdminRequest::SpacePage(_) => return Ok(()),
     };
-    if changed_topic == GROUPS_TOPIC {
+    if is_state_topic(changed_topic) {
         return Err(Invalid::Refused(INTERNAL_TOPIC));
     }
     match is_valid_name(changed_topic) {
@@ -251,6 +276,7 @@ mod tests {
     };
 
     use super::*;
+    use corelog_protocol::message::GROUPS_TOPIC;
 
     fn is_malformed(request: Request) -> bool {
         matches!(request.validate(), Err(Invalid::Malformed(_)))

@@ -10,4 +10,5 @@ pub mod lane_log;
 pub mod limits;
 pub mod offset_set;
 pub mod planted;
+pub mod producer;
 pub mod removed_jobs;

@@ -297,6 +297,50 @@ pub enum Bug {
     RevokedLoginKept,
     /// The list of topics has names that the client may not describe.
     TopicListNotFiltered,
+    /// A lane joins a transaction by an answer that is older than a decision which it has seen.
+    LateJoinAnswerAccepted,
+    /// A lane with nothing open confirms a decision without a write, even if its leader is deposed.
+    ConfirmedWithoutEnd,
+    /// A repeated decision ends the producer's next transaction.
+    DecisionEndsAnyTransaction,
+    /// A transaction may begin before all lanes have confirmed the previous one.
+    NextTransactionNotHeld,
+    /// The coordinator takes an end from a connection that the producer has replaced.
+    NoConnectionFence,
+    /// A lane appends a transactional batch without asking the coordinator.
+    AppendBeforeJoin,
+    /// The coordinator sends a decision to the lanes before it is committed.
+    DecisionSentBeforeCommit,
+    /// The coordinator answers before its journal is committed.
+    EndAnsweredBeforeCommit,
+    /// A lane confirms a decision before its entries are committed.
+    ConfirmedBeforeDone,
+    /// The last stable offset lies behind the first record of an open transaction.
+    StableOffsetTooHigh,
+    /// The last stable offset moves before the marker is committed.
+    StableOffsetMovedAtAppend,
+    /// A checkpoint leaves out the aborted ranges.
+    RangesMissingInCheckpoint,
+    /// Aborted ranges are dropped when only the leader has purged their records.
+    RangeDroppedBeforeFollowers,
+    /// Compaction removes an abort marker whose range is still listed.
+    AbortMarkerDroppedEarly,
+    /// An aborted record supersedes a committed one with its key.
+    AbortedRecordSupersedes,
+    /// A compaction point passes the last stable offset.
+    CompactionBeyondStableOffset,
+    /// A batch that loses records to compaction is no longer marked as transactional.
+    ThinningDropsAttributes,
+    /// A member gets a partition whose offset a transaction is about to commit.
+    GrantDespiteStagedOffset,
+    /// A group's snapshot leaves out its staged offsets.
+    StagedMissingInSnapshot,
+    /// A queue delivers markers and aborted records.
+    MarkerDeliveredAsJob,
+    /// A new leader commits an atomic write of which it has only a part.
+    TornTransactionCommitted,
+    /// The retry of an aborted atomic write is acknowledged.
+    RetryOfAbortedAcknowledged,
 }
 
 impl Bug {
@@ -425,6 +469,31 @@ impl Bug {
         Bug::CopyLacksTail,
         Bug::SourceFreedBeforeSwitch,
         Bug::ErasureSkipsReusedFiles,
+    ];
+    /// Bugs of transactions. Each is caught by a named scenario in `scenarios/tests/it/shard/transactions/`.
+    pub const TRANSACTIONS: &[Bug] = &[
+        Bug::LateJoinAnswerAccepted,
+        Bug::ConfirmedWithoutEnd,
+        Bug::DecisionEndsAnyTransaction,
+        Bug::NextTransactionNotHeld,
+        Bug::NoConnectionFence,
+        Bug::AppendBeforeJoin,
+        Bug::DecisionSentBeforeCommit,
+        Bug::EndAnsweredBeforeCommit,
+        Bug::ConfirmedBeforeDone,
+        Bug::StableOffsetTooHigh,
+        Bug::StableOffsetMovedAtAppend,
+        Bug::RangesMissingInCheckpoint,
+        Bug::RangeDroppedBeforeFollowers,
+        Bug::AbortMarkerDroppedEarly,
+        Bug::AbortedRecordSupersedes,
+        Bug::CompactionBeyondStableOffset,
+        Bug::ThinningDropsAttributes,
+        Bug::GrantDespiteStagedOffset,
+        Bug::StagedMissingInSnapshot,
+        Bug::MarkerDeliveredAsJob,
+        Bug::TornTransactionCommitted,
+        Bug::RetryOfAbortedAcknowledged,
     ];
     /// Bugs that give an outdated final answer (I19).
     pub const STALE_ANSWERS: &[Bug] = &[Bug::LeadershipNotConfirmed, Bug::ViewNotConfirmed];

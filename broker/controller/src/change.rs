@@ -21,6 +21,7 @@
 //! tag 17 refused:       code u16, retry_after_ms u32
 //! tag 19 TopicSetQueues: topic u32, digest u32
 //! tag 20 GroupAlter:    group, count u32, count x edit
+//! tag 21 TopicCreate beside another: as tag 1, then that topic u32, has_creator u8, and the creator
 //! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
@@ -55,6 +56,8 @@ pub enum Change {
         configs: TopicConfigs,
         /// The principal whose quota the partitions count against. `None`: a broker, or a client without a principal.
         creator: Option<Principal>,
+        /// The partitions go into the lanes of this topic's partitions.
+        beside: Option<TopicId>,
     },
     TopicDelete {
         name: Box<str>,
@@ -140,8 +143,13 @@ impl Change {
         observed: Option<Observed<'_>>,
     ) -> Result<Command, Outcome> {
         match self {
-            Self::TopicCreate { name, partitions, configs, creator } => {
-                let command = state.topic_create_with(name, *partitions, configs.clone())?;
+            Self::TopicCreate { name, partitions, configs, creator, beside } => {
+                let mut command = state.topic_create_with(name, *partitions, configs.clone())?;
+                if let (Command::TopicCreate { lanes, .. }, Some(other)) = (&mut command, beside) {
+                    let other = state.topic_with_id(*other).ok_or(Outcome::UnknownTopic)?;
+                    let of_other = other.assignments.iter().map(|assignment| assignment.lane);
+                    *lanes = of_other.cycle().take(lanes.len()).collect();
+                }
                 Ok(command.with_creator(creator.as_ref()))
             }
             Self::TopicDelete { name } => match state.topic(name) {
@@ -208,6 +216,7 @@ impl ChangeRequest {
 impl Variants for Change {
     fn tag(&self) -> u8 {
         match self {
+            Self::TopicCreate { beside: Some(_), .. } => 21,
             Self::TopicCreate { creator: None, .. } => 1,
             Self::TopicCreate { .. } => 15,
             Self::TopicDelete { .. } => 2,
@@ -226,10 +235,13 @@ impl Variants for Change {
 
     fn write_fields(&self, writer: &mut Writer) {
         match self {
-            Self::TopicCreate { name, partitions, configs, creator } => {
+            Self::TopicCreate { name, partitions, configs, creator, beside } => {
                 writer.put(name);
                 writer.put(partitions);
                 writer.put(configs);
+                if let Some(other) = beside {
+                    writer.put(&(*other, creator.is_some()));
+                }
                 writer.items(creator.as_slice());
             }
             Self::TopicDelete { name } => writer.put(name),
@@ -272,6 +284,14 @@ impl Variants for Change {
                 partitions: reader.get()?,
                 configs: reader.get()?,
                 creator: (tag == 15).then(|| read_creator(reader)).transpose()?,
+                beside: None,
+            },
+            21 => Self::TopicCreate {
+                name: read_name(reader)?,
+                partitions: reader.get()?,
+                configs: reader.get()?,
+                beside: Some(reader.get()?),
+                creator: reader.get::<bool>()?.then(|| read_creator(reader)).transpose()?,
             },
             2 => Self::TopicDelete { name: read_name(reader)? },
             3 => Self::TopicAlter {
@@ -394,12 +414,14 @@ mod tests {
                 partitions: 3,
                 configs: configs.clone(),
                 creator: None,
+                beside: None,
             },
             Change::TopicCreate {
                 name: "a".into(),
                 partitions: 3,
                 configs,
                 creator: Principal::user("shop").ok(),
+                beside: None,
             },
             Change::TopicExtend {
                 name: "a".into(),

@@ -22,7 +22,7 @@ pub enum GroupConfigKey {
     DeliveryLimit,
     RecordLocks,
     DeadLetterTopic,
-    /// Has no effect, since there are no transactions.
+    /// Has no effect: a queue always reads committed records.
     IsolationLevel,
 }
 
@@ -92,7 +92,7 @@ impl GroupConfigKey {
             Self::DeliveryLimit => settings.deliveries_max.to_string(),
             Self::RecordLocks => settings.leases_max.to_string(),
             Self::DeadLetterTopic => settings.dead_letter_topic,
-            Self::IsolationLevel => "read_uncommitted".into(),
+            Self::IsolationLevel => "read_committed".into(),
         }
     }
 

@@ -83,7 +83,7 @@ pub const AUDIT_TOPIC: &str = "__audit";
 
 /// Whether the brokers keep this topic for themselves. Lists and patterns leave it out.
 pub fn is_internal_name(name: &str) -> bool {
-    name == corelog_protocol::message::GROUPS_TOPIC || name == AUDIT_TOPIC
+    corelog_protocol::message::is_state_topic(name) || name == AUDIT_TOPIC
 }
 
 /// Accepts 1 to 249 bytes of `[a-zA-Z0-9._-]`, except `.` and `..`.

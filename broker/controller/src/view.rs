@@ -10,6 +10,7 @@ use super::broker::BrokerRecord;
 use super::lane::LaneRecord;
 use super::state::State;
 use super::topic::{LaneAssignment, Topic};
+use corelog_base::limits::TRANSACTIONS_VERSION;
 
 /// The metadata as of one version, seen from one broker. A later view never has a lower version.
 #[derive(Debug, Default)]
@@ -130,6 +131,11 @@ impl View {
     #[inline]
     pub fn security_version(&self) -> u64 {
         self.state.security_version()
+    }
+
+    /// Whether the cluster's version allows transactions.
+    pub fn has_transactions(&self) -> bool {
+        self.state.settings().version >= TRANSACTIONS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -1,4 +1,4 @@
-//! State machines whose state is a fold over the records of one partition: consumer groups and work queues.
+//! State machines whose state is a fold over the records of one partition: consumer groups, work queues and transactional ids.
 //!
 //! Each takes requests and time, and writes its changes to a [`journal`]. This crate knows no log and no connection: the
 //! shard replays the partition, appends the journal, and holds replies back until their records are committed.
@@ -8,3 +8,4 @@
 pub mod group;
 pub mod journal;
 pub mod queue;
+pub mod transaction;

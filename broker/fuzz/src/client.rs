@@ -404,6 +404,7 @@ impl Asked {
                     offset_at: query.search.map(|_| Offset(4)),
                     age_ms: None,
                     timestamp: None,
+                    stable_end: Offset(9),
                 };
                 let partitions = asked.partitions.iter().map(answer).collect();
                 frame_of(&OffsetsReply { partitions }, correlation)
@@ -451,6 +452,8 @@ impl Asked {
                 committed_end: Offset(base + 2),
                 bytes: entry.len() as u32,
                 corrupt: None,
+                aborted: Vec::new(),
+                stable_end: Offset(base + 2),
             });
             payload.extend_from_slice(&entry);
         }

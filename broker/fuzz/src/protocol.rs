@@ -31,6 +31,11 @@ use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::produce_head;
 
 use crate::tape::{Script, Tape, repair_body, repair_frame};
+use corelog_api::transaction::CommitMessage;
+use corelog_protocol::message::{
+    TransactionAbort, TransactionChanged, TransactionEnd, TransactionInit, TransactionList,
+    TransactionListReply, TransactionProducers, TransactionProducersReply, TransactionWrite,
+};
 
 /// Decodes a byte stream as a broker or client does: an optional preamble, and then frames.
 pub fn frame(input: &[u8]) {
@@ -65,92 +70,104 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     [4, 5].iter().flat_map(|how| seeds.map(|seed| [&[*how], seed].concat())).collect()
 }
 
+/// Decodes a message, and checks that it survives another encoding.
+macro_rules! decode {
+    (fixed $message:ident, $control:ident) => {
+        assert!($message::decode($control).ok().is_none_or(|value| value.encode() == $control))
+    };
+    ($message:ident, $control:ident) => {
+        if let Ok(value) = $message::decode($control) {
+            let mut frame = Vec::new();
+            value.encode(1, &mut frame);
+            // The announced payload may exceed any limit.
+            let Ok(header) = FrameHeader::decode(&frame, u32::MAX) else { return };
+            let control = header.control(&frame).expect("just encoded");
+            assert!($message::decode(control).as_ref() == Ok(&value));
+        }
+    };
+}
+
 /// Decodes the control part of one frame kind. A decoded value must survive another round trip.
 pub fn message(input: &[u8]) {
     let Some((kind, control)) = input.split_first() else { return };
-    macro_rules! decode {
-        (fixed $message:ident) => {
-            assert!($message::decode(control).ok().is_none_or(|value| value.encode() == control))
-        };
-        ($message:ident) => {
-            if let Ok(value) = $message::decode(control) {
-                let mut frame = Vec::new();
-                value.encode(1, &mut frame);
-                // The announced payload may exceed any limit.
-                let Ok(header) = FrameHeader::decode(&frame, u32::MAX) else { return };
-                let control = header.control(&frame).expect("just encoded");
-                assert!($message::decode(control).as_ref() == Ok(&value));
-            }
-        };
-    }
     match FrameKind::from_wire(*kind) {
         Some(FrameKind::Ping | FrameKind::Pong) => {}
-        Some(FrameKind::Produce | FrameKind::ProduceQuery) => decode!(fixed Produce),
-        Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck),
+        Some(FrameKind::Produce | FrameKind::ProduceQuery) => decode!(fixed Produce, control),
+        Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck, control),
         Some(FrameKind::FetchReply) => {
-            decode!(FetchReply);
+            decode!(FetchReply, control);
             split_fetch_reply(control);
         }
-        Some(FrameKind::Hello) => decode!(Hello),
-        Some(FrameKind::HelloReply) => decode!(HelloReply),
-        Some(FrameKind::AuthChallenge) => decode!(AuthChallenge),
-        Some(FrameKind::AuthResponse) => decode!(AuthResponse),
-        Some(FrameKind::Reauthenticate) => decode!(Reauthenticate),
-        Some(FrameKind::Error) => decode!(ErrorReply),
-        Some(FrameKind::Fetch) => decode!(Fetch),
-        Some(FrameKind::Offsets) => decode!(Offsets),
-        Some(FrameKind::OffsetsReply) => decode!(OffsetsReply),
-        Some(FrameKind::TopicCreate) => decode!(TopicCreate),
-        Some(FrameKind::TopicCreateReply) => decode!(TopicCreateReply),
-        Some(FrameKind::TopicList) => decode!(TopicList),
-        Some(FrameKind::TopicListReply) => decode!(TopicListReply),
-        Some(FrameKind::TopicDescribe) => decode!(TopicDescribe),
-        Some(FrameKind::TopicDescribeReply) => decode!(TopicDescribeReply),
-        Some(FrameKind::TopicDelete) => decode!(TopicDelete),
-        Some(FrameKind::TopicDeleteReply) => decode!(TopicDeleteReply),
-        Some(FrameKind::TopicAlter) => decode!(TopicAlter),
-        Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply),
-        Some(FrameKind::DeleteRecords) => decode!(DeleteRecords),
-        Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply),
-        Some(FrameKind::SlowRequests) => decode!(SlowRequests),
-        Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply),
-        Some(FrameKind::AccessChange) => decode!(AccessChange),
-        Some(FrameKind::AccessChangeReply) => decode!(AccessChangeReply),
-        Some(FrameKind::AccessDescribe) => decode!(AccessDescribe),
-        Some(FrameKind::AccessDescribeReply) => decode!(AccessDescribeReply),
-        Some(FrameKind::Space) => decode!(Space),
-        Some(FrameKind::SpaceReply) => decode!(SpaceReply),
-        Some(FrameKind::Health) => decode!(Health),
-        Some(FrameKind::HealthReply) => decode!(HealthReply),
-        Some(FrameKind::Status) => decode!(Status),
-        Some(FrameKind::StatusReply) => decode!(StatusReply),
-        Some(FrameKind::ClusterStatus) => decode!(ClusterStatus),
-        Some(FrameKind::ClusterStatusReply) => decode!(ClusterStatusReply),
-        Some(FrameKind::Operate) => decode!(Operate),
-        Some(FrameKind::OperateReply) => decode!(OperateReply),
-        Some(FrameKind::GroupHeartbeat) => decode!(GroupHeartbeat),
-        Some(FrameKind::GroupHeartbeatReply) => decode!(GroupHeartbeatReply),
-        Some(FrameKind::GroupCommit) => decode!(GroupCommit),
-        Some(FrameKind::GroupReset) => decode!(GroupReset),
-        Some(FrameKind::GroupDelete) => decode!(GroupDelete),
-        Some(FrameKind::GroupRemoveMember) => decode!(GroupRemoveMember),
-        Some(FrameKind::GroupChanged) => decode!(GroupChanged),
-        Some(FrameKind::GroupOffsets) => decode!(GroupOffsets),
-        Some(FrameKind::GroupOffsetsReply) => decode!(GroupOffsetsReply),
-        Some(FrameKind::GroupDescribe) => decode!(GroupDescribe),
-        Some(FrameKind::GroupDescribeReply) => decode!(GroupDescribeReply),
-        Some(FrameKind::GroupList) => decode!(GroupList),
-        Some(FrameKind::GroupListReply) => decode!(GroupListReply),
-        Some(FrameKind::QueueFetch) => decode!(QueueFetch),
-        Some(FrameKind::QueueFetchReply) => decode!(QueueFetchReply),
-        Some(FrameKind::QueueWatch) => decode!(QueueWatch),
-        Some(FrameKind::QueueConfigure) => decode!(QueueConfigure),
-        Some(FrameKind::QueueDelete) => decode!(QueueDelete),
-        Some(FrameKind::QueueEdit) => decode!(QueueEdit),
-        Some(FrameKind::QueueDescribe) => decode!(QueueDescribe),
-        Some(FrameKind::QueueDescribeReply) => decode!(QueueDescribeReply),
-        Some(FrameKind::PeerHello) => decode!(fixed PeerHello),
-        Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply),
+        Some(FrameKind::Hello) => decode!(Hello, control),
+        Some(FrameKind::HelloReply) => decode!(HelloReply, control),
+        Some(FrameKind::AuthChallenge) => decode!(AuthChallenge, control),
+        Some(FrameKind::AuthResponse) => decode!(AuthResponse, control),
+        Some(FrameKind::Reauthenticate) => decode!(Reauthenticate, control),
+        Some(FrameKind::Error) => decode!(ErrorReply, control),
+        Some(FrameKind::Fetch) => decode!(Fetch, control),
+        Some(FrameKind::Offsets) => decode!(Offsets, control),
+        Some(FrameKind::OffsetsReply) => decode!(OffsetsReply, control),
+        Some(FrameKind::TopicCreate) => decode!(TopicCreate, control),
+        Some(FrameKind::TopicCreateReply) => decode!(TopicCreateReply, control),
+        Some(FrameKind::TopicList) => decode!(TopicList, control),
+        Some(FrameKind::TopicListReply) => decode!(TopicListReply, control),
+        Some(FrameKind::TopicDescribe) => decode!(TopicDescribe, control),
+        Some(FrameKind::TopicDescribeReply) => decode!(TopicDescribeReply, control),
+        Some(FrameKind::TopicDelete) => decode!(TopicDelete, control),
+        Some(FrameKind::TopicDeleteReply) => decode!(TopicDeleteReply, control),
+        Some(FrameKind::TopicAlter) => decode!(TopicAlter, control),
+        Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply, control),
+        Some(FrameKind::DeleteRecords) => decode!(DeleteRecords, control),
+        Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply, control),
+        Some(FrameKind::SlowRequests) => decode!(SlowRequests, control),
+        Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply, control),
+        Some(FrameKind::AccessChange) => decode!(AccessChange, control),
+        Some(FrameKind::AccessChangeReply) => decode!(AccessChangeReply, control),
+        Some(FrameKind::AccessDescribe) => decode!(AccessDescribe, control),
+        Some(FrameKind::AccessDescribeReply) => decode!(AccessDescribeReply, control),
+        Some(FrameKind::Space) => decode!(Space, control),
+        Some(FrameKind::SpaceReply) => decode!(SpaceReply, control),
+        Some(FrameKind::Health) => decode!(Health, control),
+        Some(FrameKind::HealthReply) => decode!(HealthReply, control),
+        Some(FrameKind::Status) => decode!(Status, control),
+        Some(FrameKind::StatusReply) => decode!(StatusReply, control),
+        Some(FrameKind::ClusterStatus) => decode!(ClusterStatus, control),
+        Some(FrameKind::ClusterStatusReply) => decode!(ClusterStatusReply, control),
+        Some(FrameKind::Operate) => decode!(Operate, control),
+        Some(FrameKind::OperateReply) => decode!(OperateReply, control),
+        Some(FrameKind::GroupHeartbeat) => decode!(GroupHeartbeat, control),
+        Some(FrameKind::GroupHeartbeatReply) => decode!(GroupHeartbeatReply, control),
+        Some(FrameKind::GroupCommit) => decode!(GroupCommit, control),
+        Some(FrameKind::GroupReset) => decode!(GroupReset, control),
+        Some(FrameKind::TransactionInit) => decode!(TransactionInit, control),
+        Some(FrameKind::TransactionEnd) => decode!(TransactionEnd, control),
+        Some(FrameKind::TransactionAbort) => decode!(TransactionAbort, control),
+        Some(FrameKind::TransactionChanged) => decode!(TransactionChanged, control),
+        Some(FrameKind::TransactionWrite) => decode!(TransactionWrite, control),
+        Some(FrameKind::TransactionList) => decode!(TransactionList, control),
+        Some(FrameKind::TransactionListReply) => decode!(TransactionListReply, control),
+        Some(FrameKind::TransactionProducers) => decode!(TransactionProducers, control),
+        Some(FrameKind::TransactionProducersReply) => decode!(TransactionProducersReply, control),
+        Some(FrameKind::PeerTransaction) => _ = CommitMessage::decode(control),
+        Some(FrameKind::GroupDelete) => decode!(GroupDelete, control),
+        Some(FrameKind::GroupRemoveMember) => decode!(GroupRemoveMember, control),
+        Some(FrameKind::GroupChanged) => decode!(GroupChanged, control),
+        Some(FrameKind::GroupOffsets) => decode!(GroupOffsets, control),
+        Some(FrameKind::GroupOffsetsReply) => decode!(GroupOffsetsReply, control),
+        Some(FrameKind::GroupDescribe) => decode!(GroupDescribe, control),
+        Some(FrameKind::GroupDescribeReply) => decode!(GroupDescribeReply, control),
+        Some(FrameKind::GroupList) => decode!(GroupList, control),
+        Some(FrameKind::GroupListReply) => decode!(GroupListReply, control),
+        Some(FrameKind::QueueFetch) => decode!(QueueFetch, control),
+        Some(FrameKind::QueueFetchReply) => decode!(QueueFetchReply, control),
+        Some(FrameKind::QueueWatch) => decode!(QueueWatch, control),
+        Some(FrameKind::QueueConfigure) => decode!(QueueConfigure, control),
+        Some(FrameKind::QueueDelete) => decode!(QueueDelete, control),
+        Some(FrameKind::QueueEdit) => decode!(QueueEdit, control),
+        Some(FrameKind::QueueDescribe) => decode!(QueueDescribe, control),
+        Some(FrameKind::QueueDescribeReply) => decode!(QueueDescribeReply, control),
+        Some(FrameKind::PeerHello) => decode!(fixed PeerHello, control),
+        Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply, control),
         Some(FrameKind::PeerSurvey | FrameKind::PeerSurveyReply) => decode_survey(control),
         Some(FrameKind::PeerRelay) => decode_relay(control),
         // These use the broker's own codecs.
@@ -203,6 +220,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         group_and_queue_seeds(),
         operation_seeds(),
         access_seeds(),
+        transaction_seeds(),
     ]
     .concat()
 }
@@ -252,6 +270,8 @@ fn data_and_topic_seeds() -> Vec<Vec<u8>> {
         committed_end: Offset(4),
         bytes: 20,
         corrupt: None,
+        aborted: Vec::new(),
+        stable_end: Offset(4),
     };
     vec![
         message_seed(Hello::new("me")),
@@ -262,6 +282,7 @@ fn data_and_topic_seeds() -> Vec<Vec<u8>> {
             bytes_max: 9,
             partitions: vec![wanted; 2],
             any_replica: true,
+            read_committed: false,
         }),
         message_seed(FetchReply { partitions: vec![fetched; 2] }),
         message_seed(TopicCreate {
@@ -350,6 +371,20 @@ fn group_and_queue_seeds() -> Vec<Vec<u8>> {
             offsets: vec![Default::default()],
             ..Default::default()
         }),
+    ]
+}
+
+fn transaction_seeds() -> Vec<Vec<u8>> {
+    let write = TransactionWrite {
+        acceptances: vec![Default::default()],
+        group: "g".into(),
+        offsets: vec![Default::default()],
+        ..Default::default()
+    };
+    vec![
+        message_seed(TransactionInit { id: "t".into(), ..Default::default() }),
+        message_seed(write),
+        message_seed(TransactionListReply { transactions: vec![Default::default()], more: true }),
     ]
 }
 

@@ -245,6 +245,7 @@ impl Play {
             bytes_max: tape.u32(),
             partitions,
             any_replica: wait_max_ms % 2 == 1,
+            read_committed: wait_max_ms % 4 >= 2,
         };
         self.ask(tape, &fetch);
     }

@@ -271,6 +271,24 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             let advice = "reuse producers instead of creating new ones, add lanes, or raise `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
             round.add(Condition::ProducersEvicted, lane, summary, advice);
         }
+        Fault::TransactionOverdue { producer, topic, index } => {
+            let producer = producer.0;
+            let summary = format!(
+                "a transaction of producer {producer} is open long after its timeout, and holds back the readers of topic {topic}, partition {index}"
+            );
+            let advice = format!(
+                "bring back the lanes of `__transactions`; if they serve, run `corelog transaction abort --topic {topic} --partition {index} --producer {producer}`"
+            );
+            round.add(Condition::TransactionStuck, topic, summary, &advice);
+        }
+        Fault::LaneFullOfTransactions { lane } => {
+            let summary = format!(
+                "lane {} takes no new transactions until it has purged the records of aborted ones",
+                lane.0
+            );
+            let advice = "bring back all replicas of the lane, resume the cleaner if it is paused, and find the program that aborts with `corelog transaction list --all`";
+            round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, advice);
+        }
         Fault::GroupStuck { name } => {
             let summary = format!(
                 "group {name:?} is stuck in a rebalance, coordinated by {}",

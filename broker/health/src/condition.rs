@@ -50,4 +50,5 @@ conditions! {
     GroupLostRecords: "group_lost_records", Degraded;
     QueueStuck: "queue_stuck", Degraded;
     QueueLostJobs: "queue_lost_jobs", Degraded;
+    TransactionStuck: "transaction_stuck", Degraded;
 }

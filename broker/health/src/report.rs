@@ -2,6 +2,7 @@
 
 use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
 use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
+use corelog_protocol::ids::ProducerId;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_replica::Traffic;
 
@@ -101,6 +102,16 @@ pub enum Fault {
     RecentlyRefusedConnections,
     /// A lane that the sender leads has just forgotten a producer early, because its table is full.
     ProducersEvicted {
+        lane: LaneId,
+    },
+    /// A transaction with records or offsets in this partition is unfinished a minute after its timeout.
+    TransactionOverdue {
+        producer: ProducerId,
+        topic: Box<str>,
+        index: u32,
+    },
+    /// The lane lets no further transaction begin until it has purged aborted ones.
+    LaneFullOfTransactions {
         lane: LaneId,
     },
     GroupStuck {
@@ -253,4 +264,6 @@ variants!(Fault {
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },
     43 => OpenFilesScarce { files, files_max },
+    50 => TransactionOverdue { producer, topic, index },
+    51 => LaneFullOfTransactions { lane },
 });

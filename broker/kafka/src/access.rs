@@ -83,6 +83,10 @@ impl Broker {
         self.noting(self.rights(&self.view()).require(operation, ResourceKind::Group, name))
     }
 
+    pub fn require_transactional_id(&self, operation: Operation, id: &str) -> Result<(), Denial> {
+        self.noting(self.rights(&self.view()).require(operation, ResourceKind::TransactionalId, id))
+    }
+
     pub fn require_cluster(&self, operation: Operation) -> Result<(), Denial> {
         self.noting(self.rights(&self.view()).require_cluster(operation))
     }

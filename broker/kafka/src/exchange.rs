@@ -84,6 +84,7 @@ struct Shared {
     identity: Identity,
     settings: Settings,
     header: RequestHeader,
+    connected_at: Monotonic,
     client_address: IpAddr,
     subject: Subject,
     mailbox: RefCell<Mailbox>,
@@ -132,6 +133,7 @@ impl Exchange {
     pub fn new(
         bytes: &[u8],
         client_address: IpAddr,
+        connected_at: Monotonic,
         random: Random,
         shard: Surroundings<'_>,
     ) -> Result<Self, DecodeError> {
@@ -157,7 +159,8 @@ impl Exchange {
         });
         let Surroundings { identity, settings, .. } = shard;
         let subject = shard.grants.subject().cloned().unwrap_or_default();
-        let shared = Shared { identity, settings, header, client_address, subject, mailbox };
+        let shared =
+            Shared { identity, settings, header, client_address, connected_at, subject, mailbox };
         let broker = Broker(Rc::new(shared));
         let translating = translate::start(&broker, &mut reader)?;
         let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
@@ -306,6 +309,11 @@ impl Broker {
     /// The client's IP address as Kafka shows it for a member of a group, with a leading slash.
     pub fn client_host(&self) -> String {
         format!("/{}", self.0.client_address)
+    }
+
+    /// When the broker accepted the client's connection.
+    pub fn connected_at(&self) -> Monotonic {
+        self.0.connected_at
     }
 
     pub fn subject(&self) -> &Subject {

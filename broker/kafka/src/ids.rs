@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corelog_controller::topic::Topic;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{ClusterId, LaneId, PartitionId, TopicId};
-use corelog_protocol::message::GROUPS_TOPIC;
+use corelog_protocol::message::is_state_topic;
 
 use crate::KafkaError;
 use crate::codec::Uuid;
@@ -47,7 +47,7 @@ pub fn topic_by_name<'v>(
     if !is_allowed(name) {
         return Err(KafkaError::TOPIC_AUTHORIZATION_FAILED);
     }
-    let topic = view.topic(name).filter(|_| name != GROUPS_TOPIC);
+    let topic = view.topic(name).filter(|_| !is_state_topic(name));
     topic.ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
 }
 
@@ -59,7 +59,7 @@ pub fn topic_by_uuid(
     is_allowed: impl FnOnce(&str) -> bool,
 ) -> Result<&Arc<Topic>, KafkaError> {
     let topic = topic_id(cluster, uuid).and_then(|id| view.state().topic_with_id(id));
-    match topic.filter(|topic| &*topic.name != GROUPS_TOPIC) {
+    match topic.filter(|topic| !is_state_topic(&topic.name)) {
         Some(topic) if is_allowed(&topic.name) => Ok(topic),
         Some(_) => Err(KafkaError::TOPIC_AUTHORIZATION_FAILED),
         None => Err(KafkaError::UNKNOWN_TOPIC_ID),

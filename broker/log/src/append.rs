@@ -23,6 +23,7 @@ use super::reserve::ReserveAccess;
 use super::segment::{Indexed, states};
 use super::segments::SegmentSizes;
 use super::{Io, LOCAL_PARTITION, Log, State, is_replayed_to_shard};
+use corelog_protocol::batch::BatchFlags;
 
 /// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
@@ -81,7 +82,7 @@ impl Log {
         if let Some(producer) = &entry.producer {
             let Appended { lsn, base_offset, epoch, append_time, .. } = appended;
             let known = KnownBatch::new(producer, lsn, base_offset, epoch, append_time);
-            self.producers.record(producer, known);
+            self.producers.record(producer, known, &self.tail.transactions);
         }
         Ok(appended)
     }
@@ -163,7 +164,7 @@ impl Log {
             return Err(AppendError::CorruptBody);
         }
         let bytes = entry_bytes(body_len);
-        let (mut access, mut with) = (entry.access, bytes);
+        let mut access = entry.access;
         let at = match kind {
             EntryKind::Batch => {
                 let at = self.partitions.find_at(partition, entry.partition_at);
@@ -173,12 +174,14 @@ impl Log {
                     return Err(AppendError::UnknownPartition);
                 }
                 if partition.holds_state && !self.is_reserve_spent() {
-                    (access, with) = (ReserveAccess::State, bytes + self.state_segment_bytes());
+                    access = ReserveAccess::State;
                 }
                 Some(at)
             }
             _ => None,
         };
+        let with =
+            if access == ReserveAccess::State { bytes + self.state_segment_bytes() } else { bytes };
         self.make_room(io, bytes, with, access)?;
         let Some(commit) = &mut self.writer.open else { return Err(AppendError::Busy) };
         if commit.make_room(io.memory, bytes) {
@@ -231,6 +234,8 @@ impl Log {
             unreachable!("an entry is in a commit, and that in a segment");
         };
         active.note(header);
+        let body = commit.body(memory, header, start);
+        self.tail.transactions.on_entry(header, body);
         let Some(at) = at else {
             if is_replayed_to_shard(header) {
                 active.replay_end = header.lsn.0 + 1;
@@ -239,7 +244,6 @@ impl Log {
         };
         let partition = &mut self.partitions.list[at as usize];
         let bytes = header.entry_bytes();
-        let body = commit.body(memory, header, start);
         active.index(at, partition, Indexed::of(header, body, commit.position + start as u64));
         let next = header.next_offset();
         partition.next_offset = next;
@@ -255,7 +259,9 @@ impl Log {
         self.partitions.add_bytes(at, bytes as u64);
         commit.partition_ends.push(PartitionEnd { at, next });
         if self.common.config.replicated {
-            let (lsn, bytes) = (header.lsn, bytes as u32);
+            // A marker makes a whole transaction readable, so it ends every long poll.
+            let bytes = if BatchFlags::of(body).is_control() { u32::MAX } else { bytes as u32 };
+            let lsn = header.lsn;
             self.replica.uncommitted.push_back(Uncommitted { lsn, at, next, bytes });
         }
     }
@@ -465,6 +471,7 @@ impl Log {
             producers: self.producers.image(),
             epochs: self.tail.epochs.images(),
             upkeep: self.tail.upkeep.clone(),
+            transactions: self.tail.transactions.image(),
         }
     }
 }

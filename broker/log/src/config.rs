@@ -2,6 +2,7 @@
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::LANE_TRANSACTION_ITEMS_MAX;
 use corelog_base::limits::{
     BLOCK_BYTES, COMMIT_LINGER_BYTES, COMMIT_LINGER_NS, COMMITS_IN_FLIGHT_MAX, FRAME_BYTES_HARD,
     GATHER_BYTES_DEFAULT, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX, SEGMENT_BYTES_DEFAULT,
@@ -36,6 +37,8 @@ pub enum Thinning {
     ByKey(Compaction),
     /// Records that the state partition lists as [removed jobs](corelog_base::removed_jobs).
     FinishedJobs,
+    /// Only the records of aborted transactions, which the other two policies remove as well. The log chooses this by itself.
+    AbortedRecords,
 }
 
 /// One flat list, since these are independent settings, and most places need only one or two of them.
@@ -76,6 +79,8 @@ pub struct LogConfig {
     pub producer_idle_ms_max: i64,
     /// Uncommitted entries at which a leader stops taking appends.
     pub uncommitted_max: usize,
+    /// Items about transactions at which a leader lets no further one begin. From half of that on, aborted records are purged.
+    pub transaction_items_max: usize,
     /// After this time without an append, a padding commit records that the last entry is durable.
     pub idle_padding_after: Nanos,
     /// Bytes of pool slots that the tail cache may hold.
@@ -127,6 +132,7 @@ impl LogConfig {
             producers_max: PRODUCERS_MAX,
             producer_idle_ms_max: PRODUCER_IDLE_MS_MAX,
             uncommitted_max: UNCOMMITTED_MAX,
+            transaction_items_max: LANE_TRANSACTION_ITEMS_MAX,
             idle_padding_after: Nanos::from_millis(50),
             tail_cache_bytes: 16 << 20,
             read_bytes_max: 16 << 20,

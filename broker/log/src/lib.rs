@@ -28,7 +28,7 @@
 //! | reads | `serve` (the log's side), `read`, `cache` (the newest commits in memory) |
 //! | restart | `recover`, `manifest` (which files must exist), `snapshot` (rebuilds a follower that is too far behind) |
 //! | replication | `replica` (leader and follower, committed entries), `epochs` |
-//! | idempotent producers | `producers` |
+//! | idempotent producers and transactions | `producers`, `transactions` |
 //! | corruption | `damage` (what is corrupt), `scrub` (finds it), `repair` (fetches the entries from another replica) |
 //! | bytes on disk | `format`, and `FORMAT.md` of this crate |
 
@@ -75,6 +75,7 @@ mod snapshot;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod upkeep;
 mod writer;
 mod zero_fill;
@@ -99,6 +100,7 @@ pub use event::{
     Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read,
     ReadId, RecoveryReport, Replayed,
 };
+pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
 pub use io::{Io, OpIds};
 use manifest::ManifestFile;
 use partitions::Partitions;
@@ -113,6 +115,7 @@ use replica::ReplicaState;
 use segments::Segments;
 pub use snapshot::LaneSnapshot;
 use tail::Tail;
+pub use transactions::{AtomicHistory, Transactions};
 use upkeep::Upkeep;
 use writer::Writer;
 
@@ -259,6 +262,7 @@ impl Log {
             epochs: recovered.epochs,
             append_time: recovered.append_time,
             upkeep: recovered.upkeep,
+            transactions: recovered.transactions,
             ..Tail::new()
         };
         (self.segments.sealed, self.segments.may_lack_footers) = (recovered.sealed.into(), true);
@@ -711,5 +715,6 @@ fn is_replayed_to_shard(header: &EntryHeader) -> bool {
                 | EntryKind::LogStart
                 | EntryKind::Gap
                 | EntryKind::LaneCheckpoint
+                | EntryKind::Transaction
         )
 }

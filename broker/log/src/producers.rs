@@ -33,6 +33,9 @@ use forgotten::Forgotten;
 
 pub use super::format::producers::KnownBatch;
 use super::format::producers::{Pair, ProducersImage};
+use super::transactions::Transactions;
+use corelog_protocol::message::PartitionProducer;
+use std::ops::RangeInclusive;
 
 /// End of the linked list.
 const NONE: u32 = u32::MAX;
@@ -56,9 +59,9 @@ pub struct ProducerInfo {
 }
 
 impl ProducerInfo {
-    /// Reads a batch header and its checksum. `None` if the batch names no producer.
+    /// Reads a batch header and its checksum. `None` if the batch names no producer, or is a marker.
     pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
-        (header.producer_id != ProducerId::NONE).then_some(Self {
+        (header.producer_id != ProducerId::NONE && !header.flags.is_control()).then_some(Self {
             partition,
             producer: header.producer_id,
             epoch: header.producer_epoch,
@@ -295,11 +298,36 @@ impl Producers {
         }
     }
 
+    /// The last batches of these producers in a partition.
+    pub fn describe(
+        &self,
+        partition: PartitionId,
+        producers: RangeInclusive<ProducerId>,
+    ) -> impl Iterator<Item = PartitionProducer> {
+        self.by_key.range((partition, *producers.start())..=(partition, *producers.end())).map(
+            |(_, at)| {
+                let pair = &self.slots[*at as usize].pair;
+                let last = pair.latest();
+                PartitionProducer {
+                    producer: pair.producer,
+                    epoch: pair.epoch,
+                    last_sequence: advance_sequence(
+                        last.sequence,
+                        last.record_count.saturating_sub(1),
+                    ),
+                    last_append_ms: last.append_time,
+                    ..PartitionProducer::default()
+                }
+            },
+        )
+    }
+
     /// Remembers a batch that was appended, or found by recovery.
-    pub fn record(&mut self, batch: &ProducerInfo, known: KnownBatch) {
+    pub fn record(&mut self, batch: &ProducerInfo, known: KnownBatch, transactions: &Transactions) {
         self.advance_clock(known.append_time);
         self.forget_idle();
         let Some(at) = self.find(batch) else {
+            self.spare_open_transactions(transactions);
             return self.insert(Pair::new(batch.partition, batch.producer, batch.epoch, known));
         };
         self.unlink(at);
@@ -307,6 +335,23 @@ impl Producers {
         producer.pair.push(batch.epoch, known);
         producer.time = self.now;
         self.link_newest(at);
+    }
+
+    /// Keeps the next eviction from taking a pair with an open transaction, in which a retry would then be stored twice.
+    fn spare_open_transactions(&mut self, transactions: &Transactions) {
+        if self.len() < self.count_max {
+            return;
+        }
+        for _ in 0..self.len() {
+            let at = self.oldest;
+            let Pair { partition, producer, .. } = self.slots[at as usize].pair;
+            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
+                return;
+            }
+            self.unlink(at);
+            self.slots[at as usize].time = self.now;
+            self.link_newest(at);
+        }
     }
 
     fn insert(&mut self, pair: Pair) {

@@ -32,6 +32,7 @@ use super::producers::{KnownBatch, ProducerInfo};
 use super::reserve::ReserveAccess;
 use super::retention::Retainer;
 use super::{Io, LOCAL_PARTITION, LaneSnapshot, Log, State};
+use corelog_protocol::batch::BatchFlags;
 
 /// Bytes of the leader's records that may go into reserved disk space. That covers what a leader had appended before it
 /// learned that the follower's disk is full. A follower that misses more leaves the reserve to other lanes.
@@ -202,6 +203,7 @@ impl Log {
             &mut self.upkeep.retention,
             end,
         );
+        self.tail.transactions.on_committed(end);
         let may_clean_more = self.upkeep.awaited_checkpoint.take_if(|lsn| *lsn < end).is_some();
         if self.common.counters.log_starts_moved > moved || may_clean_more {
             self.upkeep.tick_before(Monotonic(0));
@@ -415,7 +417,10 @@ impl Log {
             EntryKind::Batch => Some(self.place_of_copy(&header)?),
             _ => None,
         };
-        let is_state = at.is_some_and(|at| self.partitions.list[at as usize].holds_state);
+        let is_marker =
+            || BatchFlags::of(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..]).is_control();
+        let is_state =
+            at.is_some_and(|at| self.partitions.list[at as usize].holds_state || is_marker());
         let (access, with) =
             self.access_of_copy(&header, is_state, may_use_reserve, piece.len as usize);
         self.make_room(io, bytes, with, access).map_err(CopyError::Refused)?;
@@ -461,7 +466,7 @@ impl Log {
                 if let Some(info) = ProducerInfo::read(header.partition, body) {
                     let EntryHeader { lsn, base_offset, epoch, append_time, .. } = header;
                     let known = KnownBatch::new(&info, lsn, base_offset, epoch, append_time);
-                    self.producers.record(&info, known);
+                    self.producers.record(&info, known, &self.tail.transactions);
                 }
             }
             EntryKind::EpochStart => self.producers.set_count_max(epoch_start::producers_max(body)),

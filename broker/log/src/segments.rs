@@ -244,7 +244,7 @@ impl<'a> SegmentSizes<'a> {
             partitions,
             producers,
             epochs: tail.epochs.len(),
-            upkeep_bytes: tail.upkeep.list_bytes(),
+            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes(),
         }
     }
 

@@ -16,8 +16,9 @@ use super::format::is_possible;
 use super::format::upkeep::UpkeepImage;
 use super::partitions::Partitions;
 use super::producers::Producers;
+use super::transactions::Transactions;
 
-/// The state of a lane in front of its entry `first`: partitions, producers and epochs.
+/// The state of a lane in front of its entry `first`: partitions, producers, transactions and epochs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LaneSnapshot {
     first: Lsn,
@@ -59,6 +60,7 @@ impl LaneSnapshot {
         partitions: &mut Partitions,
         producers: &mut Producers,
         epochs: &mut Epochs,
+        transactions: &mut Transactions,
     ) {
         for state in &self.image.partitions {
             let partition = partitions.ensure(PartitionId(state.partition));
@@ -68,6 +70,7 @@ impl LaneSnapshot {
             partition.deleted |= state.deleted == 1;
         }
         producers.load(&self.image.producers);
+        transactions.load(&self.image.transactions);
         epochs.load(&self.image.epochs);
     }
 }

@@ -6,6 +6,7 @@ use corelog_protocol::ids::{Epoch, Lsn};
 use super::clock::LaneClock;
 use super::epochs::Epochs;
 use super::format::upkeep::UpkeepImage;
+use super::transactions::Transactions;
 
 pub struct Tail {
     /// LSN of the next entry.
@@ -21,6 +22,8 @@ pub struct Tail {
     pub clock: LaneClock,
     /// The decisions in the latest lane checkpoint, which may not be committed yet.
     pub upkeep: UpkeepImage,
+    /// The transactions as of the last entry, which may not be committed yet.
+    pub transactions: Transactions,
 }
 
 impl Tail {
@@ -33,6 +36,7 @@ impl Tail {
             append_time: 0,
             clock: LaneClock::default(),
             upkeep: UpkeepImage::default(),
+            transactions: Transactions::default(),
         }
     }
 

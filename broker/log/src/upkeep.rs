@@ -12,6 +12,7 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use super::append::EntrySpec;
 use super::clean::{CleanContext, Cleaner};
 use super::clock::{self, IDLE_MS_MAX, LaneClock};
+use super::compact;
 use super::compact::{Compactor, RoundTime};
 use super::event::{LogSpace, NO_PARTITION, PartitionBytes};
 use super::format::checkpoint::{self, CheckpointImage};
@@ -21,6 +22,7 @@ use super::partitions::Partition;
 use super::reserve::ReserveAccess;
 use super::retention::{LaneTime, Retainer};
 use super::segment::SealedSegment;
+use super::transactions::Transactions;
 use super::{Io, Log, State, Thinning};
 
 /// Ticks between two lane checkpoints, at least, unless the clock jumps.
@@ -327,8 +329,20 @@ impl Log {
         if now < self.upkeep.checkpoint_at && !is_urgent {
             return;
         }
-        let (image, at) =
-            (&self.tail.upkeep, RoundTime { round: self.tail.next_lsn.0 + 1, time, now });
+        let is_crowded = |transactions: &Transactions| {
+            2 * transactions.item_count() >= self.common.config.transaction_items_max
+        };
+        if is_crowded(&self.tail.transactions) {
+            self.tail.transactions.drop_expired(&self.partitions);
+        }
+        let (image, transactions) = (&self.tail.upkeep, &self.tail.transactions);
+        let at = RoundTime {
+            round: self.tail.next_lsn.0 + 1,
+            time,
+            now,
+            transactions,
+            is_crowded: is_crowded(transactions),
+        };
         let points =
             self.upkeep.compactor.next_points(&self.common.config, image, &self.partitions, at);
         // On a full disk the entry takes reserved space, so it has to free some.
@@ -343,8 +357,9 @@ impl Log {
             || !is_full && self.upkeep.cleaner.erasure.is_some()
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
         if is_due && self.may_have_room_for_checkpoint(io) {
+            self.tail.transactions.drop_expired(&self.partitions);
             let mut image = self.checkpoint_image();
-            image.upkeep.compactions = points;
+            compact::move_points(&mut image, points);
             self.append_lane_checkpoint(io, image, None);
         }
     }
@@ -410,6 +425,7 @@ impl Log {
         let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
         let appended = self.append_entry(io, entry).expect("room was made for the entry");
         self.on_lane_checkpoint(appended.lsn);
+        self.tail.transactions.load(&image.transactions);
         self.tail.upkeep = image.upkeep;
         // Large checkpoints are rarer: 64 KiB per tick, but at least one in 60 ticks.
         let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
@@ -429,6 +445,7 @@ impl Log {
             return;
         }
         self.producers.load(&image.producers);
+        self.tail.transactions.load(&image.transactions);
         let mut starts = Vec::new();
         for state in image.partitions.iter().filter(|state| state.next_offset > 0) {
             let id = PartitionId(state.partition);

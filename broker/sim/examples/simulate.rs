@@ -96,6 +96,9 @@ struct Options {
     /// Adds work queues to the workload. With --planted: plants the bugs of queues.
     #[arg(long)]
     queues: bool,
+    /// Adds transactions of both protocols to the workload. With --planted: plants those of their bugs that random runs show.
+    #[arg(long, conflicts_with = "secure")]
+    transactions: bool,
     /// Adds Kafka's clients to the workload, and with --queues a share group. With --planted: plants the bugs that only they can show.
     #[arg(long)]
     kafka: bool,
@@ -138,6 +141,7 @@ impl Options {
         let plan = self.kind().1(seed, self.brokers, length);
         let plan = if self.groups { plan.with_groups() } else { plan };
         let plan = if self.queues { plan.with_queues() } else { plan };
+        let plan = if self.transactions { plan.with_transactions() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -159,7 +163,9 @@ impl Options {
                 let kafka = if self.kafka { coverage::KAFKA } else { &[] };
                 let security = if self.secure { coverage::SECURITY } else { &[] };
                 let minimum = coverage::minimum(self.brokers, self.decay);
-                [&minimum, groups, queues, kafka, security].concat()
+                let transactions =
+                    if self.transactions && !self.decay { coverage::TRANSACTIONS } else { &[] };
+                [&minimum, groups, queues, kafka, security, transactions].concat()
             }
         }
     }
@@ -246,6 +252,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::SHARE_GROUPS,
         Bug::ACCESS,
         Bug::GROWTH,
+        Bug::TRANSACTIONS,
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
         Bug::LEADERS,
@@ -386,6 +393,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         lines.iter().skip(lines.len().saturating_sub(40)).for_each(|line| println!("{line}"));
         let kind = [
             options.kind().0,
+            if options.transactions { " --transactions" } else { "" },
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
             if options.kafka { " --kafka" } else { "" },
@@ -413,11 +421,24 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
+/// The others need a rare order of events, which their named scenarios arrange.
+const TRANSACTION_BUGS: &[Bug] = &[
+    Bug::NoConnectionFence,
+    Bug::AppendBeforeJoin,
+    Bug::StableOffsetTooHigh,
+    Bug::RangesMissingInCheckpoint,
+    Bug::AbortedRecordSupersedes,
+    Bug::CompactionBeyondStableOffset,
+    Bug::ThinningDropsAttributes,
+    Bug::MarkerDeliveredAsJob,
+];
+
 fn planted(options: &Options) -> ExitCode {
     const STARTS: [u64; 5] = [1, 10_001, 20_001, 30_001, 40_001];
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
+        _ if options.transactions => TRANSACTION_BUGS,
         _ if options.growth => Bug::GROWTH,
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,

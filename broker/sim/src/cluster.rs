@@ -18,7 +18,7 @@ use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
 
 use super::kafka::endpoint;
-use super::scene::{Client, Dial, Frame, World, topic_create};
+use super::scene::{Client, Dial, Frame, World, frame, topic_create};
 use super::wiretap::Wiretap;
 
 /// Brokers are named by their place here: broker 0 has the number 1.
@@ -29,10 +29,15 @@ pub struct Cluster {
     cuts: BTreeSet<(usize, usize)>,
     /// Frames that went from one broker to another, greetings excepted, in order.
     pub said: Vec<Said>,
+    /// Selects the frames that go to `withheld` instead of their receiver.
+    filter: Option<Filter>,
+    withheld: Vec<Said>,
     /// Timers fire this much later, together with all that are due by then. That saves a large cluster most of its rounds.
     pub timer_slack: Nanos,
     config: Rc<dyn Fn(&mut ShardConfig)>,
 }
+
+type Filter = Box<dyn Fn(&Said) -> bool>;
 
 pub struct Member {
     pub world: World,
@@ -127,6 +132,8 @@ impl Cluster {
             wires: Vec::new(),
             cuts: BTreeSet::new(),
             said: Vec::new(),
+            filter: None,
+            withheld: Vec::new(),
             timer_slack: Nanos(0),
             config,
         };
@@ -242,6 +249,28 @@ impl Cluster {
         self.run();
     }
 
+    /// From now on, the frames between brokers that `filter` selects do not arrive. Replaces an earlier filter.
+    pub fn withhold(&mut self, filter: impl Fn(&Said) -> bool + 'static) {
+        self.filter = Some(Box::new(filter));
+    }
+
+    /// Ends [`Self::withhold`], and returns the frames that have not arrived, in order.
+    pub fn stop_withholding(&mut self) -> Vec<Said> {
+        self.filter = None;
+        std::mem::take(&mut self.withheld)
+    }
+
+    /// Delivers a frame late, again, or changed. Its sender must have a connection to shard 0 of its receiver.
+    pub fn deliver(&mut self, said: &Said) {
+        let is_way = |wire: &&Wire| {
+            (wire.dialed.broker, wire.accepted.broker, wire.accepted.client.shard)
+                == (said.from, said.to, 0)
+        };
+        let client = self.wires.iter().find(is_way).expect("a connection").accepted.client;
+        self.world(said.to).queue(client, &frame(said.kind, 0, &said.control, &said.payload));
+        self.run();
+    }
+
     /// Ends all connections between two brokers. Bytes in flight are lost.
     pub fn reset(&mut self, a: usize, b: usize) {
         for wire in self.take_wires(|wire| wire.is_between(a, b)) {
@@ -337,7 +366,7 @@ impl Cluster {
         }
     }
 
-    fn now(&self) -> Monotonic {
+    pub fn now(&self) -> Monotonic {
         let clocks = self.brokers.iter().map(|member| member.world.now.monotonic);
         clocks.max().unwrap_or_default()
     }
@@ -390,7 +419,7 @@ impl Cluster {
             let up = self.take_from(dialed);
             if !up.is_empty() {
                 has_moved = true;
-                self.overhear(at, &up);
+                let up = self.overhear(at, &up);
                 if self.is_open(accepted) {
                     self.world(accepted.broker).queue(accepted.client, &up);
                 }
@@ -415,22 +444,31 @@ impl Cluster {
         }
     }
 
-    fn overhear(&mut self, at: usize, bytes: &[u8]) {
-        let wire = &mut self.wires[at];
+    /// Records the frames that these bytes complete, and returns the bytes that go on to the receiver.
+    fn overhear(&mut self, at: usize, bytes: &[u8]) -> Vec<u8> {
+        let (wire, mut passed) = (&mut self.wires[at], Vec::new());
         wire.tap.feed(bytes);
         while let Some((header, frame)) = wire.tap.frame() {
             if header.kind == FrameKind::PeerHello {
+                passed.extend_from_slice(frame);
                 continue;
             }
-            self.said.push(Said {
+            let said = Said {
                 from: wire.dialed.broker,
                 to: wire.accepted.broker,
                 kind: header.kind,
                 control: header.control(frame).expect("intact").to_vec(),
                 payload: header.payload(frame).expect("whole").to_vec(),
-            });
+            };
+            if self.filter.as_ref().is_some_and(|filter| filter(&said)) {
+                self.withheld.push(said);
+            } else {
+                passed.extend_from_slice(frame);
+                self.said.push(said);
+            }
         }
         assert!(!wire.tap.is_lost(), "a broker sent bytes that are no frames");
+        if self.filter.is_some() { passed } else { bytes.to_vec() }
     }
 
     /// Where one side has closed, the other hears of it.

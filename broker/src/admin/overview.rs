@@ -3,6 +3,7 @@
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_driver::monitor::Results;
 use corelog_health::Change;
+use corelog_protocol::message::TRANSACTIONS_TOPIC;
 use corelog_protocol::message::{Finding, GROUPS_TOPIC};
 use corelog_replica::Traffic;
 use serde_json::{Value, json};
@@ -35,7 +36,7 @@ pub fn health(results: &Results) -> Value {
         "findings": health.findings.iter().map(finding).collect::<Value>(),
         "changes": changes.collect::<Value>(),
         "brokers": evaluator.brokers.len(), "reachable": reports.len(), "rates": rates(sum),
-        "topics": view.state().topics().size() - [GROUPS_TOPIC, AUDIT_TOPIC].iter().filter_map(|name| view.topic(name)).count(),
+        "topics": view.state().topics().size() - [GROUPS_TOPIC, TRANSACTIONS_TOPIC, AUDIT_TOPIC].iter().filter_map(|name| view.topic(name)).count(),
     })
 }
 

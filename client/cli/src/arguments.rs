@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use corelog::{CleanupPolicy, Compression, Durability, PARTITIONS_PER_TOPIC_MAX, TopicConfig};
+use corelog::{
+    CleanupPolicy, Compression, Durability, Isolation, PARTITIONS_PER_TOPIC_MAX, TopicConfig,
+};
 
 use crate::place::Place;
 use crate::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
@@ -63,6 +65,11 @@ pub enum Command {
     Queue {
         #[command(subcommand)]
         command: crate::queue::QueueCommand,
+    },
+    /// List, describe and abort transactions.
+    Transaction {
+        #[command(subcommand)]
+        command: crate::transaction::TransactionCommand,
     },
     Status(Status),
     Top(crate::top::Top),
@@ -134,6 +141,10 @@ pub enum TopicCommand {
         /// Set a config under Kafka's name, as in max.message.bytes=2000000. May be repeated.
         #[arg(long = "config", value_name = "NAME=VALUE", value_parser = topic_config)]
         configs: Vec<TopicConfig>,
+        /// Put each partition into the lane of this topic's partition with the same number, so that one atomic write can reach both.
+        /// If that topic has fewer partitions, their lanes repeat.
+        #[arg(long, value_name = "TOPIC")]
+        beside: Option<String>,
         /// Succeed if the topic exists already, whatever its settings.
         #[arg(long)]
         if_missing: bool,
@@ -488,6 +499,15 @@ pub struct Consume {
     /// Fields to print before the value, separated by tabs, with --format plain.
     #[arg(long, value_delimiter = ',', value_name = "FIELDS")]
     pub with: Vec<Field>,
+    /// Also print the records of open and aborted transactions. Without it, a partition ends at its oldest open transaction.
+    #[arg(long)]
+    pub uncommitted: bool,
+}
+
+impl Consume {
+    pub fn isolation(&self) -> Isolation {
+        if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+    }
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

@@ -31,7 +31,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;
-    let config = ConsumerConfig { rack: command.rack.clone(), ..ConsumerConfig::default() };
+    let (rack, isolation) = (command.rack.clone(), command.isolation());
+    let config = ConsumerConfig { rack, isolation, ..ConsumerConfig::default() };
     let mut consumer = client.consumer_with(config);
     read(&mut consumer, command, spans.open());
     let printer = Printer::new(output.json, command);

@@ -20,6 +20,7 @@ mod space;
 mod status;
 mod top;
 mod topic;
+mod transaction;
 mod units;
 mod why_slow;
 
@@ -79,6 +80,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
             .map_err(|failure| failure.needing(Operation::Read))?,
         Command::Group { command } => group::run(&context, &mut output, command)?,
         Command::Queue { command } => queue::run(&context, &mut output, command)?,
+        Command::Transaction { command } => transaction::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
         Command::Top(command) => top::run(&context, &mut output, &command)?,
         Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,

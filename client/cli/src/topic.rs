@@ -22,7 +22,8 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 
 pub fn run(context: &Context, output: &mut Output, command: TopicCommand) -> Result<(), Failure> {
     match command {
-        TopicCommand::Create { topic, partitions, retention, configs, if_missing } => {
+        TopicCommand::Create { topic, partitions, retention, mut configs, beside, if_missing } => {
+            configs.extend(beside.as_deref().map(corelog::transaction::beside));
             let settings = new_settings(partitions, &retention)?;
             create(context, output, &topic, settings, &configs, if_missing)
         }

@@ -3,13 +3,16 @@
 //!
 //! Compressed batches stay compressed until they are taken. So batches that are fetched ahead use exactly the budgeted
 //! memory.
+//!
+//! Markers of transactions, and aborted batches when reading committed, are *hidden*: only their offsets are passed on.
 
+use super::Isolation;
 use super::assignment::AssignmentId;
 use crate::Error;
-use corelog_protocol::batch::{BatchView, Compression, Headers, Record};
+use corelog_protocol::batch::{BatchHeader, BatchView, Compression, Headers, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, entry_bytes};
-use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::FetchedPartition;
 use std::fmt;
 use std::ops::Range;
@@ -18,6 +21,8 @@ use std::sync::Arc;
 /// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
 ///
 /// After compaction some offsets of a batch have no record, or none has. Reading continues at `end_offset` all the same.
+/// The offsets of transaction markers and of aborted records have no record either. They extend the batch in front of
+/// them, or form a batch without records.
 #[derive(Clone)]
 pub struct FetchedBatch {
     /// The assignment that fetched the batch.
@@ -81,10 +86,20 @@ impl FetchedBatch {
         }
     }
 
-    /// The uncompressed batch, as the producer built it.
+    /// The uncompressed batch, as the producer built it. Empty if the batch stands only for markers and aborted records.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.buffer.get(self.range.clone()).unwrap_or_default()
+    }
+
+    /// Whether the batch stands only for markers and aborted records.
+    pub(super) fn is_hidden(&self) -> bool {
+        self.range.is_empty()
+    }
+
+    /// Drops the records and the share in the buffer, and keeps the offsets.
+    fn hide(self) -> Self {
+        Self { buffer: Arc::default(), range: 0..0, is_packed: false, ..self }
     }
 
     /// Bytes counted in the consumer's fetch budget.
@@ -113,7 +128,9 @@ impl FetchedBatch {
         let is_dense = header.record_count == header.offsets;
         // Only the engine's counters see a batch that is still compressed. An upper bound is enough for them.
         if is_dense || self.first_offset == self.base_offset || self.is_packed {
-            return u64::from(header.record_count).min(self.end_offset.0 - self.first_offset.0);
+            let skipped = self.first_offset.0.saturating_sub(self.base_offset.0);
+            let offsets = u64::from(header.offsets).saturating_sub(skipped);
+            return u64::from(header.record_count).min(offsets);
         }
         self.records().count() as u64
     }
@@ -157,11 +174,24 @@ impl fmt::Debug for FetchedBatch {
     }
 }
 
+/// Whether a consumer must not see the records of the batch at `base`.
+fn must_hide(
+    header: &BatchHeader,
+    base: Offset,
+    fetched: &FetchedPartition,
+    isolation: Isolation,
+) -> bool {
+    let may_be_aborted = isolation == Isolation::ReadCommitted && header.flags.is_transactional();
+    header.flags.is_control()
+        || may_be_aborted
+            && fetched.aborted.iter().any(|range| range.contains(header.producer_id, base))
+}
+
 /// Validates the entries in `range` of the template's buffer. Passes the batches from offset `next` on to `keep`, and
 /// advances `next`. On an error, the valid batches before it have been passed on.
 pub(super) fn accept_entries(
     template: &mut FetchedBatch,
-    id: PartitionId,
+    isolation: Isolation,
     next: &mut Offset,
     fetched: &FetchedPartition,
     range: Range<usize>,
@@ -178,7 +208,7 @@ pub(super) fn accept_entries(
         if header.kind != EntryKind::Batch {
             return Err(corrupt("not a batch"));
         }
-        if header.partition != id {
+        if header.partition != fetched.partition {
             return Err(corrupt("of another partition"));
         }
         let body = at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + header.body_len as usize;
@@ -206,10 +236,10 @@ pub(super) fn accept_entries(
         if !follows {
             return Err(Error::NotDense { expected: *next, found: base });
         }
-        if after > fetched.committed_end {
+        if after > isolation.end(fetched.stable_end, fetched.committed_end) {
             return Err(corrupt("not committed"));
         }
-        keep(FetchedBatch {
+        let batch = FetchedBatch {
             first_offset: base.max(*next),
             base_offset: base,
             end_offset: after,
@@ -219,7 +249,9 @@ pub(super) fn accept_entries(
             is_packed: view.header().compression != Compression::None,
             range: body,
             ..template.clone()
-        });
+        };
+        let is_hidden = must_hide(view.header(), base, fetched, isolation);
+        keep(if is_hidden { batch.hide() } else { batch });
         *next = after;
         at = end;
         is_first = false;

@@ -158,6 +158,9 @@ impl Context {
     /// Queues a request on the connection to the right broker, or waits for metadata.
     fn enqueue_request<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
         let Some(request) = self.requests.pending.get_mut(&id) else { return };
+        if matches!(request.request, AdminRequest::Sleep) {
+            return;
+        }
         let Some(topic) = request.topic else {
             let connection = self.metadata_connection();
             self.connections[connection].control_requests.push_back(ControlRequest::Admin(id));
@@ -172,6 +175,10 @@ impl Context {
             let topic = Arc::clone(&self.topics[topic].name);
             return self.answer(id, Err(Error::UnknownPartition { topic, partition }), effects);
         }
+        if matches!(request.request, AdminRequest::Layout { .. }) {
+            let layout = self.layout(topic);
+            return self.answer(id, Ok(layout), effects);
+        }
         match self.topics.partition(topic, partition).and_then(|it| it.leader()) {
             Some(leader) => {
                 request.awaits_metadata = false;
@@ -179,6 +186,16 @@ impl Context {
             }
             None => self.describe_topic(topic),
         }
+    }
+
+    /// Returns the known layout of a topic. Old metadata is still used, and refreshed in the background.
+    fn layout(&mut self, topic: usize) -> AdminReply {
+        if self.topics[topic].is_stale(self.now, self.config.topic_nanos_max) {
+            self.describe_topic(topic);
+        }
+        let numbers = 0..self.topics[topic].partition_count;
+        let partitions = numbers.filter_map(|number| self.topics.partition(topic, number));
+        AdminReply::Layout(partitions.map(|partition| (partition.id, partition.lane)).collect())
     }
 
     /// Queues the requests that waited for this topic's metadata.
@@ -292,6 +309,10 @@ impl Context {
                 *request.partition_mut() = partition;
                 request.encode_with(&mut self.encoder, correlation, out);
             }
+            AdminRequest::Transaction { request, .. } => {
+                request.encode_with(&mut self.encoder, correlation, out)
+            }
+            AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
             AdminRequest::ChangeAccess(change) => change.encode(correlation, out),
             AdminRequest::DescribeAccess(describe) => describe.encode(correlation, out),
             AdminRequest::Session => {
@@ -344,6 +365,10 @@ impl Context {
                 None => self.connections.iter().any(ShardConnection::is_open),
             };
             let Some(pending) = self.requests.pending.get_mut(&id) else { continue };
+            if matches!(pending.request, AdminRequest::Sleep) {
+                self.answer(id, Ok(AdminReply::Done), effects);
+                continue;
+            }
             let is_of_member = pending.member.is_some();
             let may_be_done = was_sent && !pending.request.is_read_only();
             let error = match pending.refusal.take() {
@@ -503,6 +528,7 @@ impl<T> Engine<T> {
             return cx.answer(id, Err(error), effects);
         }
         pending.redirects = redirects.saturating_add(1);
+        pending.request.on_refused();
         pending.refusal = Some(refusal.clone());
         cx.retry_after(wait, Retry::Request(id));
         self.try_next_address(&refusal, effects);

@@ -1,7 +1,6 @@
 //! Assignments: the partitions of a consumer, their positions, and the steps until a partition can be fetched: metadata,
 //! then the offset of the position. `fetch.rs` does the fetching.
 
-use super::Effects;
 use super::accept::FetchedBatch;
 use super::consumer::{ConsumerId, Consumers};
 use super::context::{Context, Retry};
@@ -10,6 +9,7 @@ use super::redirects::Redirects;
 use super::request_table::ControlRequest;
 use super::time::Monotonic;
 use super::topics::{Partition, Topics};
+use super::{Effects, Isolation};
 use crate::{Error, Refusal};
 use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery};
@@ -25,7 +25,7 @@ pub struct AssignmentId(pub u64);
 pub enum Position {
     /// The oldest record kept.
     Beginning,
-    /// The end: only records that are committed from now on.
+    /// The end: only records that are committed from now on. For a consumer that reads committed, the last stable offset.
     End,
     /// This offset, which must be in the partition or its end.
     Offset(Offset),
@@ -50,13 +50,14 @@ impl Position {
     }
 
     /// The offset of this position, by the leader's answer.
-    pub(super) fn offset_in(self, answer: &OffsetsAnswer) -> Offset {
+    pub(super) fn offset_in(self, answer: &OffsetsAnswer, isolation: Isolation) -> Offset {
+        let end = isolation.end(answer.stable_end, answer.committed_end);
         match self {
             Self::Beginning => answer.log_start,
-            Self::End => answer.committed_end,
+            Self::End => end,
             Self::Offset(offset) => offset,
             Self::Time(_) | Self::AppendTime(_) | Self::HighestTimestamp => {
-                answer.offset_at.unwrap_or(answer.committed_end)
+                answer.offset_at.unwrap_or(end)
             }
         }
     }
@@ -138,7 +139,11 @@ impl Buffer {
 
     pub(super) fn push(&mut self, batch: FetchedBatch) {
         self.bytes += batch.bytes();
-        self.batches.push_back(batch);
+        match self.batches.back_mut() {
+            // Hidden batches use no budget, so they must not pile up. And a commit after the last record covers its marker.
+            Some(last) if batch.is_hidden() => last.end_offset = batch.end_offset,
+            _ => self.batches.push_back(batch),
+        }
         // An outage that the user has not seen yet is over.
         self.error.take_if(|error| matches!(error, Error::Unreachable(_)));
     }
@@ -294,6 +299,10 @@ impl Consumers {
         at.buffer.first_offset().or(next)
     }
 
+    pub(super) fn isolation(&self, id: AssignmentId) -> Option<Isolation> {
+        Some(self[self.assignments.get(&id)?.consumer].config.isolation)
+    }
+
     /// Starts to read from `position`: waits for metadata, or queries the offset, or fetches.
     pub(super) fn start<T>(
         &mut self,
@@ -376,6 +385,7 @@ impl Consumers {
         answer: Result<OffsetsAnswer, Refusal>,
         effects: &mut Effects<T>,
     ) {
+        let Some(isolation) = self.isolation(id) else { return };
         let Some(at) = self.assignments.get_mut(&id) else { return };
         let Stage::ResolvingOffset(position) = at.stage else { return };
         if at.generation != generation {
@@ -383,7 +393,7 @@ impl Consumers {
         }
         match answer {
             Ok(answer @ OffsetsAnswer { error: None, committed_end, .. }) => {
-                at.next_offset = position.offset_in(&answer);
+                at.next_offset = position.offset_in(&answer, isolation);
                 at.stage = Stage::Fetching;
                 at.leader.redirects.count = 0;
                 at.follower_fetch.on_leader_end(committed_end);

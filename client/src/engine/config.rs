@@ -4,7 +4,7 @@ use super::Credentials;
 use super::time::MILLIS;
 use crate::{Durability, Partitioner};
 use corelog_protocol::batch::Compression;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{Offset, ShardId};
 use std::net::{IpAddr, SocketAddr};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
@@ -142,6 +142,29 @@ pub struct ConsumerConfig {
     /// are fetched from it, even if it is a follower. Followers serve the same records, up to some hundred milliseconds
     /// later. Default none, like an empty name: partitions are fetched from their leaders.
     pub rack: Option<String>,
+    /// Whether records of open and aborted transactions are returned. Default: they are not.
+    pub isolation: Isolation,
+}
+
+/// Visibility of transactions to a consumer. Kafka calls this `isolation.level`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Isolation {
+    /// Skips aborted transactions. A partition ends at its last stable offset, in front of its oldest open transaction.
+    #[default]
+    ReadCommitted,
+    /// Returns all records up to the high watermark, also those of open and aborted transactions.
+    ReadUncommitted,
+}
+
+impl Isolation {
+    /// Returns the end of a partition for a consumer at this level.
+    #[must_use]
+    pub const fn end(self, stable_end: Offset, committed_end: Offset) -> Offset {
+        match self {
+            Self::ReadCommitted => stable_end,
+            Self::ReadUncommitted => committed_end,
+        }
+    }
 }
 
 /// Reaction of a consumer whose position is outside the partition's offsets: removed by retention, or beyond the end.
@@ -177,6 +200,7 @@ impl Default for ConsumerConfig {
             bytes_min: 1,
             out_of_range: OutOfRange::Error,
             rack: None,
+            isolation: Isolation::ReadCommitted,
         }
     }
 }

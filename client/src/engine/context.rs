@@ -43,6 +43,8 @@ pub(super) struct Context {
     pub requests: Requests,
     /// Encodes the requests of groups and queues, which are frequent.
     pub encoder: Encoder,
+    /// Smallest frame limit that a broker has announced, bytes.
+    pub peer_frame_bytes: usize,
 }
 
 /// A retry that is scheduled for a certain time.
@@ -77,6 +79,7 @@ impl Context {
             topics: Topics::default(),
             requests: Requests::default(),
             encoder: Encoder::new(),
+            peer_frame_bytes: super::produce::FRAME_BYTES_HARD,
         }
     }
 

@@ -280,6 +280,8 @@ impl<T> Engine<T> {
         at.rejection = None;
         self.context.on_address_answered(connection, address);
         self.producer.pool.limit_batches(hello.frame_bytes_max as usize);
+        self.context.peer_frame_bytes =
+            self.context.peer_frame_bytes.min(hello.frame_bytes_max as usize);
         tracing::debug!(shard = hello.shard.0, shards = hello.shards, "connected");
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::outcomes::means_stale_metadata;
 use super::request_table::{ControlRequest, Request};
 use super::time::{MILLIS, Monotonic};
 use super::wire::ProtocolViolation;
-use super::{Effects, OutOfRange};
+use super::{Effects, Isolation, OutOfRange};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
@@ -178,6 +178,7 @@ impl Consumers {
                 bytes_max: bytes_max as u32,
                 partitions,
                 any_replica,
+                read_committed: config.isolation == Isolation::ReadCommitted,
             };
             for item in &items {
                 if let Some(at) = self.assignments.get_mut(&item.assignment) {
@@ -346,7 +347,9 @@ impl Consumers {
         let outcome = self.accept_reply(cx, &fetch.items, frame, effects);
         // A broker fills its reply in the order of the request. So the partitions behind the last one with records come first now.
         let has_records = |item: &FetchItem| {
-            self.assignments.get(&item.assignment).is_some_and(|at| at.buffer.bytes > 0)
+            self.assignments
+                .get(&item.assignment)
+                .is_some_and(|at| at.buffer.first_offset().is_some())
         };
         let (served, rest) = fetch
             .items
@@ -411,12 +414,13 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) {
         let id = item.assignment;
+        let Some(isolation) = self.isolation(id) else { return };
         let Some(at) = self.assignments.get_mut(&id) else { return };
         let mut batch = FetchedBatch::empty(id, &at.name, at.partition, buffer);
         let is_follower = at.follower_fetch.is_active;
         let before = at.buffer.bytes;
         let accepted =
-            accept_entries(&mut batch, item.id, &mut at.next_offset, fetched, range, |batch| {
+            accept_entries(&mut batch, isolation, &mut at.next_offset, fetched, range, |batch| {
                 cx.counters.records_fetched += batch.record_count();
                 if is_follower {
                     cx.counters.records_of_followers += batch.record_count();
@@ -437,7 +441,7 @@ impl Consumers {
             (Err(error), _) => Some(error),
             (Ok(()), None) => {
                 if is_follower {
-                    self.check_follower(cx, id, fetched.committed_end, bytes);
+                    self.check_follower(cx, id, fetched.committed_end, fetched.bytes as usize);
                 }
                 None
             }
@@ -470,8 +474,9 @@ impl Consumers {
         fetched: &FetchedPartition,
     ) -> Option<Error> {
         let policy = self[self.assignments.get(&id)?.consumer].config.out_of_range;
+        let committed_end = self.isolation(id)?.end(fetched.stable_end, fetched.committed_end);
         let at = self.assignments.get_mut(&id)?;
-        let FetchedPartition { log_start, committed_end, .. } = *fetched;
+        let log_start = fetched.log_start;
         let offset = at.next_offset;
         let target = match policy {
             OutOfRange::Error => {

@@ -90,13 +90,15 @@ mod worker;
 pub use accept::{FetchedBatch, FetchedRecord};
 pub use admin::{AdminReply, AdminRequest, PartitionOffsets};
 pub use assignment::{AssignmentId, Position};
-pub use config::{Config, ConsumerConfig, OutOfRange, ProducerConfig};
+pub use config::{Config, ConsumerConfig, Isolation, OutOfRange, ProducerConfig};
 pub use consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::{ConsumerId, Fetched};
 pub use event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
+pub(crate) use group::{Claim, ClaimEnd};
 pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
 pub use login::{Credentials, Session, TokenSource};
 pub use objective::{ObjectiveReport, ObjectiveState};
+pub(crate) use produce::INVALID_DELAY;
 pub use time::{Monotonic, Now, Wall};
 pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
@@ -441,6 +443,18 @@ impl<T> Engine<T> {
         for request in self.context.requests.take_all() {
             effects.push(Effect::Answered { request, answer: Err(Error::Closed) });
         }
+    }
+
+    /// Settings of the producer.
+    #[must_use]
+    pub fn producer_config(&self) -> &ProducerConfig {
+        &self.context.config.producer
+    }
+
+    /// Size of the largest frame that all brokers so far accept, bytes.
+    #[must_use]
+    pub fn peer_frame_bytes(&self) -> usize {
+        self.context.peer_frame_bytes
     }
 
     /// Counters since the engine was created.

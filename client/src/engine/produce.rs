@@ -24,7 +24,7 @@ use corelog_protocol::produce::Produce;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-const INVALID_DELAY: &str =
+pub(crate) const INVALID_DELAY: &str =
     "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
 
 /// Hard limit of the protocol for a frame, whatever a broker announces.

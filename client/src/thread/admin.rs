@@ -14,6 +14,7 @@ use crate::group::{
     GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
 };
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
+use crate::transaction::{PartitionProducer, ProducerId, TransactionStatus};
 use crate::{
     ConfigChange, Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges,
     TopicConfig, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
@@ -125,6 +126,11 @@ impl Admin {
         purge_queue(topic: &str, queue: &str) -> u64;
         delete_queue(topic: &str, queue: &str) -> ();
         redrive(topic: &str, queue: &str, chosen: &DeadLetters) -> Redriven;
+        list_transactions(unfinished_only: bool) -> Vec<TransactionStatus>;
+        describe_transaction(id: &str) -> TransactionStatus;
+        abort_transaction(id: &str) -> bool;
+        partition_producers(topic: &str, partition: u32) -> Vec<PartitionProducer>;
+        abort_producer(topic: &str, partition: u32, producer: ProducerId) -> bool;
     }
 
     /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a

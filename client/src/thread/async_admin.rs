@@ -20,7 +20,7 @@ pub(super) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind")
 #[derive(Clone, Debug)]
 pub struct AsyncAdmin {
     pub(super) inner: Arc<Inner>,
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl AsyncAdmin {

@@ -227,7 +227,24 @@ impl Membership {
         self.act(|member| member.pause(topic, partition, false)).ok_or(Error::Closed)?
     }
 
-    fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
+    /// Continues each partition at its committed offset, so that the records of an aborted transaction are returned again.
+    ///
+    /// If the outcome of the last commit is unknown, the member joins its group again. It then gets its partitions with
+    /// the true offsets, once that transaction has ended.
+    pub fn rewind_to_committed(&self) {
+        self.act(|member| member.rewind_to_committed());
+    }
+
+    /// Another handle of the same member. It does not keep the member in its group.
+    pub(super) fn share(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), id: self.id }
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner) && self.id == other.id
+    }
+
+    pub(super) fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
         let mut step = self.inner.shared.step();
         let core = &mut *step.core;
         let result = core.engine.member(step.now, self.id, &mut core.effects, act);

@@ -274,6 +274,7 @@ mod tests {
             let bounds = PartitionOffsets {
                 log_start: Offset(2),
                 committed_end: Offset(9),
+                stable_end: Offset(9),
                 found: Offset(2),
                 age: None,
                 timestamp_ms: None,

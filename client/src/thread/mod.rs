@@ -33,6 +33,7 @@ mod standby;
 mod stream;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
+pub(crate) mod transaction;
 mod worker;
 
 pub use admin::{Admin, PlanProgress};
@@ -92,6 +93,7 @@ struct Inner {
     delivery_max: Duration,
     /// The client may be dropped on an async runtime, so another thread waits for its end.
     is_async: AtomicBool,
+    atomic_ids: transaction::AtomicIds,
 }
 
 /// Settings of a [`Client`]. Only the address has no default.
@@ -185,6 +187,10 @@ impl Client {
 const DROP_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Inner {
+    fn new(shared: Arc<Shared>, delivery_max: Duration) -> Self {
+        Self { shared, delivery_max, is_async: false.into(), atomic_ids: Default::default() }
+    }
+
     /// Sends lingering batches and waits until all records sent before are delivered or failed, at most until `until`.
     fn flush(&self, until: Option<Instant>) {
         if let Some(flushed) = self.begin_flush() {
@@ -222,7 +228,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         if *self.is_async.get_mut() {
             let shared = Arc::clone(&self.shared);
-            let blocking = Self { shared, delivery_max: self.delivery_max, is_async: false.into() };
+            let blocking = Self::new(shared, self.delivery_max);
             // If there is no thread to be had, the closure is dropped here, and the client ends as a blocking one.
             return drop(std::thread::Builder::new().spawn(move || drop(blocking)));
         }
@@ -479,6 +485,6 @@ impl Builder {
             shared.lock().engine.prefer_address(address);
         }
         io::IoThread::start(&shared, spin, io_core)?;
-        Ok(Client { inner: Arc::new(Inner { shared, delivery_max, is_async: false.into() }) })
+        Ok(Client { inner: Arc::new(Inner::new(shared, delivery_max)) })
     }
 }

@@ -19,6 +19,7 @@ pub struct ReadToEnd {
 impl Client {
     /// Returns the records that a topic has now, each partition in the order of its offsets. The iterator blocks, and ends
     /// after the last of them. It also finds the end of a compacted topic, whose last offsets may have no records.
+    /// It reads committed, so a partition ends in front of its oldest open transaction.
     ///
     /// ```no_run
     /// # let client = corelog::Builder::from_env().connect()?;
@@ -37,9 +38,9 @@ impl Client {
         let (admin, mut consumer, mut ends) = (self.admin(), self.consumer(), BTreeMap::new());
         for partition in 0..admin.describe_topic(topic)?.settings.partitions {
             let offsets = admin.offsets(topic, partition, Position::End)?;
-            if offsets.log_start < offsets.committed_end {
+            if offsets.log_start < offsets.stable_end {
                 consumer.assign(topic, partition, Position::Offset(offsets.log_start));
-                ends.insert(partition, offsets.committed_end);
+                ends.insert(partition, offsets.stable_end);
             }
         }
         Ok(ReadToEnd { consumer, ends, current: None })
@@ -57,7 +58,7 @@ impl Iterator for ReadToEnd {
             if self.ends.is_empty() {
                 return None;
             }
-            // A high watermark lies between two batches, so no record of the last batch is beyond the end.
+            // A last stable offset lies between two batches, so no record of the last batch is beyond the end.
             match self.consumer.poll(Duration::MAX).transpose()? {
                 Ok(batch) => {
                     if self.ends.get(&batch.partition).is_some_and(|end| batch.end_offset >= *end) {

@@ -118,7 +118,7 @@ impl AsyncAdmin {
         self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
             .await?;
         // Jobs that fail again during this call wait for the next one.
-        let end = self.offsets(&letters.topic, partition, Position::End).await?.committed_end;
+        let end = self.offsets(&letters.topic, partition, Position::End).await?.stable_end;
         let mut in_time = Offset(0)..end;
         for (bound, time_ms) in
             [(&mut in_time.start, chosen.since_ms), (&mut in_time.end, chosen.until_ms)]

@@ -81,6 +81,8 @@ struct Watching<'a> {
 struct Handle {
     inner: Arc<Inner>,
     id: ConsumerId,
+    topic: String,
+    queue: String,
 }
 
 /// Ends the worker's demand if a wait is canceled.
@@ -97,7 +99,12 @@ impl Client {
         let id = core.engine.add_worker(config.clone())?;
         core.notifications.consumers.insert(id, Arc::clone(&readable));
         Ok(QueueWorker {
-            handle: Arc::new(Handle { inner: Arc::clone(&self.inner), id }),
+            handle: Arc::new(Handle {
+                inner: Arc::clone(&self.inner),
+                id,
+                topic: config.topic.clone(),
+                queue: config.queue.clone(),
+            }),
             config,
             readable,
         })
@@ -326,6 +333,23 @@ impl Job {
     pub(super) fn leave_answer_to_runner(&mut self) -> Outstanding {
         let is_answered = Arc::clone(self.is_answered.insert(Arc::default()));
         Outstanding { handle: Arc::clone(self.handle()), receipt: self.receipt, is_answered }
+    }
+
+    /// Names of the job's topic and queue.
+    pub(super) fn topic_and_queue(&self) -> (&str, &str) {
+        (&self.handle().topic, &self.handle().queue)
+    }
+
+    /// Keeps a runner from answering the job, since a transaction has it now. Dropping the job releases it again.
+    pub(super) fn take_from_runner(&mut self) {
+        if let Some(is_answered) = self.is_answered.take() {
+            is_answered.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the job without an answer: its transaction decides about it.
+    pub(super) fn forget(mut self) {
+        self.disarm().act(|worker| worker.forget(self.receipt));
     }
 
     fn finish(mut self, ack: &Ack) -> Completion {

@@ -175,6 +175,8 @@ impl Peer {
                         committed_end: Offset(*end),
                         bytes: entries.len() as u32,
                         corrupt: None,
+                        aborted: Vec::new(),
+                        stable_end: Offset(*end),
                     });
                 }
                 let mut bytes = encoder.encode(&reply, correlation).to_vec();

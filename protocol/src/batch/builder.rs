@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
+use super::header::BatchFlags;
 use super::header::{
     BATCH_HEADER_BYTES, BatchHeader, Compression, RECORDS_PER_BATCH_MAX, is_producer_in_range,
 };
@@ -78,6 +79,11 @@ impl BatchBuilder {
         self.header.producer_id = id;
         self.header.producer_epoch = epoch;
         self.header.base_sequence = base_sequence;
+    }
+
+    /// Marks the batch as part of its producer's transaction. [`Self::clear`] undoes that.
+    pub fn set_transactional(&mut self) {
+        self.header.flags = BatchFlags::TRANSACTIONAL;
     }
 
     /// Adds a record. After an error the batch is unchanged.

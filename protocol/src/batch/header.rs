@@ -109,7 +109,7 @@ impl FromStr for Compression {
     }
 }
 
-/// The attribute bits of a batch above its codec. A producer may set none of them.
+/// The attribute bits of a batch above its codec. A producer may set only [`Self::TRANSACTIONAL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchFlags(u8);
 
@@ -123,12 +123,33 @@ impl BatchFlags {
     /// The batch holds a marker of the broker instead of a producer's records.
     pub const CONTROL: Self = Self(1 << 5);
 
+    pub(super) const MARKER: Self = Self(Self::TRANSACTIONAL.0 | Self::CONTROL.0);
+
     const KNOWN_BITS: u8 = Self::APPEND_TIME.0 | Self::TRANSACTIONAL.0 | Self::CONTROL.0;
 
     /// Whether [`Self::APPEND_TIME`] is set.
     #[inline]
     pub const fn has_append_time(self) -> bool {
         self.0 & Self::APPEND_TIME.0 != 0
+    }
+
+    /// Whether [`Self::TRANSACTIONAL`] is set. It is also set in markers.
+    #[must_use]
+    pub const fn is_transactional(self) -> bool {
+        self.0 & Self::TRANSACTIONAL.0 != 0
+    }
+
+    /// Whether [`Self::CONTROL`] is set.
+    #[must_use]
+    pub const fn is_control(self) -> bool {
+        self.0 & Self::CONTROL.0 != 0
+    }
+
+    /// Reads the flags of the batch that begins with `head`, without any check.
+    #[must_use]
+    #[inline]
+    pub fn of(head: &[u8]) -> Self {
+        Self(head.get(5).map_or(0, |attributes| attributes & Self::KNOWN_BITS))
     }
 
     /// The attribute field of a batch with these flags.
@@ -269,6 +290,10 @@ impl BatchHeader {
             ProducerId::NONE => {
                 matches!((producer_epoch, base_sequence), (0 | u16::MAX, 0 | u32::MAX))
             }
+            // A marker has no sequence.
+            id if header.flags.is_control() && base_sequence == u32::MAX => {
+                is_producer_in_range(id, producer_epoch, 0)
+            }
             id => is_producer_in_range(id, producer_epoch, base_sequence),
         };
         if !is_producer_valid {
@@ -299,10 +324,13 @@ impl BatchHeader {
         }
     }
 
-    /// Checks the rules for the header of a producer's batch: no flags, and a record for every offset.
+    /// Checks the rules for the header of a producer's batch: a record for every offset, and no flag but that of
+    /// a transaction, which needs a producer id.
     #[inline]
     pub fn check_produced(&self) -> Result<(), BatchError> {
-        if self.flags != BatchFlags::NONE {
+        let is_transactional =
+            || self.flags == BatchFlags::TRANSACTIONAL && self.producer_id != ProducerId::NONE;
+        if self.flags != BatchFlags::NONE && !is_transactional() {
             return Err(BatchError::Attributes {
                 attributes: self.flags.attributes(self.compression),
             });

@@ -20,6 +20,7 @@ mod builder;
 mod check;
 mod error;
 mod header;
+mod marker;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use header::{
     RECORD_BYTES_MIN, RECORDS_PER_BATCH_MAX, SEQUENCE_MAX, UnknownCompression, advance_sequence,
     highest_timestamp, set_append_time, set_max_timestamp, set_producer,
 };
+pub use marker::{MARKER_BYTES, TransactionOutcome};
 pub use record::{
     HEADER_NAME_BYTES_MAX, HEADERS_PER_RECORD_MAX, Header, Headers, NewRecord, Record,
     record_bytes_max,

@@ -513,6 +513,229 @@ impl<'a> FetchedPartition {
 
 }
 
+// struct AbortedRange, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct AbortedRange(pub [u8; 32]);
+impl Default for AbortedRange { 
+  fn default() -> Self { 
+    Self([0; 32])
+  }
+}
+impl ::core::fmt::Debug for AbortedRange {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("AbortedRange")
+      .field("producer", &self.producer())
+      .field("first", &self.first())
+      .field("last", &self.last())
+      .field("index", &self.index())
+      .field("reserved", &self.reserved())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for AbortedRange {}
+impl<'a> ::flatbuffers::Follow<'a> for AbortedRange {
+  type Inner = &'a AbortedRange;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a AbortedRange>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a AbortedRange {
+  type Inner = &'a AbortedRange;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<AbortedRange>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for AbortedRange {
+    type Output = AbortedRange;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const AbortedRange as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for AbortedRange {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> AbortedRange {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    producer: u64,
+    first: u64,
+    last: u64,
+    index: u32,
+    reserved: u32,
+  ) -> Self {
+    let mut s = Self([0; 32]);
+    s.set_producer(producer);
+    s.set_first(first);
+    s.set_last(last);
+    s.set_index(index);
+    s.set_reserved(reserved);
+    s
+  }
+
+  pub fn producer(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_producer(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn first(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_first(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn last(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[16..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_last(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[16..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn index(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[24..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_index(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[24..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn reserved(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[28..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_reserved(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[28..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
 // struct OffsetsQuery, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -1012,6 +1235,7 @@ impl<'a> Fetch<'a> {
   pub const VT_BYTES_MAX: ::flatbuffers::VOffsetT = 8;
   pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 10;
   pub const VT_ANY_REPLICA: ::flatbuffers::VOffsetT = 12;
+  pub const VT_READ_COMMITTED: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1027,6 +1251,7 @@ impl<'a> Fetch<'a> {
     builder.add_bytes_max(args.bytes_max);
     builder.add_bytes_min(args.bytes_min);
     builder.add_wait_max_ms(args.wait_max_ms);
+    builder.add_read_committed(args.read_committed);
     builder.add_any_replica(args.any_replica);
     builder.finish()
   }
@@ -1067,6 +1292,13 @@ impl<'a> Fetch<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(Fetch::VT_ANY_REPLICA, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn read_committed(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(Fetch::VT_READ_COMMITTED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Fetch<'_> {
@@ -1080,6 +1312,7 @@ impl ::flatbuffers::Verifiable for Fetch<'_> {
      .visit_field::<u32>("bytes_max", Self::VT_BYTES_MAX, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FetchPartition>>>("partitions", Self::VT_PARTITIONS, false)?
      .visit_field::<bool>("any_replica", Self::VT_ANY_REPLICA, false)?
+     .visit_field::<bool>("read_committed", Self::VT_READ_COMMITTED, false)?
      .finish();
     Ok(())
   }
@@ -1090,6 +1323,7 @@ pub struct FetchArgs<'a> {
     pub bytes_max: u32,
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, FetchPartition>>>,
     pub any_replica: bool,
+    pub read_committed: bool,
 }
 impl<'a> Default for FetchArgs<'a> {
   #[inline]
@@ -1100,6 +1334,7 @@ impl<'a> Default for FetchArgs<'a> {
       bytes_max: 0,
       partitions: None,
       any_replica: false,
+      read_committed: false,
     }
   }
 }
@@ -1130,6 +1365,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> FetchBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<bool>(Fetch::VT_ANY_REPLICA, any_replica, false);
   }
   #[inline]
+  pub fn add_read_committed(&mut self, read_committed: bool) {
+    self.fbb_.push_slot::<bool>(Fetch::VT_READ_COMMITTED, read_committed, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> FetchBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     FetchBuilder {
@@ -1152,6 +1391,7 @@ impl ::core::fmt::Debug for Fetch<'_> {
       ds.field("bytes_max", &self.bytes_max());
       ds.field("partitions", &self.partitions());
       ds.field("any_replica", &self.any_replica());
+      ds.field("read_committed", &self.read_committed());
       ds.finish()
   }
 }
@@ -1172,6 +1412,8 @@ impl<'a> ::flatbuffers::Follow<'a> for FetchReply<'a> {
 
 impl<'a> FetchReply<'a> {
   pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_STABLE_ENDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_ABORTED: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1183,6 +1425,8 @@ impl<'a> FetchReply<'a> {
     args: &'args FetchReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<FetchReply<'bldr>> {
     let mut builder = FetchReplyBuilder::new(_fbb);
+    if let Some(x) = args.aborted { builder.add_aborted(x); }
+    if let Some(x) = args.stable_ends { builder.add_stable_ends(x); }
     if let Some(x) = args.partitions { builder.add_partitions(x); }
     builder.finish()
   }
@@ -1195,6 +1439,20 @@ impl<'a> FetchReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, FetchedPartition>>>(FetchReply::VT_PARTITIONS, None)}
   }
+  #[inline]
+  pub fn stable_ends(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(FetchReply::VT_STABLE_ENDS, None)}
+  }
+  #[inline]
+  pub fn aborted(&self) -> Option<::flatbuffers::Vector<'a, AbortedRange>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, AbortedRange>>>(FetchReply::VT_ABORTED, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for FetchReply<'_> {
@@ -1204,18 +1462,24 @@ impl ::flatbuffers::Verifiable for FetchReply<'_> {
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FetchedPartition>>>("partitions", Self::VT_PARTITIONS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("stable_ends", Self::VT_STABLE_ENDS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, AbortedRange>>>("aborted", Self::VT_ABORTED, false)?
      .finish();
     Ok(())
   }
 }
 pub struct FetchReplyArgs<'a> {
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, FetchedPartition>>>,
+    pub stable_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub aborted: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, AbortedRange>>>,
 }
 impl<'a> Default for FetchReplyArgs<'a> {
   #[inline]
   fn default() -> Self {
     FetchReplyArgs {
       partitions: None,
+      stable_ends: None,
+      aborted: None,
     }
   }
 }
@@ -1228,6 +1492,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> FetchReplyBuilder<'a, 'b, A> 
   #[inline]
   pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , FetchedPartition>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(FetchReply::VT_PARTITIONS, partitions);
+  }
+  #[inline]
+  pub fn add_stable_ends(&mut self, stable_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(FetchReply::VT_STABLE_ENDS, stable_ends);
+  }
+  #[inline]
+  pub fn add_aborted(&mut self, aborted: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , AbortedRange>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(FetchReply::VT_ABORTED, aborted);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> FetchReplyBuilder<'a, 'b, A> {
@@ -1248,6 +1520,8 @@ impl ::core::fmt::Debug for FetchReply<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("FetchReply");
       ds.field("partitions", &self.partitions());
+      ds.field("stable_ends", &self.stable_ends());
+      ds.field("aborted", &self.aborted());
       ds.finish()
   }
 }
@@ -1364,6 +1638,7 @@ impl<'a> ::flatbuffers::Follow<'a> for OffsetsReply<'a> {
 
 impl<'a> OffsetsReply<'a> {
   pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_STABLE_ENDS: ::flatbuffers::VOffsetT = 6;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1375,6 +1650,7 @@ impl<'a> OffsetsReply<'a> {
     args: &'args OffsetsReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<OffsetsReply<'bldr>> {
     let mut builder = OffsetsReplyBuilder::new(_fbb);
+    if let Some(x) = args.stable_ends { builder.add_stable_ends(x); }
     if let Some(x) = args.partitions { builder.add_partitions(x); }
     builder.finish()
   }
@@ -1387,6 +1663,13 @@ impl<'a> OffsetsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, OffsetsAnswer>>>(OffsetsReply::VT_PARTITIONS, None)}
   }
+  #[inline]
+  pub fn stable_ends(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(OffsetsReply::VT_STABLE_ENDS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for OffsetsReply<'_> {
@@ -1396,18 +1679,21 @@ impl ::flatbuffers::Verifiable for OffsetsReply<'_> {
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OffsetsAnswer>>>("partitions", Self::VT_PARTITIONS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("stable_ends", Self::VT_STABLE_ENDS, false)?
      .finish();
     Ok(())
   }
 }
 pub struct OffsetsReplyArgs<'a> {
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, OffsetsAnswer>>>,
+    pub stable_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for OffsetsReplyArgs<'a> {
   #[inline]
   fn default() -> Self {
     OffsetsReplyArgs {
       partitions: None,
+      stable_ends: None,
     }
   }
 }
@@ -1420,6 +1706,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OffsetsReplyBuilder<'a, 'b, A
   #[inline]
   pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , OffsetsAnswer>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OffsetsReply::VT_PARTITIONS, partitions);
+  }
+  #[inline]
+  pub fn add_stable_ends(&mut self, stable_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OffsetsReply::VT_STABLE_ENDS, stable_ends);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OffsetsReplyBuilder<'a, 'b, A> {
@@ -1440,6 +1730,7 @@ impl ::core::fmt::Debug for OffsetsReply<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("OffsetsReply");
       ds.field("partitions", &self.partitions());
+      ds.field("stable_ends", &self.stable_ends());
       ds.finish()
   }
 }

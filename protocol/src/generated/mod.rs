@@ -48,3 +48,6 @@ pub(crate) mod status;
 #[rustfmt::skip]
 #[path = "topics_generated.rs"]
 pub(crate) mod topics;
+#[rustfmt::skip]
+#[path = "transactions_generated.rs"]
+pub(crate) mod transactions;

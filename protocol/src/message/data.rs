@@ -8,8 +8,10 @@ use super::{Message, TABLES_MAX, check, message, read_root, sealed};
 use crate::error_code::ErrorCode;
 use crate::frame::FrameKind;
 use crate::generated::data as wire;
+use crate::ids::ProducerId;
 use crate::ids::{Offset, PartitionId};
 use crate::malformed::MalformedError;
+use flatbuffers::Vector;
 
 /// Maximum number of partitions in one `Fetch` or `Offsets` request.
 pub const FETCH_PARTITIONS_MAX: usize = 1024;
@@ -28,6 +30,8 @@ pub struct Fetch {
     /// Whether followers may answer too, with the records that they know to be committed. Without this flag, followers
     /// answer [`NotLeader`](crate::ErrorCode::NotLeader). Brokers that do not know the flag do the same.
     pub any_replica: bool,
+    /// Whether reads end at the last stable offset, and the reply lists the aborted transactions among its batches.
+    pub read_committed: bool,
 }
 
 /// The request for one partition.
@@ -59,6 +63,7 @@ impl Fetch {
         self.bytes_min = table.bytes_min();
         self.bytes_max = table.bytes_max();
         self.any_replica = table.any_replica();
+        self.read_committed = table.read_committed();
         self.partitions.clear();
         self.partitions.extend(partitions.iter().map(|wanted| FetchPartition {
             partition: PartitionId(wanted.partition()),
@@ -80,6 +85,7 @@ impl sealed::Table for Fetch {
             bytes_max: self.bytes_max,
             partitions: Some(partitions),
             any_replica: self.any_replica,
+            read_committed: self.read_committed,
         };
         wire::Fetch::create(builder, &args).as_union_value()
     }
@@ -104,6 +110,10 @@ pub struct FetchedPartition {
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
+    /// Last stable offset: every transaction with a record below it has ended. At most the high watermark.
+    pub stable_end: Offset,
+    /// With [`Fetch::read_committed`]: the aborted transactions that have a batch among the entries.
+    pub aborted: Vec<AbortedRange>,
     /// Length of its entries in the payload, bytes. The first entry may start before the requested offset.
     pub bytes: u32,
     /// A corrupt range after the returned entries. With [`ErrorCode::RangeCorrupt`], it contains the requested offset.
@@ -111,12 +121,40 @@ pub struct FetchedPartition {
     pub corrupt: Option<Range<Offset>>,
 }
 
+/// The offsets of an aborted transaction in one partition. Batches of other producers may lie among them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AbortedRange {
+    /// The transaction's producer.
+    pub producer: ProducerId,
+    /// Offset of its first record.
+    pub first: Offset,
+    /// Offset of its marker.
+    pub last: Offset,
+}
+
+impl AbortedRange {
+    /// Whether the transactional batch of this producer at this offset is aborted.
+    #[must_use]
+    pub fn contains(&self, producer: ProducerId, offset: Offset) -> bool {
+        self.producer == producer && (self.first..=self.last).contains(&offset)
+    }
+}
+
 impl FetchedPartition {
     /// The result for a partition that was not read, and whose bounds are unknown.
     #[must_use]
     pub const fn refused(partition: PartitionId, code: ErrorCode) -> Self {
         let (log_start, committed_end) = (Offset(0), Offset(0));
-        Self { partition, error: Some(code), log_start, committed_end, bytes: 0, corrupt: None }
+        Self {
+            partition,
+            error: Some(code),
+            log_start,
+            committed_end,
+            stable_end: committed_end,
+            aborted: Vec::new(),
+            bytes: 0,
+            corrupt: None,
+        }
     }
 }
 
@@ -131,7 +169,24 @@ impl FetchReply {
         let table = read_root::<wire::FetchReply>(control, TABLES_MAX)?;
         let partitions = table.partitions().unwrap_or_default();
         check(partitions.len() <= FETCH_PARTITIONS_MAX, "fetch reply: too many partitions")?;
-        let partitions = partitions.iter().map(fetched_from_wire).collect::<Result<_, _>>()?;
+        let mut partitions: Vec<_> =
+            partitions.iter().map(fetched_from_wire).collect::<Result<_, _>>()?;
+        let ends =
+            partitions.iter_mut().map(|fetched| (fetched.log_start, &mut fetched.stable_end));
+        read_stable_ends(table.stable_ends(), ends)?;
+        let mut index = 0;
+        for range in table.aborted().iter().flatten() {
+            check(range.index() >= index && range.reserved() == 0, "fetch reply: aborted ranges")?;
+            index = range.index();
+            let fetched = partitions.get_mut(index as usize);
+            let fetched = fetched.ok_or(MalformedError::new("fetch reply: aborted ranges"))?;
+            let (first, last) = (Offset(range.first()), Offset(range.last()));
+            fetched.aborted.push(AbortedRange {
+                producer: ProducerId(range.producer()),
+                first,
+                last,
+            });
+        }
         let reply = Self { partitions };
         check(u32::try_from(reply.payload_bytes()).is_ok(), "fetch reply: bytes")?;
         Ok(reply)
@@ -151,6 +206,29 @@ impl FetchReply {
             (fetched, entries)
         }))
     }
+}
+
+/// Lowers the last stable offsets of a reply, which are at the high watermarks so far. Each comes with its log start.
+fn read_stable_ends<'a>(
+    list: Option<Vector<'_, u64>>,
+    ends: impl ExactSizeIterator<Item = (Offset, &'a mut Offset)>,
+) -> Result<(), MalformedError> {
+    let Some(list) = list else { return Ok(()) };
+    check(list.len() == ends.len(), "number of last stable offsets")?;
+    for (stable_end, (log_start, end)) in list.iter().map(Offset).zip(ends) {
+        check((log_start..=*end).contains(&stable_end), "bounds of a last stable offset")?;
+        *end = stable_end;
+    }
+    Ok(())
+}
+
+/// Writes the last stable offsets, unless they all equal their high watermark, which is the second of each pair.
+fn write_stable_ends<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    ends: impl ExactSizeIterator<Item = (Offset, Offset)> + DoubleEndedIterator + Clone,
+) -> Option<WIPOffset<Vector<'a, u64>>> {
+    let differ = ends.clone().any(|(stable_end, committed_end)| stable_end != committed_end);
+    differ.then(|| builder.create_vector_from_iter(ends.map(|(stable_end, _)| stable_end.0)))
 }
 
 fn fetched_from_wire(fetched: &wire::FetchedPartition) -> Result<FetchedPartition, MalformedError> {
@@ -173,6 +251,8 @@ fn fetched_from_wire(fetched: &wire::FetchedPartition) -> Result<FetchedPartitio
         error: ErrorCode::from_wire(fetched.error()),
         log_start: Offset(fetched.log_start()),
         committed_end: Offset(fetched.committed_end()),
+        stable_end: Offset(fetched.committed_end()),
+        aborted: Vec::new(),
         bytes: fetched.bytes(),
         corrupt,
     })
@@ -197,7 +277,17 @@ impl sealed::Table for FetchReply {
                 0,
             )
         }));
-        let args = wire::FetchReplyArgs { partitions: Some(partitions) };
+        let ends =
+            self.partitions.iter().map(|fetched| (fetched.stable_end, fetched.committed_end));
+        let stable_ends = write_stable_ends(builder, ends);
+        let mut aborted = Vec::new();
+        for (index, fetched) in (0..).zip(&self.partitions) {
+            aborted.extend(fetched.aborted.iter().map(|range| {
+                wire::AbortedRange::new(range.producer.0, range.first.0, range.last.0, index, 0)
+            }));
+        }
+        let aborted = (!aborted.is_empty()).then(|| builder.create_vector(&aborted));
+        let args = wire::FetchReplyArgs { partitions: Some(partitions), stable_ends, aborted };
         wire::FetchReply::create(builder, &args).as_union_value()
     }
 }
@@ -322,6 +412,8 @@ pub struct OffsetsAnswer {
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
+    /// Last stable offset: every transaction with a record below it has ended. At most the high watermark.
+    pub stable_end: Offset,
     /// The offset that the search has found. `None`: no search was requested, or no record matches.
     pub offset_at: Option<Offset>,
     /// After a search by append time: time since the append of the record at `offset_at`, by the leader's clock. `None`
@@ -337,7 +429,7 @@ impl OffsetsReply {
         let table = read_root::<wire::OffsetsReply>(control, TABLES_MAX)?;
         let partitions = table.partitions().unwrap_or_default();
         check(partitions.len() <= FETCH_PARTITIONS_MAX, "offsets reply: too many partitions")?;
-        let partitions = partitions
+        let mut partitions: Vec<_> = partitions
             .iter()
             .map(|answer| {
                 let offset_at = match answer.flags() {
@@ -360,12 +452,15 @@ impl OffsetsReply {
                     error: ErrorCode::from_wire(answer.error()),
                     log_start: Offset(answer.log_start()),
                     committed_end: Offset(answer.committed_end()),
+                    stable_end: Offset(answer.committed_end()),
                     offset_at,
                     age_ms,
                     timestamp,
                 })
             })
             .collect::<Result<_, _>>()?;
+        let ends = partitions.iter_mut().map(|answer| (answer.log_start, &mut answer.stable_end));
+        read_stable_ends(table.stable_ends(), ends)?;
         Ok(Self { partitions })
     }
 }
@@ -389,7 +484,9 @@ impl sealed::Table for OffsetsReply {
                 flags,
             )
         }));
-        let args = wire::OffsetsReplyArgs { partitions: Some(partitions) };
+        let ends = self.partitions.iter().map(|answer| (answer.stable_end, answer.committed_end));
+        let stable_ends = write_stable_ends(builder, ends);
+        let args = wire::OffsetsReplyArgs { partitions: Some(partitions), stable_ends };
         wire::OffsetsReply::create(builder, &args).as_union_value()
     }
 }

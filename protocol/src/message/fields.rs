@@ -2,9 +2,11 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
+use super::TransactionState;
 use super::{
     AckAction, Assigner, EditAction, GroupState, LeaseEnd, PendingState, Severity, SlowOutcome,
 };
+use crate::ids::ProducerId;
 use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ShardId};
 use crate::malformed::MalformedError;
 
@@ -53,12 +55,15 @@ fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
 
 field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
 field!([] i32, i32, i32, |value| Ok(value), |own, _| *own);
+field!([] u16, u16, u16, |value| Ok(value), |own, _| *own);
 field!([] u32, u32, u32, |value| Ok(value), |own, _| *own);
 field!([] i64, i64, i64, |value| Ok(value), |own, _| *own);
 field!([] u64, u64, u64, |value| Ok(value), |own, _| *own);
 field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
+field!([] ProducerId, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
+field!([] TransactionState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] BrokerId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Severity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);

@@ -27,6 +27,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 
 use std::fmt;
 
@@ -43,8 +44,8 @@ pub use cluster::{
 };
 pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
 pub use data::{
-    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition, OffsetSearch,
-    Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,
+    AbortedRange, FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
+    OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
 pub use groups::*;
 pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};
@@ -64,6 +65,7 @@ pub use topics::{
     TopicDescribe, TopicDescribeReply, TopicInfo, TopicList, TopicListReply, TopicNameError,
     TopicSettings, TopicSummary, check_topic_name,
 };
+pub use transactions::*;
 
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use crate::layout::pad8;
@@ -77,6 +79,12 @@ const DEPTH_MAX: usize = 8;
 
 /// Maximum number of tables in a message without a list of tables.
 const TABLES_MAX: usize = 64;
+
+/// Whether this topic stores the state of coordinators. Only brokers write to it, and Kafka's clients do not see it.
+#[must_use]
+pub fn is_state_topic(name: &str) -> bool {
+    name == GROUPS_TOPIC || name == TRANSACTIONS_TOPIC
+}
 
 pub(crate) mod sealed {
     use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};

@@ -276,6 +276,11 @@ pub enum FailedPrecondition {
         "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
     )]
     BrokerTooOld { broker: BrokerId, version: u64 },
+    /// A topic that was created under release 0.2.0 has the name that transactions need.
+    #[error(
+        "the brokers need the name of your topic __transactions: go back to release 0.2.0, copy its records to another topic, and delete it"
+    )]
+    ReservedTopicExists,
 }
 
 impl FailedPrecondition {
@@ -326,6 +331,7 @@ impl FailedPrecondition {
             Self::BrokerTooOld { broker, version } => (29, 0, broker.0, version),
             Self::OnlyCopyDamaged { lane, broker } => (30, lane.0, broker.0, 0),
             Self::ReplicaDamaged { lane, broker } => (31, lane.0, broker.0, 0),
+            Self::ReservedTopicExists => (32, 0, 0, 0),
         }
     }
 
@@ -373,6 +379,7 @@ impl FailedPrecondition {
             29 => Self::BrokerTooOld { broker, version: entries },
             30 => Self::OnlyCopyDamaged { lane, broker },
             31 => Self::ReplicaDamaged { lane, broker },
+            32 => Self::ReservedTopicExists,
             _ => return Err(MalformedError::new("operate: no such obstacle")),
         };
         check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;

@@ -9,8 +9,7 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{
-    GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, TABLES_MAX, check, check_topic_name, message,
-    read_root_within, sealed,
+    GROUP_NAME_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed,
 };
 use crate::batch::{Header, Record};
 use crate::frame::FrameKind;
@@ -197,7 +196,7 @@ tables! {
         (1..=100_000).contains(&it.leases_max) => "queue: the limit of leases is from 1 to 100,000",
         it.backoff_ms <= it.backoff_ms_max => "queue: the backoff is above its maximum",
         ["", HIDDEN_TOPIC].contains(&&*it.dead_letter_topic) || check_topic_name(&it.dead_letter_topic).is_ok() => "queue: invalid name of the dead-letter topic",
-        it.dead_letter_topic != GROUPS_TOPIC => "queue: the dead-letter topic is internal",
+        !super::is_state_topic(&it.dead_letter_topic) => "queue: the dead-letter topic is internal",
         it.window_bytes >= 1 << 10 => "queue: the window has less than 1 KiB",
     };
 

@@ -115,6 +115,7 @@ fn support_bounds() -> Fetch {
         bytes_max: u32::MAX,
         partitions: Vec::new(),
         any_replica: true,
+        read_committed: false,
     }
 }
 
@@ -159,6 +160,8 @@ fn contradicting_fields_are_malformed() {
         committed_end: Offset(1),
         bytes: 0,
         corrupt: None,
+        aborted: Vec::new(),
+        stable_end: Offset(1),
     };
     let decodes = |fetched: &FetchedPartition| {
         let reply = FetchReply { partitions: vec![fetched.clone()] };

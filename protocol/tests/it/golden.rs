@@ -131,6 +131,8 @@ fn preamble_batch_and_entry_header_match_their_golden_bytes() {
     let bytes = golden("entry_header", &support::entry_header().encode());
     assert_eq!(EntryHeader::decode(&bytes).unwrap(), support::entry_header());
 
+    golden("marker", &support::marker());
+
     let bytes = golden("batch", &support::batch());
     let view = BatchView::parse(&bytes).unwrap();
     let records: Vec<_> = view.records().map(Result::unwrap).collect();
@@ -164,8 +166,16 @@ fn controls_decode_at_every_alignment() {
 
 #[test]
 fn every_golden_file_belongs_to_a_test() {
-    let mut expected: BTreeSet<_> =
-        ["preamble", "entry_header", "batch", "produce", "produce_ack", "produce_ack_bare"].into();
+    let mut expected: BTreeSet<_> = [
+        "preamble",
+        "entry_header",
+        "batch",
+        "marker",
+        "produce",
+        "produce_ack",
+        "produce_ack_bare",
+    ]
+    .into();
     expected.extend(["peer_hello", "peer_hello_reply"]);
     macro_rules! add {
         ($message:ident: $($sample:ident),+) => {$(

@@ -10,6 +10,7 @@ mod cluster;
 mod groups;
 mod login;
 mod queues;
+mod transactions;
 
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use access::*;
@@ -18,6 +19,7 @@ pub use cluster::*;
 pub use groups::*;
 pub use login::*;
 pub use queues::*;
+pub use transactions::*;
 
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -210,6 +212,7 @@ pub fn fetch() -> Fetch {
             FetchPartition { partition: PartitionId(8), offset: Offset(0), bytes_max: 65_536 },
         ],
         any_replica: false,
+        read_committed: false,
     }
 }
 
@@ -225,6 +228,8 @@ pub fn fetch_reply() -> FetchReply {
                 error: None,
                 log_start: Offset(10),
                 committed_end: Offset(52),
+                stable_end: Offset(52),
+                aborted: Vec::new(),
                 bytes: 128,
                 corrupt: Some(Offset(44)..Offset(46)),
             },
@@ -233,6 +238,8 @@ pub fn fetch_reply() -> FetchReply {
                 error: Some(ErrorCode::UnknownPartition),
                 log_start: Offset(0),
                 committed_end: Offset(0),
+                stable_end: Offset(0),
+                aborted: Vec::new(),
                 bytes: 0,
                 corrupt: None,
             },
@@ -276,6 +283,7 @@ pub fn offsets_reply() -> OffsetsReply {
                 error: None,
                 log_start: Offset(10),
                 committed_end: Offset(52),
+                stable_end: Offset(52),
                 offset_at: None,
                 age_ms: None,
                 timestamp: None,
@@ -285,6 +293,7 @@ pub fn offsets_reply() -> OffsetsReply {
                 error: Some(ErrorCode::Recovering),
                 log_start: Offset(0),
                 committed_end: Offset(9),
+                stable_end: Offset(9),
                 offset_at: Some(Offset(0)),
                 age_ms: Some(1_500),
                 timestamp: None,
@@ -550,10 +559,10 @@ macro_rules! for_each_message {
         $call!(AuthResponse: auth_response);
         $call!(Reauthenticate: reauthenticate);
         $call!(ErrorReply: error, error_bare, error_denied);
-        $call!(Fetch: fetch, fetch_any_replica);
-        $call!(FetchReply: fetch_reply);
+        $call!(Fetch: fetch, fetch_any_replica, fetch_read_committed);
+        $call!(FetchReply: fetch_reply, fetch_reply_with_aborted);
         $call!(Offsets: offsets, offsets_by_timestamp);
-        $call!(OffsetsReply: offsets_reply, offsets_reply_with_timestamp);
+        $call!(OffsetsReply: offsets_reply, offsets_reply_with_timestamp, offsets_reply_with_stable_end);
         $call!(TopicCreate: topic_create, topic_create_compacted, topic_create_configs);
         $call!(TopicCreateReply: topic_create_reply);
         $call!(TopicList: topic_list);
@@ -599,6 +608,15 @@ macro_rules! for_each_message {
         $call!(QueueEdit: queue_edit);
         $call!(QueueDescribe: queue_describe);
         $call!(QueueDescribeReply: queue_describe_reply);
+        $call!(TransactionInit: transaction_init, transaction_init_again);
+        $call!(TransactionEnd: transaction_end);
+        $call!(TransactionAbort: transaction_abort);
+        $call!(TransactionChanged: transaction_changed);
+        $call!(TransactionWrite: transaction_write, transaction_write_atomic);
+        $call!(TransactionList: transaction_list);
+        $call!(TransactionListReply: transaction_list_reply);
+        $call!(TransactionProducers: transaction_producers);
+        $call!(TransactionProducersReply: transaction_producers_reply);
         $call!(ClusterStatus: cluster_status, cluster_status_page);
         $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files);
         $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes, operate_set_replicas, operate_move_replica, operate_erase, operate_set_copy_rate, operate_upgrade);

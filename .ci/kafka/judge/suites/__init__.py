@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, differential, go_tests, kafka_python, kills, librdkafka, shares, speed, streams, testssl
+from . import clients, commands, connect, copier, differential, flink, go_tests, kafka_python, kills, librdkafka, shares, speed, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -12,9 +12,14 @@ SUITES = {
     "kills": kills.suite,
     "shares": shares.suite,
     "streams": streams.suite,
+    "copier": copier.suite,
+    "flink": flink.suite,
     "connect": connect.suite,
     "librdkafka": librdkafka.suite,
     "sarama": go_tests.sarama,
     "testssl": testssl.suite,
     "speed": speed.suite,
 }
+
+# The suites that `--kill-every` is meant for.
+SUITES_WITH_KILLS = ["franz-go", "librdkafka", "copier", "streams", "flink"]

@@ -11,8 +11,8 @@ PARTITIONS = 4
 LINES = [f"key-{number % 97}\tvalue-{number}" for number in range(2000)]
 TEXT = "".join(f"{line}\n" for line in LINES)
 
-# The tests of kafka-python that take little time, and cover producing, groups, times and administration.
-SHORT_PYTHON_TESTS = "record_metadata|idempotent_producer$|commit_resume|offsets_for_time$|delete_(groups|records|topics)$|describe_configs"
+# The tests of kafka-python that take little time, and cover producing, groups, transactions, times and administration.
+SHORT_PYTHON_TESTS = "record_metadata|idempotent_producer$|commit_resume|offsets_for_time$|delete_(groups|records|topics)$|describe_configs|transactional_producer"
 
 
 def kcat(cluster, *arguments, stdin=""):
@@ -64,12 +64,37 @@ def test_kcat(trial, cluster):
         expect_lines(kcat(cluster, *in_group))
 
 
+def test_transactions(trial, cluster):
+    """kcat commits all records in one transaction, between two of kafkajs that are aborted."""
+    topic = "transactions"
+
+    def abort():
+        processes.run(["node", PROGRAMS / "abort.js", cluster.bootstrap, topic], env={"NODE_PATH": str(downloads.kafkajs())})
+
+    def read(isolation):
+        return kcat(cluster, "-C", "-t", topic, "-e", "-X", f"isolation.level={isolation}", "-X", "fetch.wait.max.ms=20", "-f", "%k\t%s\n")
+
+    with trial.test("kcat reads only committed transactions"):
+        cluster.create_topic(topic, PARTITIONS)
+        abort()
+        kcat(cluster, "-P", "-t", topic, "-K", "\t", "-X", "transactional.id=kcat", stdin=TEXT)
+        abort()
+        # The markers follow the answer to a commit.
+        processes.wait_until(lambda: read("read_committed").count("\n") >= len(LINES), 30, "the committed records are read")
+        expect_lines(read("read_committed"))
+        expect(read("read_uncommitted").count("aborted"), 2 * PARTITIONS, "number of aborted records")
+    if isinstance(cluster, Corelog):
+        with trial.test("corelog reads only committed transactions"):
+            expect_lines(cluster.native("consume", topic, "--with", "key"))
+
+
 @needs(downloads.kcat, downloads.kafkajs, downloads.kafka_python)
 def short(trial):
-    """kcat with all codecs, kafkajs in a group, and a part of kafka-python's tests"""
+    """kcat with all codecs, transactions, kafkajs in a group, and a part of kafka-python's tests"""
     trial.results.read_known("kafka-python")
     with trial.cluster(default_partitions=PARTITIONS) as cluster:
         test_kcat(trial, cluster)
+        test_transactions(trial, cluster)
         with trial.test("kafkajs with unordered timestamps, in a group"):
             processes.run(["node", PROGRAMS / "kafkajs.js", cluster.bootstrap], env={"NODE_PATH": str(downloads.kafkajs())})
         kafka_python.run_tests(trial, cluster, SHORT_PYTHON_TESTS)

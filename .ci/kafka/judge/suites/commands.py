@@ -118,9 +118,45 @@ def test_share_group(trial, commands):
     check("delete a group", "--delete --group workers", "was successful")
 
 
-@needs(downloads.kafka, downloads.kcat)
+def open_transaction(trial, cluster, name):
+    """Leaves a transaction with one record open in the topic "payments"."""
+    command = java.command("Transactions", cluster.bootstrap, "payments", name, "open", class_path=downloads.transactions())
+    producer = Process(command, trial.folder / f"{name}.log")
+    wait_until(lambda: "open" in producer.output().splitlines(), 120, f"the transaction of {name} is open")
+    producer.kill()
+
+
+def test_transactions(trial, commands, cluster):
+    def check(name, arguments, *patterns, **options):
+        commands.check(name, "TransactionsCommand", arguments, *patterns, **options)
+
+    partition = "--topic payments --partition 0"
+    cluster.create_topic("payments", 1)
+    kcat(cluster, "-P", "-t", "payments", "-X", "transactional.id=done", stdin="first\n")
+    for name in ["stuck", "forgotten"]:
+        open_transaction(trial, cluster, name)
+    kcat(cluster, "-P", "-t", "payments", stdin="last\n")
+
+    def read_committed():
+        return kcat(cluster, "-C", "-t", "payments", "-e", "-X", "isolation.level=read_committed").split()
+
+    with trial.test("an open transaction holds readers back"):
+        expect(read_committed(), ["first"], "committed records")
+    check("list transactions", "list", r"^done\s+\d+\s+\d+\s+CompleteCommit", r"^stuck\s+\d+\s+\d+\s+Ongoing", r"^forgotten\s.*Ongoing")
+    check("list transactions by pattern", "list --transactional-id-pattern st.* --duration-filter 0", "^stuck", absent="^done|^forgotten|Exception")
+    check("describe a transaction", "describe --transactional-id stuck", r"^\d+\s+stuck\s+\d+\s+0\s+Ongoing\s+600000\s+\d+\s+\d+\s+payments-0")
+    # The record and the marker of the first transaction have the offsets 0 and 1.
+    check("describe producers", f"describe-producers {partition}", *(rf"^\d+\s+0\s+-?\d+\s+0\s+\d+\s+{start}\s*$" for start in ["None", 2, 3]))
+    check("no transaction hangs", "find-hanging --topic payments --max-transaction-timeout 0", "^Topic", absent="^payments|Exception")
+    check("abort a transaction", f"abort {partition} --start-offset 2", absent=r"\S")
+    check("terminate a transaction", "forceTerminateTransaction --transactionalId forgotten", absent="Exception|ERROR")
+    with trial.test("readers go on behind the aborted transactions"):
+        wait_until(lambda: read_committed() == ["first", "last"], 30, "the last record is read")
+
+
+@needs(downloads.kafka, downloads.transactions, downloads.kcat)
 def suite(trial):
-    """Kafka's commands for topics, configs, offsets, log directories, deleting records, groups and share groups"""
+    """Kafka's commands for topics, configs, offsets, log directories, deleting records, groups, share groups and transactions"""
     with trial.cluster() as cluster:
         commands = Commands(trial, cluster)
         check = commands.check
@@ -131,5 +167,6 @@ def suite(trial):
         for protocol in ["classic", "consumer"]:
             test_group(trial, commands, protocol)
         test_share_group(trial, commands)
+        test_transactions(trial, commands, cluster)
         check("delete a topic", "TopicCommand", "--delete --topic orders")
         check("the topic is gone", "TopicCommand", "--list", absent="orders|Exception")

@@ -23,6 +23,7 @@ KAFKA_SETTINGS = {
     "group.consumer.assignment.interval.ms": 0,
     "group.consumer.assignor.offload.enable": False,
     "group.coordinator.append.linger.ms": 0,
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": 200,
 }
 
 

@@ -28,6 +28,8 @@ def output_of(test, output):
 def run_together(trial, program, tests, env, log_name, seconds):
     """Runs tests in one process. Returns those without a result: a panic or a timeout ends the whole process."""
     command = [program, "-test.v", "-test.parallel=4", f"-test.timeout={seconds}s", f"-test.run=^({'|'.join(tests)})$"]
+    if subtests := trial.results.omitted_subtests():
+        command.append(f"-test.skip={'|'.join(subtests)}")
     process = Process(command, trial.folder / f"{log_name}.log", env, trial.folder)
     process.wait(seconds + 120)
     output = process.output()
@@ -58,7 +60,7 @@ def franz_go(trial):
         }
         if trial.options.secure:
             # An ordinary user, since an admin passes every check without a rule.
-            login = cluster.add_user("judge", "--allow", "all:topic:*", "--allow", "all:group:*", "--allow", "all:cluster")
+            login = cluster.add_user("judge", "--allow", "all:topic:*", "--allow", "all:group:*", "--allow", "all:transactionalid:*", "--allow", "all:cluster")
             env |= {
                 "KGO_TEST_TLS": f"ca:{login.authority}",
                 "KGO_TEST_SCRAM": f"{login.user}:{login.password}",

@@ -29,12 +29,16 @@ def read_tests(source):
 
 
 def write_scripts(folder):
-    """Some tests call the scripts of Kafka's distribution."""
-    (folder / "bin").mkdir()
-    for name, tool in SCRIPTS.items():
-        script = folder / "bin" / name
-        script.write_text(f'#!/bin/sh\nexec {shlex.join(java.tool(tool))} "$@"\n')
+    """Some tests call the scripts of Kafka's distribution. One runs `make java`, and then a Java producer, which is already built."""
+    commands = {f"bin/{name}": java.tool(tool) for name, tool in SCRIPTS.items()}
+    # The test gives the name of the class as the first argument.
+    commands["java/run-class.sh"] = java.command("", class_path=f"{downloads.librdkafka().parent}:{downloads.kafka()}")[:-1]
+    for name, command in commands.items():
+        script = folder / name
+        script.parent.mkdir(exist_ok=True)
+        script.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         script.chmod(0o755)
+    (folder / "Makefile").write_text("java:\n")
 
 
 def run_test(trial, cluster, name, scenario, protocol):
@@ -49,8 +53,8 @@ def run_test(trial, cluster, name, scenario, protocol):
     }
     if part:
         env["SUBTESTS"] = f"do_test_{part}:"
-    # The quick mode would leave out nearly all parts of the share consumer's tests.
-    quick, not_local = [] if "share_consumer" in test else ["-Q"], "-L"
+    # The quick mode would leave out nearly all parts of the tests of share consumers and transactions.
+    quick, not_local = [] if re.search("share_consumer|txn|transactions", test) else ["-Q"], "-L"
     process = Process([downloads.librdkafka(), *quick, not_local, "-p1", "-s", scenario], trial.folder / f"{name}-{protocol}.log", env, trial.folder)
     process.wait(SECONDS_PER_TEST_MAX)
     output = re.sub(r"\x1b\[[0-9;]*m", "", process.output())
@@ -71,7 +75,7 @@ def uses_groups(source, test):
 @needs(downloads.librdkafka, downloads.kafka)
 def suite(trial):
     """librdkafka's tests; those with groups run once with each group protocol"""
-    source = downloads.librdkafka().parents[2] / "vendor" / "rdkafka-sys" / "librdkafka" / "tests"
+    source = downloads.librdkafka_source() / "tests"
     scenarios = read_tests(source)
     names = [f"{test}/classic" for test in scenarios] + [f"{test}/consumer" for test in scenarios if uses_groups(source, test)]
     runs = [name.split("/") for name in trial.results.select(names, trial.options.only)]

@@ -31,6 +31,8 @@ THROUGHPUT = Load(partitions=12, records=1_000_000, record_bytes=2000, warm_up_r
 MANY_PARTITIONS = Load(partitions=9000, records=500_000, record_bytes=1024, warm_up_rounds=2)
 SHARES = Load(partitions=4, records=2_000_000, record_bytes=100, warm_up_rounds=2)
 LATENCY = Load(partitions=1, records=40_000, record_bytes=100, warm_up_rounds=2)
+TRANSACTION_SECONDS = 5
+TRANSACTION_WARM_UP_ROUNDS = 2
 
 
 def run_tool(name, *arguments):
@@ -102,6 +104,10 @@ def measure(trial, name, load, run_round):
     shutil.rmtree(trial.folder / "data")
 
     print(f"{name}: {records} records of {load.record_bytes} bytes per round, {partitions} partitions")
+    return print_medians(rounds, warm_up_rounds)
+
+
+def print_medians(rounds, warm_up_rounds):
     medians = {}
     for contender, results in rounds.items():
         for unit in results[0]:
@@ -109,6 +115,30 @@ def measure(trial, name, load, run_round):
             medians[contender, unit] = statistics.median(values)
             print(f"  {contender:<20} {medians[contender, unit]:9.2f} {unit:<28} rounds: {' '.join(f'{value:.2f}' for value in values)}", flush=True)
     return medians
+
+
+def measure_transactions(trial):
+    """Returns the medians by contender and unit. Only a setting of the broker makes Kafka flush `__transaction_state`."""
+    unit, seconds = "transactions/s", TRANSACTION_SECONDS * trial.options.scale
+    flushing = {"log.flush.interval.messages": 1}
+    with (
+        trial.cluster("corelog") as corelog,
+        trial.cluster("kafka", java_options=java.FULL_SPEED, kafka_settings=flushing) as flushing_kafka,
+        trial.cluster("kafka", java_options=java.FULL_SPEED) as kafka,
+    ):
+        contenders = {"Corelog": corelog, FLUSHING: flushing_kafka, NOT_FLUSHING: kafka}
+        rounds = {contender: [] for contender in contenders}
+        for cluster in contenders.values():
+            cluster.create_topic("load", 1)
+        for _ in range(TRANSACTION_WARM_UP_ROUNDS + ROUNDS):
+            for contender, cluster in contenders.items():
+                arguments = [cluster.bootstrap, "load", "speed", "rate", seconds]
+                output = processes.run(java.command("Transactions", *arguments, class_path=downloads.transactions(), options=java.FULL_SPEED))
+                rounds[contender].append({unit: float(output)})
+                processes.run(["sync"])
+    shutil.rmtree(trial.folder / "data")
+    print(f"transactions: one producer, one record of 100 bytes per transaction, {seconds:g} s per round")
+    return print_medians(rounds, TRANSACTION_WARM_UP_ROUNDS)
 
 
 def count_forwarded(corelog):
@@ -128,10 +158,10 @@ def compare(trial, name, medians, unit, rival, at_least=0.0, at_most=float("inf"
             raise Failure(f"the ratio {ratio:.2f} is not between {at_least} and {at_most}")
 
 
-@needs(downloads.kafka)
+@needs(downloads.kafka, downloads.transactions)
 def suite(trial):
-    """throughput, processor time and latency of Corelog beside Kafka's"""
-    for name in trial.results.select(["throughput", "partitions", "shares", "latency"], trial.options.only):
+    """throughput, processor time, latency and transactions of Corelog beside Kafka's"""
+    for name in trial.results.select(["throughput", "partitions", "shares", "latency", "transactions"], trial.options.only):
         if name == "throughput":
             medians = measure(trial, name, THROUGHPUT, produce)
             compare(trial, name, medians, "MB/s", FLUSHING, at_least=1.3)
@@ -144,6 +174,10 @@ def suite(trial):
                 compare(trial, name, medians, "MB/s", rival, at_least=1.0)
         elif name == "shares":
             compare(trial, name, measure(trial, name, SHARES, share), "records/s", NOT_FLUSHING, at_least=1.0)
+        elif name == "transactions":
+            medians = measure_transactions(trial)
+            compare(trial, name, medians, "transactions/s", FLUSHING, at_least=1.0)
+            compare(trial, name, medians, "transactions/s", NOT_FLUSHING)
         else:
             medians = measure(trial, name, LATENCY, end_to_end)
             for unit in ["median ms, of every 1,000th", "mean ms"]:

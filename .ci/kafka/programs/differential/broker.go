@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -31,6 +32,7 @@ type broker struct {
 	nodeID      int32
 	topicIDs    aliases[[16]byte]
 	memberIDs   aliases[string]
+	producerIDs aliases[int64]
 }
 
 type aliases[T comparable] struct{ real, alias map[T]T }
@@ -59,7 +61,7 @@ func (broker *broker) createTopic(name string) {
 	})
 }
 
-// prepare waits until the coordinators of groups and of producer ids are ready.
+// prepare waits until the coordinators of groups, of transactions and of producer ids are ready.
 func (broker *broker) prepare() {
 	broker.createTopic(anchorTopic)
 	for index := range 50 {
@@ -67,6 +69,11 @@ func (broker *broker) prepare() {
 		waitUntil("the coordinator of "+group+" is ready", func() bool {
 			found := broker.call(&kmsg.FindCoordinatorRequest{CoordinatorKey: group}, 1).(*kmsg.FindCoordinatorResponse)
 			return found.ErrorCode == 0 && broker.call(&kmsg.OffsetFetchRequest{Group: group}, 3).(*kmsg.OffsetFetchResponse).ErrorCode == 0
+		})
+		waitUntil("the coordinator of the transactional id "+group+" is ready", func() bool {
+			const transactionalIDNotFound = 105
+			found := broker.call(&kmsg.FindCoordinatorRequest{CoordinatorKey: group, CoordinatorType: 1}, 1).(*kmsg.FindCoordinatorResponse)
+			return found.ErrorCode == 0 && broker.transaction(group).ErrorCode == transactionalIDNotFound
 		})
 	}
 	waitUntil("there are producer ids", func() bool {
@@ -82,7 +89,7 @@ func (broker *broker) forget() {
 			delete(broker.connections, name)
 		}
 	}
-	broker.topicIDs, broker.memberIDs = aliases[[16]byte]{}, aliases[string]{}
+	broker.topicIDs, broker.memberIDs, broker.producerIDs = aliases[[16]byte]{}, aliases[string]{}, aliases[int64]{}
 }
 
 type connection struct {
@@ -169,12 +176,51 @@ func (broker *broker) withRealIDs(request kmsg.Request) kmsg.Request {
 	check(copied.ReadFrom(request.AppendTo(nil)))
 	replace(reflect.ValueOf(copied), broker.topicIDs.real)
 	replace(reflect.ValueOf(copied), broker.memberIDs.real)
+	replaceProducerIDs(reflect.ValueOf(copied), "", broker.producerIDs.real)
 	return copied
 }
 
 func (broker *broker) replaceIDsByAliases(response kmsg.Response) {
 	replace(reflect.ValueOf(response), broker.topicIDs.alias)
 	replace(reflect.ValueOf(response), broker.memberIDs.alias)
+	replaceProducerIDs(reflect.ValueOf(response), "", broker.producerIDs.alias)
+}
+
+// replaceProducerIDs goes by the names of fields, since Kafka's producer ids are small numbers, like offsets.
+func replaceProducerIDs(value reflect.Value, name string, table map[int64]int64) {
+	switch {
+	case len(table) == 0:
+	case value.Type() == reflect.TypeFor[[]byte]():
+		if name == "Records" || name == "RecordBatches" {
+			value.SetBytes(withProducerIDs(value.Bytes(), table))
+		}
+	case value.Kind() == reflect.Int64 && strings.HasPrefix(name, "ProducerID"):
+		if other, ok := table[value.Int()]; ok {
+			value.SetInt(other)
+		}
+	case value.Kind() == reflect.Pointer && !value.IsNil():
+		replaceProducerIDs(value.Elem(), name, table)
+	case value.Kind() == reflect.Slice:
+		for index := range value.Len() {
+			replaceProducerIDs(value.Index(index), name, table)
+		}
+	case value.Kind() == reflect.Struct && value.Type() != reflect.TypeFor[kmsg.Tags]():
+		for index := range value.NumField() {
+			replaceProducerIDs(value.Field(index), value.Type().Field(index).Name, table)
+		}
+	}
+}
+
+// withProducerIDs leaves a batch with a wrong checksum as it is, so that the comparison notices it.
+func withProducerIDs(batches []byte, table map[int64]int64) (replaced []byte) {
+	for _, batch := range wholeBatches(batches) {
+		if other, ok := table[batch.ProducerID]; ok && uint32(batch.CRC) == checksum(batch.AppendTo(nil)) {
+			batch.ProducerID = other
+			seal(&batch)
+		}
+		replaced = batch.AppendTo(replaced)
+	}
+	return replaced
 }
 
 // replace looks up every value of type T inside a message.

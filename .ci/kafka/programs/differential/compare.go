@@ -27,7 +27,7 @@ var counters = list("Size", "MemberEpoch", "Epoch", "AssignmentEpoch", "SessionI
 var nodeFields = list("NodeID", "ControllerID", "Leader", "LeaderID", "Replicas", "ISR")
 
 // These fields identify an element of a list. The order of such elements is not compared.
-var identifying = list("Topic", "TopicID", "Partition", "Group", "MemberID", "Key", "Name", "ResourceName", "ApiKey")
+var identifying = list("Topic", "TopicID", "Partition", "Group", "MemberID", "Key", "Name", "ResourceName", "ApiKey", "ProducerID", "FirstOffset")
 
 var episodePrefix = regexp.MustCompile(`^e\d+-`)
 
@@ -56,6 +56,9 @@ func (c *comparison) structs(path string, values [2]reflect.Value) {
 			return
 		}
 	}
+	if ofKafka, ok := values[kafka].Interface().(kmsg.FetchResponseTopicPartition); ok {
+		c.abortedBatches(path, [2][]bool{abortedBatches(ofKafka), abortedBatches(values[corelog].Interface().(kmsg.FetchResponseTopicPartition))})
+	}
 	for index := range values[kafka].NumField() {
 		name := values[kafka].Type().Field(index).Name
 		if !slices.Contains(masked, name) && !slices.Contains(c.alsoMasked, name) {
@@ -78,7 +81,7 @@ func (c *comparison) field(path, name string, values [2]reflect.Value) {
 	default:
 		if ofKafka, ofCorelog := c.text(kafka, name, values[kafka]), c.text(corelog, name, values[corelog]); ofKafka != ofCorelog {
 			c.differ(path, ofKafka, ofCorelog)
-			c.hasDiverged = c.hasDiverged || name == "BaseOffset" || name == "LowWatermark"
+			c.hasDiverged = c.hasDiverged || name == "BaseOffset" || name == "LowWatermark" || name == "ProducerEpoch"
 		}
 	}
 }
@@ -152,7 +155,7 @@ func (c *comparison) byIdentity(elements reflect.Value) map[string]reflect.Value
 	found := map[string]reflect.Value{}
 	for index := range elements.Len() {
 		element := elements.Index(index)
-		name := stringField(element, "Topic") + stringField(element, "Group") + stringField(element, "Name")
+		name := stringField(element, "Topic") + stringField(element, "Group") + stringField(element, "Name") + stringField(element, "TransactionalID")
 		if strings.HasPrefix(name, ignoredPrefix) || episodePrefix.MatchString(name) && !strings.HasPrefix(name, c.prefix) {
 			continue
 		}
@@ -185,6 +188,33 @@ func (c *comparison) batches(path string, batches [2][]kmsg.RecordBatch) {
 		}
 		c.structs(path, [2]reflect.Value{reflect.ValueOf(ofKafka), reflect.ValueOf(ofCorelog)})
 	}
+}
+
+// abortedBatches compares the effect of the lists of aborted transactions, which may differ in entries that no client needs.
+func (c *comparison) abortedBatches(path string, isAborted [2][]bool) {
+	for index := range min(len(isAborted[kafka]), len(isAborted[corelog])) {
+		if isAborted[kafka][index] != isAborted[corelog][index] {
+			c.differ(path+".IsBatchAborted", isAborted[kafka][index], isAborted[corelog][index])
+		}
+	}
+}
+
+// abortedBatches says for each batch whether a client would drop it as aborted.
+func abortedBatches(partition kmsg.FetchResponseTopicPartition) (isAborted []bool) {
+	isAborting, previousEnd := map[int64]bool{}, int64(0)
+	for _, batch := range wholeBatches(partition.RecordBatches) {
+		end := batch.FirstOffset + int64(batch.LastOffsetDelta) + 1
+		for _, aborted := range partition.AbortedTransactions {
+			if previousEnd <= aborted.FirstOffset && aborted.FirstOffset < end {
+				isAborting[aborted.ProducerID] = true
+			}
+		}
+		if batch.Attributes&controlBit != 0 {
+			delete(isAborting, batch.ProducerID)
+		}
+		isAborted, previousEnd = append(isAborted, isAborting[batch.ProducerID]), end
+	}
+	return isAborted
 }
 
 // joinTopics undoes that Kafka lists a topic a second time for its partitions with errors.

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -28,6 +29,9 @@ type episode struct {
 	createdTopics []string
 	classic       classicGroup
 	consumers     consumerGroup
+	producers     []*producer
+	// Metadata requests create further topics during an episode.
+	topicsWithOneSegment int
 }
 
 // diverged is thrown to end an episode.
@@ -40,7 +44,7 @@ type step struct {
 
 // Each episode takes the common steps, and those of one subject.
 var commonSteps = []step{{2, (*episode).metadata}, {1, (*episode).describeCluster}, {1, (*episode).apiVersions}, {1, (*episode).findCoordinator}}
-var subjects = [][]step{recordSteps, recordSteps, topicSteps, offsetSteps, classicSteps, consumerSteps}
+var subjects = [][]step{recordSteps, recordSteps, topicSteps, offsetSteps, classicSteps, consumerSteps, transactionSteps, transactionSteps}
 
 func runEpisode(worker *worker, number int) {
 	e := &episode{Rand: rand.New(rand.NewPCG(worker.seed, uint64(number))), worker: worker, number: number, prefix: fmt.Sprintf("e%d-", number)}
@@ -53,6 +57,9 @@ func runEpisode(worker *worker, number int) {
 	}
 	for range stepsPerEpisode {
 		pick(e, steps...).take(e)
+	}
+	if len(e.producers) > 0 {
+		pick(e, lastTransactionSteps...)(e)
 	}
 }
 
@@ -123,10 +130,13 @@ type exchange struct {
 var reading = list(
 	kmsg.Fetch, kmsg.ListOffsets, kmsg.Metadata, kmsg.OffsetFetch, kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.ApiVersions,
 	kmsg.OffsetForLeaderEpoch, kmsg.DescribeConfigs, kmsg.DescribeLogDirs, kmsg.DescribeCluster, kmsg.ConsumerGroupDescribe,
-	kmsg.DescribeTopicPartitions, kmsg.InitProducerID, kmsg.Heartbeat,
+	kmsg.DescribeTopicPartitions, kmsg.Heartbeat, kmsg.DescribeProducers, kmsg.DescribeTransactions, kmsg.ListTransactions,
 )
 
 func isReadOnly(request kmsg.Request) bool {
+	if init, ok := request.(*kmsg.InitProducerIDRequest); ok {
+		return init.TransactionalID == nil || *init.TransactionalID == ""
+	}
 	validateOnly := reflect.ValueOf(request).Elem().FieldByName("ValidateOnly")
 	return slices.Contains(reading, kmsg.Key(request.Key())) || validateOnly.IsValid() && validateOnly.Bool()
 }
@@ -173,6 +183,12 @@ func (e *episode) finish(x exchange) kmsg.Response {
 			broker.send(x.connection, awaited, false)
 		}
 		responses[side], outcomes[side] = broker.receive(x.connection, awaited)
+		// Kafka has the client wait for the end of a transaction, where Corelog holds the request.
+		for side == kafka && isConcurrent(responses[side]) {
+			time.Sleep(5 * time.Millisecond)
+			broker.send(x.connection, broker.withRealIDs(x.request), false)
+			responses[side], outcomes[side] = broker.receive(x.connection, awaited)
+		}
 		if responses[side] != nil {
 			if x.learn != nil {
 				x.learn(side, responses[side])

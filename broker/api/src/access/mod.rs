@@ -104,8 +104,10 @@ impl Allowed {
         }
     }
 
-    /// Replaces the received batch of a produce request by a copy, which can go to another shard.
-    pub fn set_batch_copy(&mut self, bytes: Vec<u8>) {
+    /// Replaces the received batch of a produce request by a copy, which can go to another shard. A transaction's
+    /// coordinator checks the rights of the `sender`.
+    pub fn set_batch_copy(&mut self, bytes: Vec<u8>, sender: Subject) {
+        self.subject = sender;
         if let Request::Produce(produce) = &mut self.request {
             produce.batch = Batch::Forwarded(bytes);
         }

@@ -17,7 +17,10 @@ use corelog_protocol::message::{
 use super::{Denial, DenyReason, Grants, Rights, Subject};
 use crate::kafka_group::classic::ClassicRequest;
 use crate::kafka_group::{ConsumerRequest, KafkaGroupRequest, OffsetChange, ShareRequest};
+use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, Request, TopicCheck};
+use corelog_protocol::access::ResourceKind::TransactionalId;
+use corelog_protocol::ids::ProducerId;
 
 type Verdict = Result<(), DenyReason>;
 
@@ -59,6 +62,7 @@ impl Check<'_> {
             Request::KafkaGroup(request) => self.kafka_group_request(request),
             Request::Queue(_) if is_planted(Bug::QueueRightsNotChecked) => Ok(()),
             Request::Queue(request) => self.queue_request(request),
+            Request::Transaction(request) => self.transaction_request(request),
             Request::Admin(request) => self.admin_request(request),
         }
     }
@@ -134,6 +138,43 @@ impl Check<'_> {
                 ) => self.group(Delete, group),
             },
             KafkaGroupRequest::List { .. } => Ok(()),
+        }
+    }
+
+    /// A write names no transactional id. The coordinator checks Write on that id when a lane joins.
+    fn transaction_request(&mut self, request: &TransactionRequest) -> Verdict {
+        match request {
+            TransactionRequest::Coordinate(Coordination { id, action, .. }) => Ok(self
+                .rights
+                .require(Write, TransactionalId, id)
+                .or_else(|denial| match action {
+                    Action::Abort => self.rights.require_cluster(Alter).or(Err(denial)),
+                    Action::Init { .. } | Action::Add { .. } | Action::End { .. } => Err(denial),
+                })?),
+            // The coordinator filters the list, and the partitions in it.
+            TransactionRequest::List(list) if list.id.is_empty() => Ok(()),
+            TransactionRequest::List(list) => {
+                Ok(self.rights.require(Describe, TransactionalId, &list.id)?)
+            }
+            TransactionRequest::Write(write) => {
+                self.partitions(Write, write.batches.iter().map(|batch| batch.partition))?;
+                for acceptance in &write.acceptances {
+                    self.membership(&acceptance.queue)?;
+                    self.partitions(Read, [acceptance.partition])?;
+                }
+                let Some(staged) = &write.offsets else { return Ok(()) };
+                self.membership(&staged.group)?;
+                self.partitions_unless_deleted(
+                    Read,
+                    staged.offsets.iter().map(|offset| offset.partition),
+                )
+            }
+            TransactionRequest::Producers(producers) => {
+                if producers.abort != ProducerId::NONE {
+                    self.rights.require_cluster(Alter)?;
+                }
+                self.partitions(Read, [producers.partition])
+            }
         }
     }
 

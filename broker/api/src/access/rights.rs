@@ -8,6 +8,7 @@ use corelog_protocol::ids::PartitionId;
 
 use super::Subject;
 use crate::Refusal;
+use crate::refusal::TRANSACTIONAL_ID_DENIED;
 use crate::refusal::{CLUSTER_DENIED, GROUP_DENIED, TOPIC_DENIED};
 
 /// The rights of one subject under one version of the metadata.
@@ -164,7 +165,8 @@ impl Denial {
         match self.kind {
             ResourceKind::Topic => TOPIC_DENIED,
             ResourceKind::Group => GROUP_DENIED,
-            ResourceKind::Cluster | ResourceKind::TransactionalId => CLUSTER_DENIED,
+            ResourceKind::Cluster => CLUSTER_DENIED,
+            ResourceKind::TransactionalId => TRANSACTIONAL_ID_DENIED,
         }
     }
 }

@@ -54,6 +54,8 @@ pub enum ConsumerReply {
     Offsets {
         offsets: Vec<CommittedOffset>,
         more: bool,
+        /// The wanted partitions for which a transaction has staged an offset.
+        unstable: Vec<PartitionId>,
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),

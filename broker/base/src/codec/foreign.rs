@@ -12,6 +12,8 @@ use corelog_protocol::message::{
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
 use crate::io::disk::DirectoryId;
 use crate::io::time::Wall;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::ProducerId;
 
 /// No log has higher offsets.
 pub const OFFSET_MAX: u64 = 1 << 62;
@@ -49,6 +51,10 @@ variants!(Operation {
 
 values! {
     CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+    ProducerId: |writer, id| writer.u64(id.0), |reader| reader.get_if(|id: &u64| *id <= Self::MAX.0).map(Self);
+    TransactionOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
+        Ok(if reader.get()? { Self::Commit } else { Self::Abort })
+    };
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);

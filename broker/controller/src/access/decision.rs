@@ -16,7 +16,7 @@ use corelog_protocol::access::{
     BuiltInRole, CLUSTER_NAME, Operation, Operations, Pattern, Permission, Principal, ResourceKind,
     Rule, WILDCARD,
 };
-use corelog_protocol::message::{AccessDecision, GROUPS_TOPIC};
+use corelog_protocol::message::{AccessDecision, is_state_topic};
 
 use super::AccessTable;
 use super::index::KindRules;
@@ -236,5 +236,5 @@ fn is_audit(kind: ResourceKind, name: &str) -> bool {
 }
 
 fn is_internal(kind: ResourceKind, name: &str) -> bool {
-    kind == ResourceKind::Topic && name == GROUPS_TOPIC
+    kind == ResourceKind::Topic && is_state_topic(name)
 }

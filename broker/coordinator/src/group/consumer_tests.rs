@@ -96,7 +96,7 @@ impl Scene {
     fn committed(&mut self) -> Vec<u64> {
         let fetch = OffsetFetch { member: None, partitions: None, first: PartitionId(0) };
         match self.ask_consumer(ConsumerRequest::FetchOffsets(fetch)) {
-            Ok(ConsumerReply::Offsets { offsets, more: false }) => {
+            Ok(ConsumerReply::Offsets { offsets, more: false, .. }) => {
                 offsets.iter().map(|committed| committed.offset.0).collect()
             }
             other => panic!("{other:?}"),

@@ -13,6 +13,7 @@ use super::assign::{Candidate, assign};
 use super::range::{self, Subscriber};
 use super::record::{Beginning, Header, Ownership, Record};
 use super::setbacks::{Removal, Setbacks};
+use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, Room, topics};
 
@@ -81,7 +82,9 @@ impl GroupHandler<'_> {
         let is_expired = self.cx.is_wall_trusted
             && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
         // Queues never expire, and tools find those of a share group only through the group.
-        let is_in_use = self.group.has_members() || !self.group.share_topics.is_empty();
+        let is_in_use = self.group.has_members()
+            || !self.group.share_topics.is_empty()
+            || !self.group.staged.is_empty();
         if is_expired && !is_in_use && !self.group.is_void() {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);
@@ -254,10 +257,22 @@ impl GroupHandler<'_> {
 
     /// I11: in the native protocol only the owner commits, in its current epoch, and only forwards.
     pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
-        self.check_sender(&commit.member)?;
         let memory = self.check_memory(&commit.offsets);
         if commit.member.is_empty() {
             memory?;
+        }
+        self.admit_commit(&commit)?;
+        commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
+        // An offset that needs memory must not hold back the member's other partitions.
+        commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
+        commit.offsets.into_iter().for_each(|offset| self.advance_offset(offset));
+        memory
+    }
+
+    /// Checks that the sender of a native commit owns its partitions.
+    pub fn admit_commit(&mut self, commit: &GroupCommit) -> Result<(), GroupError> {
+        self.check_sender(&commit.member)?;
+        if commit.member.is_empty() {
             self.admit_outsider(&commit.offsets)?;
         } else if !is_planted(Bug::FencedMemberCommits) {
             let member = self.group.members.get(&*commit.member);
@@ -273,11 +288,7 @@ impl GroupHandler<'_> {
                 ));
             }
         }
-        commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
-        // An offset that needs memory must not hold back the member's other partitions.
-        commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
-        commit.offsets.into_iter().for_each(|offset| self.advance_offset(offset));
-        memory
+        Ok(())
     }
 
     fn advance_offset(&mut self, mut new: CommittedOffset) {
@@ -305,10 +316,15 @@ impl GroupHandler<'_> {
             self.group.setbacks.on_records_lost(self.cx.now.monotonic, new.partition, records);
         }
         self.group.setbacks.on_committed(new.partition, new.offset);
+        let (partition, offset) = (new.partition, new.offset);
         self.write(Record::Offset(Arc::new(new)));
+        self.supersede_staged(partition, offset);
     }
 
     pub fn reset(&mut self, offsets: Vec<CommittedOffset>) -> Result<(), GroupError> {
+        if offsets.iter().any(|offset| self.group.has_staged(offset.partition)) {
+            return Err(HAS_STAGED_OFFSETS);
+        }
         self.check_memory(&offsets)?;
         self.admit_outsider(&offsets)?;
         self.group.setbacks = Setbacks::default();
@@ -319,6 +335,9 @@ impl GroupHandler<'_> {
     pub fn delete(&mut self) -> Result<(), GroupError> {
         if self.group.has_members() {
             return Err(NOT_EMPTY);
+        }
+        if !self.group.staged.is_empty() {
+            return Err(HAS_STAGED_OFFSETS);
         }
         self.write(Record::Deleted);
         Ok(())

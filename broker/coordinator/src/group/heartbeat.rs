@@ -363,9 +363,22 @@ impl GroupHandler<'_> {
     /// Builds the answer. It has the assignment unless the member has reported exactly that.
     fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
         let (now, timing) = (self.cx.now.monotonic, self.timing(id));
-        let interval_ms = self.schedule_heartbeat(id);
+        let mut interval_ms = self.schedule_heartbeat(id);
         let member = &self.group.members[id];
-        let assigned = || member.partitions(Ownership::Assigned);
+        // T4: the committed offset of such a partition may be about to change, so the member must not begin there yet.
+        let is_held_back = |partition: &PartitionId| {
+            self.group.has_staged(*partition)
+                && reported.is_none_or(|reported| reported.binary_search(partition).is_err())
+                && !is_planted(Bug::GrantDespiteStagedOffset)
+        };
+        if !self.group.staged.is_empty()
+            && member.partitions(Ownership::Assigned).any(|partition| is_held_back(&partition))
+        {
+            interval_ms =
+                interval_ms.min((timing.interval.as_millis() / REBALANCE_SPEEDUP).max(1) as u32);
+        }
+        let assigned =
+            || member.partitions(Ownership::Assigned).filter(|partition| !is_held_back(partition));
         let is_known = reported.is_some_and(|reported| assigned().eq(reported.iter().copied()));
         let describe = |partition| {
             let committed = self.group.offsets.get(&partition);

@@ -22,6 +22,7 @@ use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOW
 use super::record::Record;
 use super::state::{Group, Member};
 use super::{Context, GroupError, topics};
+use corelog_protocol::ids::Offset;
 
 /// A page of offsets ends when it has reached this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -78,12 +79,15 @@ impl GroupHandler<'_> {
             self.group.setbacks.on_reset(new.partition);
         }
         self.group.setbacks.on_committed(new.partition, new.offset);
+        let partition = new.partition;
         self.write(Record::Offset(Arc::new(new)));
+        self.supersede_staged(partition, Offset(u64::MAX));
     }
 
     fn remove_offset(&mut self, partition: PartitionId) {
         self.group.setbacks.on_reset(partition);
         self.write(Record::OffsetRemoved(partition));
+        self.supersede_staged(partition, Offset(u64::MAX));
     }
 
     pub fn delete_offsets(
@@ -99,7 +103,9 @@ impl GroupHandler<'_> {
             let topic = self.cx.metadata.topic_of(partition);
             if topic.is_some_and(|topic| subscribed.contains(&topic.id)) {
                 refused.insert(partition);
-            } else if self.group.offsets.contains_key(&partition) {
+            } else if self.group.offsets.contains_key(&partition)
+                || self.group.has_staged(partition)
+            {
                 self.remove_offset(partition);
             }
         }
@@ -133,16 +139,24 @@ impl Group {
         {
             return Err(STALE_EPOCH);
         }
+        let is_wanted = |partition: &PartitionId| {
+            fetch.partitions.as_ref().is_none_or(|all| all.binary_search(partition).is_ok())
+        };
+        let mut unstable: Vec<_> =
+            self.staged.keys().map(|(partition, _)| *partition).filter(is_wanted).collect();
+        unstable.dedup();
         Ok(match &fetch.partitions {
             Some(partitions) => {
                 let wanted = partitions.iter().filter(|partition| **partition >= fetch.first);
-                page_of(cx, wanted.filter_map(|partition| self.offsets.get(partition)))
+                page_of(cx, wanted.filter_map(|partition| self.offsets.get(partition)), unstable)
             }
-            None => page_of(cx, self.offsets.range(fetch.first..).map(|(_, offset)| offset)),
+            None => {
+                page_of(cx, self.offsets.range(fetch.first..).map(|(_, offset)| offset), unstable)
+            }
         })
     }
 
-    fn check_consumer_commit(
+    pub fn check_consumer_commit(
         &self,
         claim: &MemberClaim,
         changes: &[OffsetChange],
@@ -169,6 +183,7 @@ impl Group {
 fn page_of<'a>(
     cx: &Context<'_>,
     all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
+    unstable: Vec<PartitionId>,
 ) -> ConsumerReply {
     // An unknown partition stays, since the sender's view may be newer. The sender asks the rules for its name.
     let is_unknown = |partition| cx.metadata.topic_of(partition).is_none();
@@ -181,5 +196,5 @@ fn page_of<'a>(
         bytes += size_of::<CommittedOffset>() + offset.text.len();
         offsets.push(CommittedOffset::clone(offset));
     }
-    ConsumerReply::Offsets { offsets, more: all.next().is_some() }
+    ConsumerReply::Offsets { offsets, more: all.next().is_some(), unstable }
 }

@@ -21,6 +21,7 @@
 //! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
 //! | Kafka's classic protocol, in which a member assigns | `classic` |
 //! | Kafka's share groups | `share` |
+//! | offsets within transactions | `staging` |
 //! | failing members and lost records | `setbacks` |
 //!
 //! A *snapshot* writes all groups again, a few at a time between other records. Once it is committed, the records before
@@ -41,6 +42,7 @@ mod record;
 mod setbacks;
 mod settings;
 mod share;
+mod staging;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -174,6 +176,8 @@ pub struct Coordinator {
     /// The earliest deadline of each classic group that has one. Its members wait, so no request makes it act in time.
     deadlines: BTreeSet<(Monotonic, Arc<str>)>,
     answers: Vec<Answer>,
+    /// The groups with staged offsets.
+    staging: BTreeSet<Arc<str>>,
 }
 
 impl Coordinator {
@@ -346,6 +350,11 @@ impl Coordinator {
                 self.deadlines.remove(&(old, Arc::clone(&group.name)));
             }
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(&group.name))));
+        }
+        if !group.staged.is_empty() {
+            self.staging.insert(Arc::clone(&group.name));
+        } else if !self.staging.is_empty() {
+            self.staging.remove(name);
         }
         if group.is_void() {
             self.groups.remove(name);

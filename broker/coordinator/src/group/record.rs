@@ -15,6 +15,8 @@
 //! tag 8 Member of a cluster with a key: as tag 3, then the subject: u8 (0 nobody, 2 superuser, 3 user), and for a user
 //!                      its principal and its address
 //! tag 9 ShareTopic:    topic u32, is_used u8
+//! tag 10 Staged:       producer u64, then as tag 6
+//! tag 11 Unstaged:     producer u64, partition u32
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```
@@ -30,6 +32,7 @@ use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use super::classic::ClassicRecord;
 use crate::journal::JournalRecord;
+use corelog_protocol::ids::ProducerId;
 
 const FORMAT: u8 = 2;
 
@@ -46,6 +49,9 @@ pub enum Record {
     Ownership(Arc<str>, PartitionId, Option<Ownership>),
     Offset(Arc<CommittedOffset>),
     OffsetRemoved(PartitionId),
+    /// The producer's transaction will commit this offset.
+    Staged(ProducerId, Arc<CommittedOffset>),
+    Unstaged(ProducerId, PartitionId),
     /// Adds or removes a topic on which a share group may have queues.
     ShareTopic {
         topic: TopicId,
@@ -188,13 +194,12 @@ impl JournalRecord for Record {
                 out.u32(partition.0);
                 out.u8(ownership.map_or(0, |ownership| ownership as u8));
             }
-            Self::Offset(committed) => {
-                out.u32(committed.partition.0);
-                out.u64(committed.offset.0);
-                out.u64(committed.leader_epoch.0);
-                out.text(&committed.text);
-                out.u64(committed.lost);
+            Self::Offset(committed) => write_offset(&mut out, committed),
+            Self::Staged(producer, staged) => {
+                out.put(producer);
+                write_offset(&mut out, staged);
             }
+            Self::Unstaged(producer, partition) => out.put(&(*producer, *partition)),
             Self::OffsetRemoved(partition) => out.u32(partition.0),
             Self::ShareTopic { topic, is_used } => out.put(&(*topic, *is_used)),
             Self::Classic(ClassicRecord::ImagePart { position, image_bytes, bytes }) => {
@@ -256,13 +261,9 @@ impl JournalRecord for Record {
                     _ => return Err(DecodeError),
                 },
             ),
-            6 => Self::Offset(Arc::new(CommittedOffset {
-                partition: PartitionId(fields.u32()?),
-                offset: Offset(fields.u64()?),
-                leader_epoch: Epoch(fields.u64()?),
-                text: fields.text()?.into(),
-                lost: fields.u64()?,
-            })),
+            6 => Self::Offset(read_offset(&mut fields)?),
+            10 => Self::Staged(fields.get()?, read_offset(&mut fields)?),
+            11 => Self::Unstaged(fields.get()?, fields.get()?),
             7 => Self::OffsetRemoved(PartitionId(fields.u32()?)),
             9 => Self::ShareTopic { topic: fields.get()?, is_used: fields.get()? },
             16 => Self::Classic(ClassicRecord::ImagePart {
@@ -284,6 +285,24 @@ impl JournalRecord for Record {
     }
 }
 
+fn write_offset(out: &mut Writer, committed: &CommittedOffset) {
+    out.u32(committed.partition.0);
+    out.u64(committed.offset.0);
+    out.u64(committed.leader_epoch.0);
+    out.text(&committed.text);
+    out.u64(committed.lost);
+}
+
+fn read_offset(fields: &mut Reader<'_>) -> Result<Arc<CommittedOffset>, DecodeError> {
+    Ok(Arc::new(CommittedOffset {
+        partition: PartitionId(fields.u32()?),
+        offset: Offset(fields.u64()?),
+        leader_epoch: Epoch(fields.u64()?),
+        text: fields.text()?.into(),
+        lost: fields.u64()?,
+    }))
+}
+
 impl Record {
     fn tag(&self) -> u8 {
         match self {
@@ -296,6 +315,8 @@ impl Record {
             Self::Offset(_) => 6,
             Self::OffsetRemoved(_) => 7,
             Self::ShareTopic { .. } => 9,
+            Self::Staged(..) => 10,
+            Self::Unstaged(..) => 11,
             Self::Classic(ClassicRecord::ImagePart { .. }) => 16,
             Self::Classic(ClassicRecord::MemberRemoved(_)) => 17,
         }

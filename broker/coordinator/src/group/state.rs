@@ -15,6 +15,7 @@ use super::classic::Classic;
 use super::record::{Header, Ownership, Record, Registration};
 use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
+use corelog_protocol::ids::ProducerId;
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
 const GROUP_BYTES: usize = 1_024;
@@ -32,6 +33,8 @@ pub struct Group {
     /// Has members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
+    /// The offsets of unfinished transactions.
+    pub staged: BTreeMap<(PartitionId, ProducerId), Arc<CommittedOffset>>,
     /// The topics on which a share group may have queues.
     pub share_topics: BTreeSet<TopicId>,
     pub rebalance: Rebalance,
@@ -144,6 +147,7 @@ impl Group {
             members: BTreeMap::new(),
             classic: Classic::default(),
             offsets: BTreeMap::new(),
+            staged: BTreeMap::new(),
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
             progress_at: None,
@@ -171,7 +175,10 @@ impl Group {
 
     /// Whether the group was deleted, or never written.
     pub fn is_void(&self) -> bool {
-        self.header == Header::default() && !self.has_members() && self.offsets.is_empty()
+        self.header == Header::default()
+            && !self.has_members()
+            && self.offsets.is_empty()
+            && self.staged.is_empty()
     }
 
     /// Whether the group has members of either kind.
@@ -231,6 +238,14 @@ impl Group {
                 let old = self.offsets.insert(committed.partition, Arc::clone(committed));
                 self.bytes -= old.map_or(0, offset_bytes);
             }
+            Record::Staged(producer, staged) => {
+                self.bytes += offset_bytes(Arc::clone(staged));
+                let old = self.staged.insert((staged.partition, *producer), Arc::clone(staged));
+                self.bytes -= old.map_or(0, offset_bytes);
+            }
+            Record::Unstaged(producer, partition) => {
+                self.bytes -= self.staged.remove(&(*partition, *producer)).map_or(0, offset_bytes);
+            }
             Record::ShareTopic { topic, is_used: true } => _ = self.share_topics.insert(*topic),
             Record::ShareTopic { topic, is_used: false } => _ = self.share_topics.remove(topic),
             Record::OffsetRemoved(partition) => {
@@ -251,10 +266,14 @@ impl Group {
         });
         let offsets = self.offsets.values().filter(|_| !is_planted(Bug::SnapshotOmitsOffsets));
         let offsets = offsets.cloned().map(Record::Offset);
+        let staged = self.staged.iter().filter(|_| !is_planted(Bug::StagedMissingInSnapshot));
+        let staged =
+            staged.map(|((_, producer), staged)| Record::Staged(*producer, Arc::clone(staged)));
         std::iter::once(Record::Header(self.header))
             .chain(members)
             .chain(self.classic.image())
             .chain(offsets)
+            .chain(staged)
             .chain(
                 self.share_topics.iter().map(|&topic| Record::ShareTopic { topic, is_used: true }),
             )

@@ -9,7 +9,7 @@ use corelog_controller::topic::is_internal_name;
 use corelog_controller::{State, Topic};
 use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::{PartitionId, TopicId};
-use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition, Subscription};
+use corelog_protocol::message::{GroupPartition, Subscription, is_state_topic};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::Context;
@@ -63,7 +63,7 @@ fn resolve<'a>(metadata: &'a State, subscription: &Subscription) -> Vec<&'a Arc<
         .iter()
         .flat_map(|regex| metadata.topics().values().filter(|topic| regex.is_match(&topic.name)))
         .filter(|topic| !is_internal_name(&topic.name));
-    listed.chain(matched).filter(|topic| &*topic.name != GROUPS_TOPIC).collect()
+    listed.chain(matched).filter(|topic| !is_state_topic(&topic.name)).collect()
 }
 
 /// A member's subscription as the sender of the current request may see it.

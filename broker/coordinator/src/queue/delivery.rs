@@ -355,7 +355,7 @@ impl Queue {
     }
 
     /// The state of a record whose holder has not answered.
-    fn abandoned(&self, now: Wall, offset: Offset, cause: &str) -> Attempt {
+    pub(super) fn abandoned(&self, now: Wall, offset: Offset, cause: &str) -> Attempt {
         let (deliveries, lease) = (self.progress.deliveries(offset), self.lease_of(offset));
         let was_isolated = lease.is_some_and(|lease| lease.is_isolated);
         let is_detached = lease.is_none_or(|lease| lease.worker.is_none());
@@ -382,7 +382,7 @@ impl Queue {
 
     /// Stores the new states of leased records, and ends their leases unless they stay held. `revoked`: the cause, if the
     /// worker has not given the records up itself.
-    fn write_attempts(
+    pub(super) fn write_attempts(
         &mut self,
         journal: &mut Journal,
         changes: &[(Offset, Attempt)],

@@ -27,7 +27,7 @@ impl Failed {
     /// Adds the records of a word, if their stage is that of a failed record.
     pub fn schedule(&mut self, clock: &Clock, index: u64, bits: u64, stage: &Stage) {
         match *stage {
-            Stage::Held(_) => {}
+            Stage::Held(_) | Stage::Staged(_) => {}
             Stage::Released { at, delay_ms } => {
                 *self.retries.entry((clock.after(at, delay_ms.into()), index)).or_default() |= bits;
                 self.retry_count += u64::from(bits.count_ones());

@@ -46,6 +46,7 @@ mod record;
 mod removal;
 mod revocations;
 mod spilled;
+mod staging;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -60,6 +61,7 @@ use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::GroupConfigs;
 use corelog_protocol::batch::{self, BatchView};
+use corelog_protocol::ids::ProducerId;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{EditAction, QueueHeader, QueueRecord, QueueSettings};
@@ -73,6 +75,7 @@ pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{Attempt, Outcome, RANGES_MAX, Stage, push_range};
 pub use removal::Removal;
+use std::collections::BTreeSet;
 use window::Window;
 
 /// Each queue is charged at least this much state, and may use it even when the shard has no room for more.
@@ -155,6 +158,8 @@ pub struct Queue {
     overridden: Option<Box<QueueSettings>>,
     window: Window,
     leases: Leases,
+    /// An index of the records in [`Stage::Staged`]. It may also name records that an operator has canceled since.
+    staged: BTreeSet<(ProducerId, Offset)>,
     failed: Failed,
     census: Census,
     clock: Clock,
@@ -190,6 +195,7 @@ impl Queue {
     /// Continues from replayed state, with the leases of earlier leaders.
     pub fn resume(cx: &mut Context<'_>, name: Arc<str>, progress: Progress) -> Self {
         let (window, leases, failed, census, interest) = Default::default();
+        let staged = staging::index_of(&progress.attempts);
         let clock = Clock::new(cx.now.wall);
         let mut queue = Self {
             name,
@@ -197,6 +203,7 @@ impl Queue {
             overridden: None,
             window,
             leases,
+            staged,
             failed,
             census,
             clock,
@@ -352,11 +359,27 @@ impl Queue {
         self.finish(cx, Outcome::Unreadable, &oversized);
     }
 
+    /// As [`Self::on_batch`], for a marker or an aborted batch at `base`. Its offsets are no jobs.
+    pub fn on_void_batch(
+        &mut self,
+        cx: &mut Context<'_>,
+        covered: Range<Offset>,
+        base: Offset,
+        appended: Wall,
+    ) {
+        let base = base.max(covered.start);
+        self.window.begin_batch(covered.clone());
+        self.window.pass(covered.clone(), self.clock.after(appended, 0));
+        self.census.pass(covered.clone());
+        self.drop_records(cx, Outcome::Expired, covered.start..base);
+        self.drop_records(cx, Outcome::Uncounted, base..covered.end);
+    }
+
     fn on_record(&mut self, now: Wall, rank: Rank, record: &batch::Record<'_>, is_uncounted: bool) {
         let Rank { due, offset } = rank;
         let is_admitted = self.window.admit(rank, record);
         match self.progress.attempts.get(offset) {
-            Some(Attempt { stage: Stage::Held(_), .. }) => {}
+            Some(Attempt { stage: Stage::Held(_) | Stage::Staged(_), .. }) => {}
             Some(_) => self.keep_failed(offset, || copy(offset, record)),
             None => {
                 if is_uncounted {
@@ -512,7 +535,7 @@ impl Queue {
     /// Estimate of the heap bytes besides the contents of records.
     fn state_bytes(&self) -> usize {
         let in_memory = self.window.state_bytes() + self.failed.state_bytes() + self.census.bytes();
-        self.progress.bytes() + self.leases.bytes() + in_memory
+        self.progress.bytes() + self.leases.bytes() + in_memory + 32 * self.staged.len()
     }
 
     /// The bytes of state with which the shard is charged for this queue.

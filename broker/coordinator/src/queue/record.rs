@@ -12,6 +12,7 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{LeaseEnd, QUEUE_RECORDS_MAX, QueueSettings};
 
 use crate::journal::JournalRecord;
+use corelog_protocol::ids::ProducerId;
 
 /// Ranges or words in one record, and attempts in one record. Either list stays below 8 KiB.
 pub const RANGES_MAX: usize = 500;
@@ -99,6 +100,8 @@ pub enum Stage {
     Held(Lease),
     /// The record may have killed its workers. It is due at once, and is delivered alone.
     Isolated,
+    /// The producer's transaction accepts the record if it commits. The lease is over, so no deadline ends this stage.
+    Staged(ProducerId),
 }
 
 /// The durable part of a lease. Its deadline is not stored, since the next leader has another clock.
@@ -199,6 +202,7 @@ variants!(Stage {
     2 => Rejecting { reason },
     3 => Held(lease),
     4 => Isolated,
+5 => Staged(producer),
 });
 fields!(Lease { id, worker, fetch, length_ms, is_isolated });
 fields!(Revocation { lease, offsets, cause(read_cause, write_cause) });

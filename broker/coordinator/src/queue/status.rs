@@ -23,7 +23,7 @@ impl Queue {
             queue: self.name.to_string(),
             settings: Some(self.settings().clone()),
             waiting,
-            leased: self.leases.count() as u64,
+            leased: (self.leases.count() + self.staged.len()) as u64,
             retrying: self.failed.retrying_count(),
             rejecting: self.failed.rejecting_count(),
             accepted,
@@ -58,6 +58,7 @@ impl Queue {
                 PendingState::Retrying
             }
             Stage::Isolated => PendingState::Retrying,
+            Stage::Staged(_) => PendingState::Leased,
             Stage::Rejecting { .. } => PendingState::Rejecting,
         };
         pending

@@ -11,6 +11,7 @@ mod offsets;
 mod records;
 mod share;
 mod topics;
+mod transactions;
 mod users;
 
 use std::fmt::Debug;
@@ -23,6 +24,7 @@ pub use offsets::*;
 pub use records::*;
 pub use share::*;
 pub use topics::*;
+pub use transactions::*;
 pub use users::*;
 
 use crate::codec::{DecodeError, Encoded, Field, Nullable, Reader, Version, Writer};

@@ -38,6 +38,8 @@ const PREFIX_BYTES: usize = 17;
 const LENGTH_END: usize = 12;
 /// The first version that may carry batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;
+/// The first version whose batches add their partitions to a transaction by themselves (KIP-890).
+const JOINS_FROM: i16 = 12;
 
 #[derive(Debug, Default)]
 pub struct Produces {
@@ -284,7 +286,11 @@ impl Produces {
                 sent_before: false,
                 former: None,
             },
-            dialect: Dialect::Kafka { check_compressed, follows_unconfirmed },
+            dialect: Dialect::Kafka {
+                check_compressed,
+                follows_unconfirmed,
+                may_join: version >= JOINS_FROM,
+            },
             range: PREFIX_BYTES..batch.len(),
         })
     }

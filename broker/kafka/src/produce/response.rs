@@ -14,6 +14,7 @@ use crate::message::{
     ProduceResponseTopic, RequestHeader, encode_response,
 };
 use crate::{KafkaError, ids};
+use corelog_api::refusal::TRANSACTIONAL_ID_DENIED;
 
 /// Clients send timeouts that are meant for the wait for followers alone, down to 0. Ours covers the append too.
 const TIMEOUT_MS_MIN: i32 = 1_000;
@@ -255,11 +256,15 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
                 KafkaError::UNKNOWN_TOPIC_OR_PARTITION
             }
+            ErrorCode::AccessDenied if refusal == TRANSACTIONAL_ID_DENIED => {
+                KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            }
             ErrorCode::AccessDenied => KafkaError::TOPIC_AUTHORIZATION_FAILED,
             // Clients retry this code, and take the batch as not stored.
-            ErrorCode::Overloaded | ErrorCode::QuotaExceeded | ErrorCode::NoQuorum => {
-                KafkaError::NOT_ENOUGH_REPLICAS
-            }
+            ErrorCode::Overloaded
+            | ErrorCode::QuotaExceeded
+            | ErrorCode::NoQuorum
+            | ErrorCode::TransactionBusy => KafkaError::NOT_ENOUGH_REPLICAS,
             ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {
                 KafkaError::KAFKA_STORAGE_ERROR
             }
@@ -268,9 +273,10 @@ impl From<Refusal> for BatchRefusal {
             | ErrorCode::DeadlineExceeded
             | ErrorCode::Expired
             | ErrorCode::StorageFailed => KafkaError::REQUEST_TIMED_OUT,
-            ErrorCode::InvalidBatch | ErrorCode::KeyRequired | ErrorCode::Unsupported => {
-                KafkaError::INVALID_RECORD
-            }
+            ErrorCode::InvalidBatch
+            | ErrorCode::KeyRequired
+            | ErrorCode::Unsupported
+            | ErrorCode::UpgradeRequired => KafkaError::INVALID_RECORD,
             ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
             ErrorCode::BatchTooLarge => KafkaError::MESSAGE_TOO_LARGE,
             ErrorCode::DuplicateForgotten if is_planted(Bug::KafkaAppendsBehindRefusedBatch) => {
@@ -282,7 +288,11 @@ impl From<Refusal> for BatchRefusal {
             | ErrorCode::UnknownProducer
             | ErrorCode::DuplicateMismatch
             | ErrorCode::DuplicateForgotten => KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER,
-            ErrorCode::ProducerFenced => KafkaError::INVALID_PRODUCER_EPOCH,
+            ErrorCode::ProducerFenced | ErrorCode::TransactionAborted => {
+                KafkaError::INVALID_PRODUCER_EPOCH
+            }
+            ErrorCode::InvalidTransactionState => KafkaError::INVALID_TXN_STATE,
+            ErrorCode::UnknownTransactionalId => KafkaError::INVALID_PRODUCER_ID_MAPPING,
             _ => KafkaError::UNKNOWN_SERVER_ERROR,
         };
         Self { error, message: refusal.message, records: Vec::new() }

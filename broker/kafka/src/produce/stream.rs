@@ -166,7 +166,7 @@ impl Stream {
     fn read_head<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
         let (header, mut reader) = RequestHeader::read(bytes, ITEM_BYTES_MAX)?;
         header.begin_body::<ProduceRequest>(&mut reader)?;
-        // A transaction shows in the attributes of its batches too, and the broker refuses those.
+        // The producer id of a transactional batch leads to its transactional id, so this one is not needed.
         let _transactional_id: Option<String> = reader.read()?;
         let (acks, timeout_ms) = (reader.read()?, reader.read()?);
         self.version = ProduceRequest::version(header.version);

@@ -9,7 +9,7 @@ use corelog_api::{AdminRequest, TopicCheck};
 use corelog_controller::{ConfigEdit, ConfigError, ConfigKey, GroupConfigEdit, GroupConfigKey};
 use corelog_protocol::access;
 use corelog_protocol::message::{
-    ConfigAction, ConfigChange, GROUPS_TOPIC, TopicAlter, TopicChanges,
+    ConfigAction, ConfigChange, TopicAlter, TopicChanges, is_state_topic,
 };
 
 use super::changes::{Failure, error_of, make_changes, repeated};
@@ -169,7 +169,7 @@ fn topic_alteration(
     for change in &configs {
         check_config(&change.name, change.action, &change.value)?;
     }
-    if name == GROUPS_TOPIC {
+    if is_state_topic(name) {
         return Err(Failure::unknown_topic());
     }
     if unnamed == Unnamed::Delete {

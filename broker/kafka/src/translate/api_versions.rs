@@ -11,9 +11,9 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError, ids};
 
-/// This level of these features says that the broker has the groups of KIP-848, and share groups.
-const FEATURES: [&str; 2] = ["group.version", "share.version"];
-const FEATURE_LEVEL: i16 = 1;
+/// These levels say that the broker has the groups of KIP-848, share groups, and the transactions of KIP-890.
+const FEATURES: [(&str, i16); 3] =
+    [("group.version", 1), ("share.version", 1), ("transaction.version", 2)];
 
 pub(super) async fn api_versions(
     broker: &Broker,
@@ -32,15 +32,15 @@ pub(super) async fn api_versions(
         api_keys.retain(|api| !super::users::KEYS.contains(&api.api_key));
     }
     api_keys.sort_by_key(|api| api.api_key);
-    let supported = |name: &str| ApiVersionsResponseSupportedFeatureKey {
+    let supported = |(name, level): (&str, i16)| ApiVersionsResponseSupportedFeatureKey {
         name: name.into(),
-        min_version: FEATURE_LEVEL,
-        max_version: FEATURE_LEVEL,
+        min_version: level,
+        max_version: level,
     };
-    let finalized = |name: &str| ApiVersionsResponseFinalizedFeatureKey {
+    let finalized = |(name, level): (&str, i16)| ApiVersionsResponseFinalizedFeatureKey {
         name: name.into(),
-        min_version_level: FEATURE_LEVEL,
-        max_version_level: FEATURE_LEVEL,
+        min_version_level: level,
+        max_version_level: level,
     };
     ApiVersionsResponse {
         api_keys,

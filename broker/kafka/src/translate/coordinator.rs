@@ -20,6 +20,8 @@ use crate::message::{
     FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
 };
 use crate::{Broker, KafkaError};
+use corelog_api::refusal::UPGRADE_REQUIRED;
+use corelog_protocol::message::{TRANSACTIONS_TOPIC, transaction_home};
 
 /// The types of FindCoordinator's keys.
 const KEY_GROUP: i8 = 0;
@@ -123,16 +125,10 @@ pub(super) async fn find_coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let cluster = match request.key_type {
-        KEY_GROUP => view_with_homes(broker).await,
-        KEY_TRANSACTION => {
-            // Java sends the flexible versions, and shows the message of an unsupported version. librdkafka sends version
-            // 2, and retries for ever unless the authorization has failed.
-            let error = match broker.version() {
-                ..=2 => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                _ => KafkaError::UNSUPPORTED_VERSION,
-            };
-            Err(GroupFailure::new(error, "Corelog has no transactions"))
-        }
+        KEY_GROUP => view_with_homes(broker, GROUPS_TOPIC).await,
+        KEY_TRANSACTION => view_with_homes(broker, TRANSACTIONS_TOPIC)
+            .await
+            .and_then(|live| require_transactions(broker, live)),
         KEY_SHARE => {
             let message = "Corelog has no share coordinators: each partition stores its own queues";
             Err(GroupFailure::new(KafkaError::INVALID_REQUEST, message))
@@ -141,10 +137,21 @@ pub(super) async fn find_coordinator(
     };
     let answer = |key: String| {
         let cluster = cluster.as_ref().map_err(|failure| *failure);
-        let node = match broker.require_group(Operation::Describe, &key) {
-            Err(denial) if request.key_type == KEY_GROUP => Err(denial.into()),
-            _ => cluster.and_then(|cluster| coordinator_node(cluster, &key)),
+        let (allowed, topic, home) = match request.key_type {
+            KEY_GROUP => {
+                (broker.require_group(Operation::Describe, &key), GROUPS_TOPIC, group_home(&key))
+            }
+            KEY_TRANSACTION => (
+                broker.require_transactional_id(Operation::Describe, &key),
+                TRANSACTIONS_TOPIC,
+                transaction_home(&key),
+            ),
+            _ => (Ok(()), GROUPS_TOPIC, 0),
         };
+        let node = allowed
+            .map_err(GroupFailure::from)
+            .and(cluster)
+            .and_then(|cluster| coordinator_node(cluster, topic, home));
         match node {
             Ok(node) => FindCoordinatorResponseCoordinator {
                 key,
@@ -174,15 +181,30 @@ pub(super) async fn find_coordinator(
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
+fn require_transactions(broker: &Broker, live: LiveView) -> Result<LiveView, GroupFailure> {
+    // Java sends the flexible versions, and shows the message of an unsupported version. librdkafka sends version 2, and
+    // retries for ever unless the authorization has failed.
+    let error = match broker.version() {
+        _ if live.view.has_transactions() => return Ok(live),
+        ..=2 => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        _ => KafkaError::UNSUPPORTED_VERSION,
+    };
+    Err(GroupFailure::new(error, UPGRADE_REQUIRED.message))
+}
+
 /// The current metadata. If the internal topic is missing, starts its creation and waits briefly for it.
-async fn view_with_homes(broker: &Broker) -> Result<LiveView, GroupFailure> {
-    let has_homes = || broker.view().topic(GROUPS_TOPIC).is_some();
+pub(super) async fn view_with_homes(
+    broker: &Broker,
+    topic: &str,
+) -> Result<LiveView, GroupFailure> {
+    let has_homes = || broker.view().topic(topic).is_some();
     if !has_homes() {
         // The description starts the creation, and is refused meanwhile.
-        let describe = TopicDescribe { name: GROUPS_TOPIC.into() };
-        _ = broker.call(AdminRequest::TopicDescribe(describe)).await;
+        let describe = TopicDescribe { name: topic.into() };
+        let result = broker.call(AdminRequest::TopicDescribe(describe)).await;
+        let is_coming = !matches!(result, Err(UPGRADE_REQUIRED));
         for _ in 0..CREATION_POLLS_MAX {
-            if has_homes() {
+            if has_homes() || !is_coming {
                 break;
             }
             broker.sleep(CREATION_POLL_INTERVAL).await;
@@ -191,14 +213,18 @@ async fn view_with_homes(broker: &Broker) -> Result<LiveView, GroupFailure> {
     confirmed_live_view(broker).await
 }
 
-fn coordinator_node<'a>(cluster: &'a LiveView, group: &str) -> Result<Node<'a>, GroupFailure> {
+fn coordinator_node<'a>(
+    cluster: &'a LiveView,
+    topic: &str,
+    home: u32,
+) -> Result<Node<'a>, GroupFailure> {
     let unavailable = |message| GroupFailure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, message);
-    let homes = cluster.view.topic(GROUPS_TOPIC);
-    let home = homes.and_then(|topic| topic.assignments.get(group_home(group) as usize));
-    let home = home.ok_or(unavailable("the topic __groups is being created"))?;
+    let homes = cluster.view.topic(topic);
+    let home = homes.and_then(|topic| topic.assignments.get(home as usize));
+    let home = home.ok_or(unavailable("the coordinators' internal topic is being created"))?;
     cluster
         .live_leader_node(home.lane)
-        .ok_or(unavailable("the group's partition of __groups has no leader with a Kafka listener"))
+        .ok_or(unavailable("the coordinator's partition has no leader with a Kafka listener"))
 }
 
 pub(super) async fn delete_groups(

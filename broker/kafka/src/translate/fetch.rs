@@ -16,6 +16,7 @@ use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use super::placement::NO_NODE;
 use crate::codec::Records;
+use crate::message::FetchResponseAbortedTransaction;
 use crate::message::{
     FetchRequest, FetchRequestPartition, FetchResponse, FetchResponseLeaderIdAndEpoch,
     FetchResponseNodeEndpoint, FetchResponsePartition, FetchResponseTopic,
@@ -26,7 +27,7 @@ use crate::{Broker, KafkaError, ids};
 const TOPIC_IDS_FROM: i16 = 13;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_FROM: i16 = 6;
-const READ_COMMITTED: i8 = 1;
+pub(super) const READ_COMMITTED: i8 = 1;
 
 /// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
 const READS_BEHIND_EMPTY_MAX: usize = 4;
@@ -195,6 +196,7 @@ async fn read(
         partitions,
         // A client without a rack reaches a follower only by mistake, and must look for the leader.
         any_replica: rack.is_some(),
+        read_committed: request.isolation_level == READ_COMMITTED,
     };
     let dialect = FetchDialect::Kafka { rack: rack.map(Into::into) };
     let results = match broker.call(Request::Fetch(fetch, dialect)).await {
@@ -240,7 +242,13 @@ fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version:
     };
     if answer.error_code == KafkaError::NONE {
         answer.high_watermark = result.committed_end.0.cast_signed();
-        answer.last_stable_offset = answer.high_watermark;
+        answer.last_stable_offset = result.stable_end.0.cast_signed();
+        if let Some(list) = &mut answer.aborted_transactions {
+            list.extend(result.aborted.iter().map(|range| FetchResponseAbortedTransaction {
+                producer_id: range.producer.0.cast_signed(),
+                first_offset: range.first.0.cast_signed(),
+            }));
+        }
         answer.log_start_offset = result.log_start.0.cast_signed();
     }
 }

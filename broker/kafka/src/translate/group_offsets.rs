@@ -129,7 +129,7 @@ async fn view_for_commit(
     confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error)
 }
 
-fn offset_change(
+pub(super) fn offset_change(
     topic: &Topic,
     wanted: &OffsetCommitRequestPartition,
 ) -> Result<OffsetChange, KafkaError> {
@@ -207,7 +207,7 @@ pub(super) async fn offset_fetch(
         let mut repeats = Repeats::new();
         for wanted in request.groups {
             if repeats.admit(wanted.group_id.clone()) {
-                groups.push(fetch_group(broker, view, wanted).await);
+                groups.push(fetch_group(broker, view, wanted, request.require_stable).await);
             }
         }
         return OffsetFetchResponse { groups, ..Default::default() };
@@ -223,7 +223,7 @@ pub(super) async fn offset_fetch(
     });
     let wanted =
         OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() };
-    let group = fetch_group(broker, view, wanted).await;
+    let group = fetch_group(broker, view, wanted, request.require_stable).await;
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|answer| OffsetFetchResponsePartition {
             partition_index: answer.partition_index,
@@ -245,13 +245,14 @@ async fn fetch_group(
     broker: &Broker,
     view: Result<&View, KafkaError>,
     wanted: OffsetFetchRequestGroup,
+    requires_stable: bool,
 ) -> OffsetFetchResponseGroup {
     let listed = wanted.topics.iter().flatten();
     let partitions: usize = listed.clone().map(|topic| topic.partition_indexes.len()).sum();
     broker.reserve(partitions * size_of::<OffsetFetchResponsePartitions>()).await;
     let allowed = broker.require_group(Operation::Describe, &wanted.group_id);
     let result = match allowed.map_err(KafkaError::from).and(view) {
-        Ok(view) => fetch_topics(broker, view, &wanted).await,
+        Ok(view) => fetch_topics(broker, view, &wanted, requires_stable).await,
         Err(error) => Err(error),
     };
     let group_id = wanted.group_id;
@@ -271,16 +272,17 @@ async fn fetch_topics(
     broker: &Broker,
     view: &View,
     wanted: &OffsetFetchRequestGroup,
+    requires_stable: bool,
 ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
     let member = (wanted.member_id.is_some() || wanted.member_epoch >= 0).then(|| MemberClaim {
         id: wanted.member_id.clone().unwrap_or_default(),
         instance: None,
         epoch: wanted.member_epoch,
     });
-    let mut reader = OffsetReader::new(broker, &wanted.group_id, member);
+    let mut reader = OffsetReader::new(broker, &wanted.group_id, member, requires_stable);
     let Some(listed) = &wanted.topics else {
         reader.read(None).await?;
-        return Ok(answer_all(broker, view, &reader.offsets));
+        return Ok(answer_all(broker, view, &reader));
     };
 
     let find = |topic: &OffsetFetchRequestTopics| {
@@ -315,9 +317,11 @@ async fn fetch_topics(
         broker.reserve(texts.map(|offset| offset.text.len()).sum()).await;
         // An unknown name is no error.
         let error = found.err().filter(|error| *error != KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
-        topics.push(answer_topic(&topic, |index| match committed(index) {
-            Some(offset) => with_offset(index, offset),
-            None => without_offset(index, error.unwrap_or_default()),
+        topics.push(answer_topic(&topic, |index| {
+            match found.and_then(|found| find_partition(found, index)) {
+                Ok(partition) => reader.answer(partition, index),
+                Err(_) => without_offset(index, error.unwrap_or_default()),
+            }
         }));
     }
     Ok(topics)
@@ -329,11 +333,34 @@ struct OffsetReader<'a> {
     group: &'a str,
     member: Option<MemberClaim>,
     offsets: BTreeMap<PartitionId, CommittedOffset>,
+    /// The partitions whose offset a transaction may be about to change. `None`: the client does not mind that.
+    unstable: Option<BTreeSet<PartitionId>>,
 }
 
 impl<'a> OffsetReader<'a> {
-    fn new(broker: &'a Broker, group: &'a str, member: Option<MemberClaim>) -> Self {
-        Self { broker, group, member, offsets: BTreeMap::new() }
+    fn new(
+        broker: &'a Broker,
+        group: &'a str,
+        member: Option<MemberClaim>,
+        requires_stable: bool,
+    ) -> Self {
+        Self {
+            broker,
+            group,
+            member,
+            offsets: BTreeMap::new(),
+            unstable: requires_stable.then(BTreeSet::new),
+        }
+    }
+
+    fn answer(&self, partition: PartitionId, index: i32) -> OffsetFetchResponsePartitions {
+        match self.offsets.get(&partition) {
+            _ if self.unstable.as_ref().is_some_and(|all| all.contains(&partition)) => {
+                without_offset(index, KafkaError::UNSTABLE_OFFSET_COMMIT)
+            }
+            Some(offset) => with_offset(index, offset),
+            None => without_offset(index, KafkaError::NONE),
+        }
     }
 
     /// Reads all pages for these partitions. `None`: for all of the group's.
@@ -347,9 +374,14 @@ impl<'a> OffsetReader<'a> {
                 OffsetFetch { member: self.member.clone(), partitions: partitions.clone(), first };
             let request = ConsumerRequest::FetchOffsets(fetch);
             let reply = ask_coordinator(self.broker, self.group, request).await;
-            let ConsumerReply::Offsets { offsets, more } = reply.map_err(coordinator_error)? else {
+            let ConsumerReply::Offsets { offsets, more, unstable } =
+                reply.map_err(coordinator_error)?
+            else {
                 return Err(coordinator_error(WRONG_REPLY));
             };
+            if let Some(all) = &mut self.unstable {
+                all.extend(unstable);
+            }
             let next = offsets.last().and_then(|last| last.partition.0.checked_add(1));
             self.offsets.extend(offsets.into_iter().map(|offset| (offset.partition, offset)));
             match next {
@@ -364,10 +396,10 @@ impl<'a> OffsetReader<'a> {
 fn answer_all(
     broker: &Broker,
     view: &View,
-    offsets: &BTreeMap<PartitionId, CommittedOffset>,
+    reader: &OffsetReader<'_>,
 ) -> Vec<OffsetFetchResponseTopics> {
     let mut topics = BTreeMap::new();
-    for (id, offset) in offsets {
+    for id in reader.offsets.keys() {
         let Some(topic) = view.state().topic_of(*id) else { continue };
         let Some(index) = topic.index_of(*id) else { continue };
         if !broker.rights(view).on_topic(Operation::Describe, &topic.name) {
@@ -378,7 +410,7 @@ fn answer_all(
             topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
             partitions: Vec::new(),
         });
-        answer.partitions.push(with_offset(index.cast_signed(), offset));
+        answer.partitions.push(reader.answer(*id, index.cast_signed()));
     }
     topics.into_values().collect()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
+use super::fetch::READ_COMMITTED;
 use super::partitions::{Resolver, query_offsets};
 use crate::message::{
     ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsResponse,
@@ -16,7 +17,7 @@ use crate::{Broker, KafkaError, ids};
 #[derive(Clone, Copy)]
 enum Wanted {
     LogStart,
-    /// Without transactions, this is the last stable offset too.
+    /// For a client that reads committed records: the last stable offset.
     HighWatermark,
     FirstFrom(i64),
     HighestTimestamp,
@@ -109,6 +110,16 @@ pub(super) async fn list_offsets(
     for (asked, result) in asked.iter().zip(query_offsets(broker, &queries).await) {
         let response = &mut topics[asked.position.0].partitions[asked.position.1];
         match result {
+            Ok(answer)
+                if request.isolation_level == READ_COMMITTED
+                    && answer.stable_end < answer.committed_end =>
+            {
+                let offset_at = answer.offset_at.filter(|offset| *offset < answer.stable_end);
+                let stable =
+                    OffsetsAnswer { committed_end: answer.stable_end, offset_at, ..answer };
+                // The record at the last stable offset may be of an earlier epoch.
+                fill(response, &Asked { leader_epoch: -1, ..*asked }, &stable);
+            }
             Ok(answer) => fill(response, asked, &answer),
             Err(error) => response.error_code = error,
         }

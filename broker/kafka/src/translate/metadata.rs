@@ -19,6 +19,7 @@ use crate::message::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use crate::{Broker, KafkaError};
+use corelog_protocol::message::TRANSACTIONS_TOPIC;
 
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
@@ -27,8 +28,14 @@ const OPERATIONS_OMITTED: i32 = i32::MIN;
 const CREATIONS_MAX: usize = 32;
 
 /// Clients know these as internal topics. An ordinary topic under such a name would mislead them.
-const INTERNAL_TOPICS: [&str; 5] =
-    [GROUPS_TOPIC, AUDIT_TOPIC, "__consumer_offsets", "__transaction_state", "__share_group_state"];
+const INTERNAL_TOPICS: [&str; 6] = [
+    GROUPS_TOPIC,
+    TRANSACTIONS_TOPIC,
+    AUDIT_TOPIC,
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+];
 
 /// Partitions in one page of DescribeTopicPartitions, as with Kafka's default.
 const PAGE_PARTITIONS_MAX: i32 = 2_000;

@@ -26,6 +26,8 @@ mod quotas;
 mod repeats;
 mod share;
 mod topics;
+mod transaction_tools;
+mod transactions;
 mod users;
 
 use std::ops::RangeInclusive;
@@ -107,6 +109,15 @@ const TRANSLATIONS: &[Translation] = translations! {
     ConsumerGroupHeartbeatRequest => consumer_groups::consumer_group_heartbeat,
     ConsumerGroupDescribeRequest => consumer_groups::consumer_group_describe,
 
+    // Transactions.
+    AddPartitionsToTxnRequest => transactions::add_partitions,
+    AddOffsetsToTxnRequest => transactions::add_offsets,
+    TxnOffsetCommitRequest => transactions::commit_offsets,
+    EndTxnRequest => transactions::end,
+    ListTransactionsRequest => transaction_tools::list_transactions,
+    DescribeTransactionsRequest => transaction_tools::describe_transactions,
+    DescribeProducersRequest => transaction_tools::describe_producers,
+    WriteTxnMarkersRequest => transaction_tools::write_markers,
     // Share groups.
     ShareGroupHeartbeatRequest => share::share_group_heartbeat,
     ShareGroupDescribeRequest => share::share_group_describe,

@@ -13,9 +13,12 @@ pub(super) async fn init_producer_id(
 ) -> InitProducerIdResponse {
     let has_half_an_id = (request.producer_id == -1) != (request.producer_epoch == -1);
     let error_code = match request.transactional_id.as_deref() {
+        Some(id) if let Err(denial) = broker.require_transactional_id(Operation::Write, id) => {
+            denial.into()
+        }
         Some("") => KafkaError::INVALID_REQUEST,
-        // Clients give up at once after this error. The broker has no transactions.
-        Some(_) => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        Some(_) if has_half_an_id => KafkaError::INVALID_REQUEST,
+        Some(_) => return super::transactions::init(broker, request).await,
         None if !may_produce(broker) => KafkaError::CLUSTER_AUTHORIZATION_FAILED,
         None if has_half_an_id => KafkaError::INVALID_REQUEST,
         None => {

@@ -10,8 +10,8 @@ use corelog_controller::{TopicConfigs, View};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    ConfigAction, GROUPS_TOPIC, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges, TopicConfig,
-    TopicCreate, TopicDelete, TopicSettings, check_topic_name,
+    ConfigAction, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges, TopicConfig, TopicCreate,
+    TopicDelete, TopicSettings, check_topic_name, is_state_topic,
 };
 
 use super::alter_configs::check_config;
@@ -103,7 +103,7 @@ fn check_new_topic(
     topic: &CreateTopicsRequestCreatableTopic,
 ) -> Result<NewTopic, Failure> {
     check_name(&topic.name)?;
-    if topic.name == GROUPS_TOPIC {
+    if is_state_topic(&topic.name) {
         return Err(corelog_api::refusal::INTERNAL_TOPIC.into());
     }
     if view.topic(&topic.name).is_some() {

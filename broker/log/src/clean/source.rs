@@ -197,6 +197,12 @@ impl Source {
                 self.records_compacted += removed;
             }
             kept = thinned;
+            if is_planted(Bug::ThinningDropsAttributes)
+                && let Ok(batch) = BatchHeader::decode(&kept)
+            {
+                BatchHeader { flags: Default::default(), base_sequence: 0, ..batch }
+                    .seal(batch.compression, kept.to_mut());
+            }
         }
         // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
         let is_last = offsets.end >= self.committed.compacted_end(header.partition)

@@ -11,6 +11,10 @@
 //!
 //! The finished jobs of work queues go the same way. There the scan first reads from the state partition which records are
 //! *superseded*, and keys play no part.
+//!
+//! A point never passes the last stable offset, and every scan counts aborted records as superseded. Their ranges leave the lane's
+//! state when a strict round has purged them on all replicas. Until then their markers stay, since clients end a range at its
+//! marker. A lane that is *crowded* with ranges begins such rounds early, and also in partitions that are not compacted.
 
 mod scan;
 
@@ -28,6 +32,9 @@ use super::partitions::{Partition, Partitions};
 use super::read::{ReadContext, Reads};
 use super::segment::SealedSegment;
 use super::{Compaction, LogConfig, ReadId, Thinning};
+use crate::format::checkpoint::CheckpointImage;
+use crate::transactions::Transactions;
+use std::collections::BTreeSet;
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
 const COOLDOWN_TICKS: u64 = 10;
@@ -71,12 +78,64 @@ pub struct Superseded {
 
 /// The moment at which the leader decides about rounds.
 #[derive(Clone, Copy)]
-pub struct RoundTime {
+pub struct RoundTime<'a> {
     /// The `checkpoint_end` of the lane checkpoint that would begin them.
     pub round: u64,
     /// The lane's time, in ms since the Unix epoch.
     pub time: i64,
     pub now: Monotonic,
+    pub transactions: &'a Transactions,
+    /// The lane needs to drop aborted ranges.
+    pub is_crowded: bool,
+}
+
+impl RoundTime<'_> {
+    /// Moves a point to the partition's last stable offset, for a new round.
+    fn begin_round(&self, point: &mut CompactionPoint, partition: &Partition, time_max: i64) {
+        let end = match is_planted(Bug::CompactionBeyondStableOffset) {
+            true => partition.committed_end,
+            false => self.transactions.stable_end(partition),
+        };
+        (point.round, point.time_max, point.end) = (self.round, time_max, point.end.max(end.0));
+    }
+
+    /// Whether the lane is crowded, and a purge of this partition up to `end` would drop a range.
+    fn wants_purge(&self, partition: &Partition, end: u64) -> bool {
+        self.is_crowded
+            && self.transactions.aborted_in(partition.id).any(|range| range.last.0 < end)
+    }
+
+    /// Begins a strict round for the aborted records of a partition without keys, if that is wanted.
+    fn purge_aborted(&self, mut point: CompactionPoint, partition: &Partition) -> CompactionPoint {
+        let end = self.transactions.stable_end(partition).0;
+        if !self.wants_purge(partition, end) {
+            return CompactionPoint { strict_round: 0, tombstones: Tombstones::None, ..point };
+        }
+        self.begin_round(&mut point, partition, self.time);
+        CompactionPoint {
+            strict_round: self.round,
+            tombstones: Tombstones::Purging { end, round: self.round },
+            ..point
+        }
+    }
+}
+
+/// Puts new points into a lane checkpoint, and drops the aborted ranges of each purge that has ended with them.
+pub fn move_points(image: &mut CheckpointImage, points: Vec<CompactionPoint>) {
+    let old = UpkeepImage {
+        compactions: std::mem::replace(&mut image.upkeep.compactions, points),
+        ..Default::default()
+    };
+    image.transactions.aborted.retain(|range| {
+        let stage =
+            |points: &UpkeepImage| points.compaction(range.partition).map(|point| point.tombstones);
+        match stage(&old) {
+            Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.upkeep) => {
+                range.last.0 >= end
+            }
+            _ => true,
+        }
+    });
 }
 
 impl Superseded {
@@ -182,6 +241,7 @@ impl Compactor {
         {
             progress.on_scanned(*scan, log_first, now, config.ticks(COOLDOWN_TICKS));
         }
+        self.follow_purges(image);
         self.by_segment.clear();
         let mut next: Option<&CompactionPoint> = None;
         let mut is_gathering = false;
@@ -218,6 +278,23 @@ impl Compactor {
         }
     }
 
+    /// A partition without a policy takes part for the time of a purge.
+    fn follow_purges(&mut self, image: &UpkeepImage) {
+        for point in &image.compactions {
+            let partition = PartitionId(point.partition);
+            let policy = self.partitions.get(&partition).map(|progress| progress.policy);
+            match (policy, point.tombstones) {
+                (None, Tombstones::Purging { .. }) => {
+                    self.set_policy(partition, Some(Thinning::AbortedRecords))
+                }
+                (Some(Thinning::AbortedRecords), Tombstones::None) => {
+                    self.set_policy(partition, None)
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// When [`Self::advance`] has something to do, if only time passes.
     pub fn deadline(&self) -> Option<Monotonic> {
         self.scan
@@ -246,36 +323,33 @@ impl Compactor {
         config: &LogConfig,
         image: &UpkeepImage,
         partitions: &Partitions,
-        at: RoundTime,
+        at: RoundTime<'_>,
     ) -> Vec<CompactionPoint> {
-        let waits_for_followers =
-            config.replicated && !is_planted(Bug::TombstoneDroppedBeforeFollowers);
+        let waits_for_followers = config.replicated
+            && !is_planted(Bug::TombstoneDroppedBeforeFollowers)
+            && !is_planted(Bug::RangeDroppedBeforeFollowers);
         let by_followers = if waits_for_followers { self.purged_by_followers } else { u64::MAX };
         let existing = |id: PartitionId| partitions.get(id).filter(|partition| !partition.deleted);
-        let mut points: Vec<_> = self
-            .partitions
-            .iter()
-            .filter_map(|(id, progress)| {
-                let first =
-                    CompactionPoint { partition: id.0, time_max: i64::MIN, ..Default::default() };
-                let point = *image.compaction(*id).unwrap_or(&first);
-                Some(progress.next_point(point, existing(*id)?, by_followers, at))
-                    .filter(|it| it.round > 0)
-            })
-            .collect();
+        let mut ids: BTreeSet<_> = self.partitions.keys().copied().collect();
         // A partition that is no longer compacted keeps its point. Without it, reads would take jumps in its offsets for corruption.
-        for point in &image.compactions {
-            let id = PartitionId(point.partition);
-            if !self.partitions.contains_key(&id) && existing(id).is_some() {
-                points.push(CompactionPoint {
-                    strict_round: 0,
-                    tombstones: Tombstones::None,
-                    ..*point
-                });
-            }
+        ids.extend(image.compactions.iter().map(|point| PartitionId(point.partition)));
+        if at.is_crowded {
+            ids.extend(at.transactions.partitions_with_aborted());
         }
-        points.sort_by_key(|point| point.partition);
-        points
+        let points = ids.into_iter().filter_map(existing).map(|partition| {
+            let first = CompactionPoint {
+                partition: partition.id.0,
+                time_max: i64::MIN,
+                ..Default::default()
+            };
+            let point = *image.compaction(partition.id).unwrap_or(&first);
+            match self.partitions.get(&partition.id) {
+                Some(progress) => progress.next_point(point, partition, by_followers, at),
+                None if matches!(point.tombstones, Tombstones::Purging { .. }) => point,
+                None => at.purge_aborted(point, partition),
+            }
+        });
+        points.filter(|point| point.round > 0).collect()
     }
 }
 
@@ -311,25 +385,45 @@ impl Progress {
         mut point: CompactionPoint,
         partition: &Partition,
         by_followers: u64,
-        at: RoundTime,
+        at: RoundTime<'_>,
     ) -> CompactionPoint {
         if self.scanned_round < point.round {
             return point;
         }
         let Thinning::ByKey(policy) = self.policy else {
-            if self.are_removed_jobs_worth_a_round(at.now) {
-                (point.round, point.time_max) = (at.round, at.time);
-                point.end = point.end.max(partition.committed_end.0);
+            match point.tombstones {
+                Tombstones::Purging { round, .. }
+                    if self.purged_round.min(by_followers) < round =>
+                {
+                    return point;
+                }
+                // The ranges of this purge are dropped with the next point, and must not begin another one.
+                Tombstones::Purging { .. } => {
+                    return CompactionPoint {
+                        strict_round: 0,
+                        tombstones: Tombstones::None,
+                        ..point
+                    };
+                }
+                _ if self.are_removed_jobs_worth_a_round(at.now) => {
+                    at.begin_round(&mut point, partition, at.time)
+                }
+                _ => {}
             }
-            // The topic may have been compacted by key before.
-            return CompactionPoint { strict_round: 0, tombstones: Tombstones::None, ..point };
+            return at.purge_aborted(point, partition);
         };
         let time_max = at.time.saturating_sub_unsigned(policy.lag_ms_min);
         let mut begins_round =
-            self.is_round_due(policy, partition, time_max.saturating_sub(point.time_max), at.now);
+            self.is_round_due(policy, partition, time_max.saturating_sub(point.time_max), at);
         let grace_ms = if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { policy.tombstone_ms };
         // Partitions begin to purge at common times, and so share the rewrites.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
+        // A purge ignores the least lag, so it may reach only as far as the last scan did.
+        let purge_end = if policy.lag_ms_min == 0 {
+            at.transactions.stable_end(partition).0
+        } else {
+            self.findings.end
+        };
         let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
         match point.tombstones {
             Tombstones::None if self.findings.has_tombstones && is_new_period => {
@@ -348,11 +442,17 @@ impl Progress {
                 point.tombstone_end = point.tombstone_end.max(end);
                 (point.tombstones, begins_round) = (Tombstones::None, true);
             }
+            // Tombstones in their grace begin it again.
+            Tombstones::None | Tombstones::InGrace { .. }
+                if at.wants_purge(partition, purge_end) =>
+            {
+                point.tombstones = Tombstones::Purging { end: purge_end, round: at.round };
+                (point.strict_round, begins_round) = (at.round, true);
+            }
             _ => {}
         }
         if begins_round {
-            (point.round, point.time_max) = (at.round, time_max);
-            point.end = point.end.max(partition.committed_end.0);
+            at.begin_round(&mut point, partition, time_max);
             if policy.lag_ms_max.is_some() {
                 point.strict_round = at.round;
             }
@@ -377,17 +477,17 @@ impl Progress {
         policy: Compaction,
         partition: &Partition,
         since_last_ms: i64,
-        now: Monotonic,
+        at: RoundTime<'_>,
     ) -> bool {
         let since_last_ms = u64::try_from(since_last_ms).unwrap_or(0);
         let Compaction { lag_ms_min, lag_ms_max, .. } = policy;
-        let has_new = partition.committed_end.0 > self.findings.end;
+        let has_new = at.transactions.stable_end(partition).0 > self.findings.end;
         let is_overdue =
             lag_ms_max.is_some_and(|max| since_last_ms >= max.saturating_sub(lag_ms_min) / 2);
         let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
         let is_dirty =
             partition.bytes >= 2 * scanned_bytes || partition.log_start.0 >= self.findings.end;
-        let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
+        let has_cooled_down = at.now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
         is_overdue && (has_new || self.superseded_bytes() > 0)
             || has_new && is_dirty && has_cooled_down
     }

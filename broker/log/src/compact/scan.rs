@@ -23,6 +23,9 @@ use crate::format::upkeep::{CompactionPoint, Tombstones};
 use crate::pace::{Pace, Priority};
 use crate::read::{ReadContext, Reads};
 use crate::{Read, ReadId, Thinning};
+use corelog_protocol::batch::{BatchFlags, BatchHeader};
+use std::cmp::Reverse;
+use std::ops::Range;
 
 /// Bytes per read. Each record costs a search in the table of keys, so a step takes few.
 const READ_BYTES: u32 = 64 << 10;
@@ -53,6 +56,8 @@ enum Goal {
         end: Option<Offset>,
     },
     RemovedJobs(OffsetSet),
+    /// Reads only these offsets, the next ones last. `None` until the first read.
+    AbortedRecords(Option<Vec<Range<Offset>>>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +108,14 @@ struct Version {
 }
 
 impl Findings {
+    fn remove_batch(&mut self, header: &EntryHeader, segment: Lsn) {
+        if self.superseded.insert_range(header.base_offset.0..header.next_offset().0) > 0 {
+            let bytes = header.entry_bytes() as u64;
+            *self.superseded_bytes.entry(segment).or_default() += bytes;
+            self.clean_bytes = self.clean_bytes.saturating_sub(bytes);
+        }
+    }
+
     fn remove(&mut self, version: Version) {
         if self.superseded.insert(version.offset) {
             *self.superseded_bytes.entry(version.segment).or_default() += u64::from(version.bytes);
@@ -138,6 +151,7 @@ impl Scan {
     pub fn new(point: CompactionPoint, policy: Thinning, began_at: Monotonic) -> Self {
         let goal = match policy {
             Thinning::ByKey(_) => Goal::SupersededKeys,
+            Thinning::AbortedRecords => Goal::AbortedRecords(None),
             Thinning::FinishedJobs => Goal::ListOfJobs { removed: OffsetSet::default(), end: None },
         };
         let findings = Findings { end: point.end, ..Findings::default() };
@@ -172,7 +186,11 @@ impl Scan {
             _ => self.partition(),
         };
         let Some(at) = cx.partitions.find_existing(partition, 0) else {
-            return self.state = ScanState::Failed;
+            return match self.goal {
+                // A topic that has never had a queue has no removed jobs, but may have aborted ones.
+                Goal::ListOfJobs { .. } => self.end_pass(),
+                _ => self.state = ScanState::Failed,
+            };
         };
         let bounds = cx.partitions.list[at as usize].bounds();
         if let Goal::ListOfJobs { end, .. } = &mut self.goal
@@ -182,6 +200,17 @@ impl Scan {
             *end = None;
         }
         self.next = self.next.max(bounds.log_start);
+        if let Goal::AbortedRecords(ranges) = &mut self.goal {
+            let ranges = ranges.get_or_insert_with(|| {
+                let all = cx.tail.transactions.aborted_in(partition);
+                let mut ranges: Vec<_> = all.map(|range| range.first..range.last.next()).collect();
+                ranges.sort_by_key(|range| Reverse(range.start));
+                ranges
+            });
+            while ranges.pop_if(|range| range.end <= self.next).is_some() {}
+            self.next =
+                self.next.max(ranges.last().map_or(Offset(self.findings.end), |range| range.start));
+        }
         let end = match &mut self.goal {
             Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.committed_end).0,
             _ => self.findings.end,
@@ -249,6 +278,20 @@ impl Scan {
         if self.keys.first.is_empty() {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
+        // The ranges below a committed point are complete, also on a follower that is receiving gaps.
+        let is_aborted = cx
+            .tail
+            .transactions
+            .aborted_range(header.partition, header.base_offset, body)
+            .is_some();
+        if BatchFlags::of(body).is_control() {
+            return self.on_marker(header, segment, is_aborted);
+        }
+        let is_aborted = is_aborted && !is_planted(Bug::AbortedRecordSupersedes);
+        // The last batch below a point stays without its records, and has nothing left to remove.
+        if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
+            return self.findings.remove_batch(header, segment);
+        }
         let Ok(plain) = self.codec.unpack(body) else { return };
         let (keys, findings) = (&mut self.keys, &mut self.findings);
         let weight = |record: &Record<'_>| {
@@ -271,6 +314,7 @@ impl Scan {
                     findings.record_bytes += u64::from(version.bytes);
                     removed.contains(Offset(version.offset)).then_some(version)
                 }
+                (Goal::AbortedRecords(_), _) => None,
                 (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
                 // A record without a key is from before the topic was compacted. It stays.
                 (_, None) => None,
@@ -278,6 +322,21 @@ impl Scan {
             if let Some(superseded) = superseded {
                 findings.remove(superseded);
             }
+        }
+    }
+
+    /// A marker goes like a tombstone, or like a finished job. `is_listed`: its aborted range is still in the lane's state.
+    fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
+        let is_due = match &self.goal {
+            Goal::SupersededKeys => header.base_offset.0 < self.point.tombstone_end,
+            Goal::RemovedJobs(removed) => removed.contains(header.base_offset),
+            Goal::ListOfJobs { .. } | Goal::AbortedRecords(_) => false,
+        };
+        self.findings.has_tombstones |= !is_due;
+        // The last batch below a point would stay without its record, and not every client reads such a marker.
+        let is_last = header.next_offset().0 >= self.point.end;
+        if !is_last && (is_due && !is_listed || is_planted(Bug::AbortMarkerDroppedEarly)) {
+            self.findings.remove_batch(header, segment);
         }
     }
 

@@ -2,16 +2,20 @@
 //! of each segment. So this state survives when the segments that it came from are dropped.
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
+//! Version 6 has a length u32 and the lane's transactions in front of the image.
 
 use corelog_protocol::checksum::{is_body_intact, seal_body};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::producers::ProducersImage;
+use super::transactions::TransactionsImage;
 use super::upkeep::{Tombstones, UpkeepImage};
 use super::{POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
+/// A lane that has had transactions writes this version, which brokers before cluster version 2 cannot read.
+const VERSION_WITH_TRANSACTIONS: u32 = 6;
 /// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
@@ -55,6 +59,8 @@ pub struct CheckpointImage {
     pub producers: ProducersImage,
     pub epochs: Vec<EpochImage>,
     pub upkeep: UpkeepImage,
+    #[rkyv(with = rkyv::with::Skip)]
+    pub transactions: TransactionsImage,
 }
 
 impl CheckpointImage {
@@ -62,6 +68,10 @@ impl CheckpointImage {
     pub fn shift_times(&mut self, jump_ms: i64) {
         let shift = |time: &mut i64| *time = time.saturating_add(jump_ms);
         self.producers.shift_times(jump_ms);
+        self.transactions
+            .unfinished
+            .iter_mut()
+            .for_each(|transaction| shift(&mut transaction.deadline.0));
         for point in &mut self.upkeep.compactions {
             shift(&mut point.time_max);
             if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
@@ -71,7 +81,7 @@ impl CheckpointImage {
     }
 }
 
-/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`].
+/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`] and the transactions.
 pub const fn bytes_bound(partitions: usize, producers: usize, epochs: usize) -> usize {
     CHECKPOINT_FIXED_BYTES
         + CHECKPOINT_PARTITION_BYTES * partitions
@@ -83,7 +93,14 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
     let bytes = rkyv::to_bytes::<rancor::Error>(image).expect("an image in memory serialises");
     let mut body = Vec::with_capacity(8 + bytes.len());
     body.extend_from_slice(&[0; 4]);
-    body.extend_from_slice(&VERSION.to_le_bytes());
+    if image.transactions == TransactionsImage::default() {
+        body.extend_from_slice(&VERSION.to_le_bytes());
+    } else {
+        let transactions = image.transactions.encode();
+        body.extend_from_slice(&VERSION_WITH_TRANSACTIONS.to_le_bytes());
+        body.extend_from_slice(&(transactions.len() as u32).to_le_bytes());
+        body.extend_from_slice(&transactions);
+    }
     body.extend_from_slice(&bytes);
     seal_body(&mut body);
     body
@@ -95,11 +112,19 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
         return None;
     }
     let mut bytes = AlignedVec::<16>::with_capacity(body.len());
-    bytes.extend_from_slice(&body[8..]);
-    if u32_at(body, 4) != VERSION {
-        return None;
-    }
+    let (transactions, rest) = match u32_at(body, 4) {
+        VERSION => (TransactionsImage::default(), &body[8..]),
+        VERSION_WITH_TRANSACTIONS => {
+            let (length, rest) = body[8..].split_first_chunk()?;
+            let (transactions, rest) =
+                rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            (TransactionsImage::decode(transactions).ok()?, rest)
+        }
+        _ => return None,
+    };
+    bytes.extend_from_slice(rest);
     let image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
+    let image = CheckpointImage { transactions, ..image };
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.is_possible()
         && are_possible(&image.epochs)

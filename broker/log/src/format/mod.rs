@@ -11,6 +11,7 @@ pub mod manifest;
 pub mod name;
 pub mod producers;
 pub mod segment_header;
+pub mod transactions;
 pub mod upkeep;
 
 use corelog_protocol::entry::EntryHeader;

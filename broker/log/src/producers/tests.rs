@@ -20,7 +20,7 @@ fn deduplicate(producers: &Producers, info: &ProducerInfo) -> DedupResult {
 fn record(producers: &mut Producers, info: &ProducerInfo, lsn: u64, time: i64) {
     assert_eq!(deduplicate(producers, info), DedupResult::New, "{info:?}");
     let known = KnownBatch::new(info, Lsn(lsn), Offset(10 * lsn), Epoch(1), time);
-    producers.record(info, known);
+    producers.record(info, known, &Transactions::default());
 }
 
 #[test]
@@ -63,7 +63,11 @@ fn sequence_after_the_maximum_continues_at_zero() {
     let mut producers = Producers::new(10, 1_000);
     // The producer is about to wrap around: its last batch ends at 2^31 - 3.
     let last = batch(1, 0, SEQUENCE_MAX - 4, 2);
-    producers.record(&last, KnownBatch::new(&last, Lsn(0), Offset(0), Epoch(1), 0));
+    producers.record(
+        &last,
+        KnownBatch::new(&last, Lsn(0), Offset(0), Epoch(1), 0),
+        &Transactions::default(),
+    );
     record(&mut producers, &batch(1, 0, SEQUENCE_MAX - 2, 5), 1, 0);
     record(&mut producers, &batch(1, 0, 2, 1), 2, 0);
     assert_eq!(deduplicate(&producers, &batch(1, 0, 0, 1)), DedupResult::Mismatch);
@@ -164,7 +168,7 @@ fn batch_resent_in_a_later_epoch_is_found_by_its_previous_sequence() {
     );
     // The batch is appended, which ends the former epoch.
     let known = KnownBatch::new(&new, Lsn(9), Offset(90), Epoch(1), 0);
-    producers.record(&new, known);
+    producers.record(&new, known, &Transactions::default());
     assert_eq!(deduplicate(&producers, &batch(1, 0, 18, 3)), DedupResult::Fenced);
     assert_eq!(deduplicate_resent(&producers, &new, 0, 21), DedupResult::Duplicate(known));
     assert_eq!(deduplicate_resent(&producers, &batch(1, 1, 3, 3), 0, 24), DedupResult::New);
@@ -280,7 +284,11 @@ fn checkpoint_that_would_be_too_large_drops_older_batches_of_the_longest_idle_pr
         for number in 0..5 {
             let info = batch(producer, 0, number * records, records);
             let far = u64::from(number) << 30;
-            producers.record(&info, KnownBatch::new(&info, Lsn(far), Offset(far), Epoch(far), 0));
+            producers.record(
+                &info,
+                KnownBatch::new(&info, Lsn(far), Offset(far), Epoch(far), 0),
+                &Transactions::default(),
+            );
         }
     }
     let image = producers.image();
@@ -300,7 +308,7 @@ fn producer_that_begins_in_the_middle_of_its_sequence_is_deduplicated_also_from_
     let first = batch(1, 3, 500, 2).without_crc();
     assert_eq!(deduplicate(&producers, &first), DedupResult::Unknown);
     let known = KnownBatch::new(&first, Lsn(4), Offset(40), Epoch(1), 0);
-    producers.record(&first, known);
+    producers.record(&first, known, &Transactions::default());
     let mut loaded = Producers::new(10, 1_000);
     loaded.load(&producers.image());
     for table in [&producers, &loaded] {

@@ -20,6 +20,7 @@ use crate::format::{POSITION_MAX, epoch_start, log_start};
 use crate::partitions::Partitions;
 use crate::producers::{KnownBatch, ProducerInfo, Producers};
 use crate::segment::{ActiveSegment, Indexed, SealedSegment};
+use crate::transactions::Transactions;
 use crate::{LogConfig, is_replayed_to_shard};
 
 /// Limit of the skipped offsets. No partition reaches it, unless the bytes are forged.
@@ -37,6 +38,8 @@ pub struct LogReplay {
     /// Append time of the last entry.
     time_last: i64,
     pub upkeep: UpkeepImage,
+    /// Corruption does not reset these: a forgotten abort would show its records.
+    pub transactions: Transactions,
     corrupt_ranges: u64,
     offset_floor: u64,
 }
@@ -123,6 +126,7 @@ impl LogReplay {
             replays: Vec::new(),
             time_last: 0,
             upkeep: UpkeepImage::default(),
+            transactions: Transactions::default(),
             corrupt_ranges: 0,
             offset_floor: 0,
         }
@@ -239,6 +243,9 @@ impl LogReplay {
         position: u64,
         body: Option<&[u8]>,
     ) {
+        self.transactions.on_entry(header, body.unwrap_or_default());
+        // No reader sees a recovered entry before all are committed.
+        self.transactions.on_committed(Lsn(u64::MAX));
         if header.kind == EntryKind::Batch {
             self.note_producer(header, body);
         }
@@ -250,6 +257,7 @@ impl LogReplay {
         let image = body.filter(|_| has_image).and_then(checkpoint::decode);
         if let Some(image) = &image {
             self.producers.load(&image.producers);
+            self.transactions.load(&image.transactions);
             self.segment.has_checkpoint = true;
             self.upkeep.clone_from(&image.upkeep);
             apply_states(partitions, &image.partitions);
@@ -329,7 +337,7 @@ impl LogReplay {
         if let Some(producer) = producer {
             let EntryHeader { lsn, base_offset, epoch, append_time, .. } = *header;
             let known = KnownBatch::new(&producer, lsn, base_offset, epoch, append_time);
-            self.producers.record(&producer, known);
+            self.producers.record(&producer, known, &self.transactions);
         }
     }
 

@@ -45,6 +45,7 @@ use super::producers::Producers;
 use super::repair::Gap;
 use super::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use super::{Io, LaneSnapshot, LogConfig};
+use crate::transactions::Transactions;
 
 /// Bytes that one step of a walk reads and checks: 25 µs of CRC.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -172,6 +173,7 @@ pub struct Recovered {
     pub epochs: Epochs,
     pub append_time: i64,
     pub upkeep: UpkeepImage,
+    pub transactions: Transactions,
     pub producers: Producers,
     pub sealed: Vec<SealedSegment>,
     pub next_sequence: u64,
@@ -599,7 +601,12 @@ impl Recovery {
         let mut producers = self.replay.take_producers();
         let mut epochs = self.replay.take_epochs();
         if let Some(snapshot) = &self.snapshot {
-            snapshot.apply(cx.partitions, &mut producers, &mut epochs);
+            snapshot.apply(
+                cx.partitions,
+                &mut producers,
+                &mut epochs,
+                &mut self.replay.transactions,
+            );
             self.decision.next_lsn = snapshot.first();
             self.report.next_lsn = snapshot.first();
         }
@@ -624,6 +631,7 @@ impl Recovery {
             append_time,
             producers,
             upkeep: self.snapshot.as_ref().map_or(&self.replay.upkeep, |it| it.upkeep()).clone(),
+            transactions: std::mem::take(&mut self.replay.transactions),
             sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),
             // No new segment gets the sequence of a lost one.
             next_sequence: next_sequence

@@ -7,7 +7,7 @@
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::batch::BATCH_HEADER_BYTES;
+use corelog_protocol::batch::MARKER_BYTES;
 use corelog_protocol::checksum::Crc;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn};
@@ -295,7 +295,8 @@ impl Walker {
         let wanted = match header.kind {
             _ if !self.collect => 0,
             EntryKind::Padding => 0,
-            EntryKind::Batch => BATCH_HEADER_BYTES,
+            // A header is enough, except for the outcome in a marker.
+            EntryKind::Batch => MARKER_BYTES,
             _ => usize::MAX,
         };
         self.collected.clear();

@@ -1,4 +1,4 @@
-//! Groups, queues, Kafka's clients and access control in the simulator. `simulate --groups --queues --kafka --secure` runs
+//! Groups, queues, transactions, Kafka's clients and access control in the simulator. `simulate --groups --queues --kafka --secure` runs
 //! more seeds, and with `--planted` the bugs from more starts.
 
 use corelog_base::planted::Bug;
@@ -25,6 +25,11 @@ fn kafka_clients_lose_nothing_under_faults() {
 #[test]
 fn share_groups_keep_their_promises_under_faults() {
     run_seeds(|plan| plan.with_queues().with_kafka(), coverage::SHARE_GROUPS);
+}
+
+#[test]
+fn transactions_keep_their_promises_under_faults() {
+    run_seeds(Plan::with_transactions, coverage::TRANSACTIONS);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::Cx;
 use crate::data::fetch::Fetches;
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
+use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
 use crate::lanes::lane::Lane;
 use crate::lanes::partitions::Partitions;
@@ -24,6 +25,7 @@ pub(crate) struct Counters<'a> {
     pub fetches: &'a Fetches,
     pub groups: &'a Groups,
     pub queues: &'a Queues,
+    pub coordinators: &'a Coordinators,
     pub recorder: &'a Recorder,
     pub driver: &'a [(&'static str, u64)],
 }
@@ -63,6 +65,8 @@ impl Counters<'_> {
         visit("queues_stalled", usage.stalled_queues as u64);
         visit("queue_state_bytes", usage.state_bytes as u64);
         visit("queue_cached_bytes", usage.cached_bytes as u64);
+        self.coordinators.each_counter(&mut visit);
+        visit("aborted_ranges", sum(|lane| lane.log().transactions().aborted_count()));
         self.lanes.each_commit_time(now, &mut visit);
         cx.counters.each(&mut visit);
         let mut log = LogCounters::default();

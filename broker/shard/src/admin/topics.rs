@@ -22,6 +22,10 @@ use crate::Cx;
 use crate::cluster::refusal_of_outcome;
 use crate::cluster::topic_info::{TOPIC_BYTES, describe_topic, replicas_of, topic_info_bytes_max};
 use crate::lanes::Lanes;
+use corelog_api::refusal::UPGRADE_REQUIRED;
+use corelog_protocol::message::{
+    BESIDE_CONFIG, TRANSACTION_HOMES, TRANSACTIONS_TOPIC, is_state_topic,
+};
 
 const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
@@ -62,6 +66,7 @@ pub(crate) fn describe(cx: &Cx<'_>, lanes: &Lanes, name: &str) -> Result<Reply, 
         }
         Some(_) => Err(OVERLOADED),
         None if internal_settings(cx, name).is_some() => Err(TOPIC_PENDING),
+        None if name == TRANSACTIONS_TOPIC => Err(UPGRADE_REQUIRED),
         None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic of this name")),
     }
 }
@@ -74,6 +79,7 @@ pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change
         partitions: settings.partitions,
         configs: TopicConfigs::of(settings),
         creator: None,
+        beside: None,
     })
 }
 
@@ -81,6 +87,9 @@ pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change
 fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     match name {
         GROUPS_TOPIC => Some(TopicSettings::unlimited(GROUP_HOMES)),
+        TRANSACTIONS_TOPIC if cx.view.has_transactions() => {
+            Some(TopicSettings::unlimited(TRANSACTION_HOMES))
+        }
         AUDIT_TOPIC if cx.config.security.is_some() => Some(TopicSettings {
             retention_ms: Some(AUDIT_RETENTION_MS),
             ..TopicSettings::unlimited(1)
@@ -105,12 +114,29 @@ pub(crate) fn creation(
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
+    let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
     Ok(Change::TopicCreate {
+        beside: beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?,
         configs: new_topic_configs(&create)?,
         partitions: create.settings.partitions,
         name: create.name.into(),
         creator: subject.principal().cloned(),
     })
+}
+
+/// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
+fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refusal> {
+    if !cx.view.has_transactions() {
+        return Err(UPGRADE_REQUIRED);
+    }
+    let topic = cx
+        .view
+        .topic(name)
+        .filter(|_| Rights::new(subject, cx.view.state()).on_topic(Operation::Describe, name));
+    topic.map(|topic| topic.id).ok_or(Refusal::new(
+        ErrorCode::InvalidConfig,
+        "the topic that `beside` names does not exist: create it first",
+    ))
 }
 
 pub(crate) fn alteration(alter: TopicAlter) -> Result<Change, Refusal> {
@@ -137,7 +163,7 @@ pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, check: TopicCheck) -> Result
 
 pub(crate) fn deletion_by_id(view: &View, id: TopicId) -> Result<Change, Refusal> {
     match view.state().topic_with_id(id) {
-        Some(topic) if *topic.name == *GROUPS_TOPIC => Err(INTERNAL_TOPIC),
+        Some(topic) if is_state_topic(&topic.name) => Err(INTERNAL_TOPIC),
         Some(_) => Ok(Change::TopicDeleteById { topic: id }),
         None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic has this id")),
     }

@@ -168,7 +168,7 @@ impl Controller {
         (state.clone().apply(&command) == Outcome::Applied).then_some(command)
     }
 
-    /// Builds the command that creates the first lanes. `None` if there are lanes, or if a configured broker has not
+    /// Builds the next command towards the first lanes. `None` if there are lanes, or if a configured broker has not
     /// registered yet.
     pub(super) fn first_lanes(&self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
@@ -179,6 +179,10 @@ impl Controller {
             && first.iter().all(|(id, _)| state.broker(*id).is_some());
         if !is_due {
             return None;
+        }
+        if !config.is_clustered() && state.settings().version < CLUSTER_VERSION {
+            // A new cluster takes the version that its registered brokers support. This broker is not registered.
+            return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
         let own = own_record(config);
         let is_first = |it: &&BrokerRecord| first.iter().any(|(id, _)| *id == it.id);

@@ -7,3 +7,4 @@ pub mod fetch;
 pub mod offsets;
 pub mod produce;
 mod timestamp_search;
+pub mod transactions;

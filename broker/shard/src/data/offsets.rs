@@ -238,6 +238,7 @@ impl Searching {
             error: None,
             log_start: bounds.log_start,
             committed_end: bounds.committed_end,
+            stable_end: lane.log().stable_end(partition, bounds.committed_end),
             offset_at: (search == Some(OffsetSearch::LogEnd)).then_some(bounds.next_offset),
             age_ms: None,
             timestamp: None,

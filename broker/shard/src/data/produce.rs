@@ -23,6 +23,7 @@ use corelog_protocol::produce::Produce;
 use corelog_replica::Leader;
 
 use super::fetch::Fetches;
+use super::transactions::{LANE_FULL, Participants, open_transaction};
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
@@ -35,10 +36,18 @@ use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
+use corelog_api::Subject;
+use corelog_api::refusal::UPGRADE_REQUIRED;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_log::{Log, TransactionNumber};
+use corelog_protocol::Durability;
 
 /// Why a batch was not appended.
-enum NotAppended {
+pub(super) enum NotAppended {
     Wait,
+    /// The batch is new, and its transaction is not open in the lane.
+    NeedsJoin,
     Refused(Refusal),
     /// The caller has its answer already, which names the faulty records.
     Answered,
@@ -60,12 +69,19 @@ pub(crate) struct ProduceHandler<'a> {
     pub fetches: &'a mut Fetches,
     pub inspector: &'a mut Inspector,
     pub recorder: &'a mut Recorder,
+    pub participants: &'a mut Participants,
 }
 
 impl ProduceHandler<'_> {
-    /// Appends a batch, lets it wait for space in its lane, or refuses it.
+    /// Appends a batch, lets it wait for space in its lane, or refuses it. Only a forwarded batch needs its `sender`.
     #[inline(always)]
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: ProduceRequest) -> Flow {
+    pub fn on_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        sender: &Subject,
+        request: ProduceRequest,
+    ) -> Flow {
         let ProduceRequest { header: produce, is_query, dialect, batch } = request;
         let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
             self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
@@ -86,6 +102,9 @@ impl ProduceHandler<'_> {
                 let socket_ns = saturating_ns(received_at - first_byte_at);
                 let new =
                     NewBatch { caller, produce, dialect, checked, batch, socket_ns, received_at };
+                if checked.is_transactional {
+                    break 'append self.on_transactional(cx, lane, new);
+                }
                 self.append_batch(cx, lane, &new)
             }
             Batch::Forwarded(bytes) => {
@@ -103,7 +122,17 @@ impl ProduceHandler<'_> {
                             socket_ns: 0,
                             received_at,
                         };
-                        self.queue_forwarded(cx, lane, new);
+                        match checked.is_transactional {
+                            true => self.participants.push_batch(
+                                cx,
+                                self.connections,
+                                self.lanes,
+                                lane,
+                                new,
+                                sender.clone(),
+                            ),
+                            false => self.queue_forwarded(cx, lane, new),
+                        }
                         Ok(())
                     })
                     .map_err(NotAppended::Refused)
@@ -112,6 +141,7 @@ impl ProduceHandler<'_> {
         match outcome {
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, caller, refusal),
+            Err(NotAppended::NeedsJoin) => unreachable!("`on_transactional` has queued it"),
             Err(NotAppended::Wait) => {
                 // The frame stays in the session's buffer until the log has space.
                 cx.counters.lane_busy += 1;
@@ -119,6 +149,56 @@ impl ProduceHandler<'_> {
             }
         }
         Flow::Done
+    }
+
+    /// Appends a client's transactional batch, or queues a copy behind the earlier writes of its producer.
+    #[inline(never)]
+    fn on_transactional(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: NewBatch,
+    ) -> Result<(), NotAppended> {
+        let is_queued = new
+            .checked
+            .producer
+            .is_some_and(|batch| self.participants.has_writes_of(lane, batch.producer));
+        let outcome = if is_queued {
+            Err(NotAppended::NeedsJoin)
+        } else {
+            self.append_transactional(cx, lane, &new)
+        };
+        if !matches!(outcome, Err(NotAppended::NeedsJoin)) {
+            return outcome;
+        }
+        let copy = cx.memory.piece(new.batch).to_vec();
+        let (new, sender) = (
+            NewBatch { batch: cx.memory.move_in(copy), ..new },
+            self.connections.subject_of(new.caller),
+        );
+        self.participants.push_batch(cx, self.connections, self.lanes, lane, new, sender);
+        Ok(())
+    }
+
+    /// As [`Self::append_batch`], at the only level that a transaction may rely on.
+    #[inline(never)]
+    pub(super) fn append_transactional(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+    ) -> Result<(), NotAppended> {
+        if !cx.view.has_transactions() {
+            return Err(UPGRADE_REQUIRED.into());
+        }
+        let is_acknowledged = new.produce.durability.is_acknowledged();
+        let durability =
+            if is_acknowledged { Durability::QuorumDurable } else { new.produce.durability };
+        self.append_batch(
+            cx,
+            lane,
+            &NewBatch { produce: Produce { durability, ..new.produce }, ..*new },
+        )
     }
 
     /// Checks whether the lane and the budget can take a client's batch now.
@@ -191,6 +271,9 @@ impl ProduceHandler<'_> {
         match outcome {
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Wait) => return inflated,
+            Err(NotAppended::NeedsJoin) => {
+                unreachable!("transactional batches have a queue of their own")
+            }
             Err(NotAppended::Refused(refusal)) => {
                 self.connections.refuse(cx, forwarded.caller, refusal)
             }
@@ -210,7 +293,7 @@ impl ProduceHandler<'_> {
         let NewBatch {
             produce,
             dialect,
-            checked: CheckedBatch { record_count, producer, is_query },
+            checked: CheckedBatch { record_count, producer, is_query, is_transactional },
             batch,
             ..
         } = *new;
@@ -237,26 +320,20 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
         }
         let mut is_producer_unknown = false;
-        if let Some(producer) = &producer {
-            let log = self.lanes[lane].log();
-            let result = match (dialect, produce.former) {
-                (Dialect::Native, None) => log.deduplicate(producer, produce.sent_before),
-                (Dialect::Native, Some(previous)) => {
-                    log.deduplicate_resequenced(producer, previous)
-                }
-                // A Kafka client does not say whether it has sent the batch before.
-                (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true),
-            };
-            match result {
+        let open = producer.and_then(|producer| open_number(self.lanes[lane].log(), &producer));
+        // An atomic write is recognized by its number, and its batches have no sequences.
+        let is_atomic = is_transactional
+            && new.caller == Caller::Broker
+            && matches!(open, Some(TransactionNumber::Atomic(_)));
+        if let Some(producer) = producer.as_ref().filter(|_| !is_atomic) {
+            match deduplicate(self.lanes[lane].log(), producer, new) {
                 DedupResult::New => {}
                 DedupResult::Duplicate(known) => {
                     cx.counters.batches_duplicate += 1;
                     self.acknowledge_duplicate(cx, lane, new, &known);
                     return Ok(());
                 }
-                DedupResult::Unknown
-                    if matches!(dialect, Dialect::Kafka { follows_unconfirmed: false, .. }) =>
-                {
+                DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
                 // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
@@ -269,6 +346,9 @@ impl ProduceHandler<'_> {
         }
         if is_query {
             return Err(NotAppended::Refused(BATCH_MISSING));
+        }
+        if let Some(producer) = producer.as_ref().filter(|_| is_transactional || open.is_some()) {
+            check_transaction(self.lanes[lane].log(), producer, is_transactional, is_atomic)?;
         }
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
@@ -386,8 +466,61 @@ impl ProduceHandler<'_> {
     }
 }
 
+#[inline(always)]
+fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
+    match (new.dialect, new.produce.former) {
+        (Dialect::Native, None) => log.deduplicate(producer, new.produce.sent_before),
+        (Dialect::Native, Some(previous)) => log.deduplicate_resequenced(producer, previous),
+        // A Kafka client does not say whether it has sent the batch before.
+        (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true),
+    }
+}
+
+/// Whether a batch of an unknown producer is appended with any sequence. Some of Kafka's clients cannot recover from a refusal.
+fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
+    let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
+    // In version 2 every transaction begins at 0. So this batch has overtaken one that a former leader has refused.
+    let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
+    !follows_unconfirmed && !has_overtaken
+}
+
+/// The number of the producer's open transaction in the lane.
+#[inline(always)]
+fn open_number(log: &Log, producer: &ProducerInfo) -> Option<TransactionNumber> {
+    let unfinished = log.transactions().get(producer.producer)?;
+    unfinished.outcome.is_none().then_some(unfinished.number)
+}
+
+/// Checks a new batch against the transaction that its producer has in the lane.
+#[inline(never)]
+fn check_transaction(
+    log: &Log,
+    batch: &ProducerInfo,
+    is_transactional: bool,
+    is_atomic: bool,
+) -> Result<(), NotAppended> {
+    if !is_transactional {
+        return Err(OUTSIDE_TRANSACTION.into());
+    }
+    let open =
+        open_transaction(log, ProducerEpoch { id: batch.producer, epoch: batch.epoch }, is_atomic);
+    if open.is_none() && !is_planted(Bug::AppendBeforeJoin) {
+        return Err(NotAppended::NeedsJoin);
+    }
+    if !log.has_room_for_transaction_items(1)
+        && open.is_none_or(|open| open.first_offset(batch.partition).is_none())
+    {
+        return Err(LANE_FULL.into());
+    }
+    Ok(())
+}
+
 /// Checks a received batch for another shard, and copies it out of the receive buffer.
-pub(crate) fn copy_for_forwarding(cx: &mut Cx<'_>, allowed: &mut Allowed) -> Result<(), Refusal> {
+pub(crate) fn copy_for_forwarding(
+    cx: &mut Cx<'_>,
+    allowed: &mut Allowed,
+    sender: impl FnOnce() -> Subject,
+) -> Result<(), Refusal> {
     let Request::Produce(ProduceRequest {
         header,
         is_query,
@@ -400,18 +533,20 @@ pub(crate) fn copy_for_forwarding(cx: &mut Cx<'_>, allowed: &mut Allowed) -> Res
     if piece.len as usize > storable_bytes_max(cx.config) {
         return Err(BATCH_TOO_LARGE);
     }
-    CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
-        .map_err(|error| batch_refusal(cx, dialect, error))?;
-    allowed.set_batch_copy(cx.memory.piece(piece).to_vec());
+    let checked =
+        CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
+            .map_err(|error| batch_refusal(cx, dialect, error))?;
+    let sender = checked.is_transactional.then(sender).unwrap_or_default();
+    allowed.set_batch_copy(cx.memory.piece(piece).to_vec(), sender);
     Ok(())
 }
 
-fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError) -> Refusal {
+pub(super) fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError) -> Refusal {
     cx.counters.batches_invalid += 1;
     match (dialect, error) {
         (Dialect::Kafka { .. }, BatchError::Attributes { .. }) => Refusal::new(
             ErrorCode::InvalidBatch,
-            "the batch is transactional, is a control batch, or has other attributes that a producer may not set",
+            "the batch is a control batch, is transactional without a producer id, or has other attributes that a producer may not set",
         ),
         _ => Refusal::new(error.code(), "the batch is invalid; nothing was appended"),
     }
@@ -420,6 +555,10 @@ fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError) -> Refusa
 const EXPIRED: Refusal =
     Refusal::new(ErrorCode::Expired, "the deadline passed before the batch was appended");
 
+const OUTSIDE_TRANSACTION: Refusal = Refusal::new(
+    ErrorCode::InvalidTransactionState,
+    "the producer has an open transaction, and the batch is not transactional",
+);
 const BATCH_MISSING: Refusal = Refusal::new(ErrorCode::BatchMissing, "the batch has not arrived");
 
 const COMMIT_BACKLOG_FULL: Refusal = Refusal {

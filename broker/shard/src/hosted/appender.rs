@@ -4,15 +4,13 @@ use corelog_api::Refusal;
 use corelog_api::refusal::OVERLOADED;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::journal::{Journal, JournalRecord};
-use corelog_log::{AppendError, Appended};
-use corelog_protocol::Durability;
+use corelog_log::AppendError;
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Cx;
 use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, Contents, append_refusal};
-use crate::lanes::pending::PendingAck;
 
 /// Requests are refused while so many records wait for the log.
 const BACKLOG_MAX: usize = 1_024;
@@ -58,37 +56,26 @@ impl Appender {
         record_count: u32,
         batch: &[u8],
     ) -> Option<Offset> {
-        let Appended { lsn, base_offset, epoch, append_time, .. } =
-            match own_batch::append(cx, lane, partition, contents, record_count, batch) {
-                Ok(appended) => appended?,
-                Err(error) => {
-                    let retry_at = cx.now.monotonic + RETRY;
-                    let mut refusal = append_refusal(error);
-                    if error == AppendError::Full {
-                        refusal.message = RESERVE_SPENT;
-                    }
-                    self.failure = Some(Failure { refusal, retry_at });
-                    return None;
+        let appended = match own_batch::append(cx, lane, partition, contents, record_count, batch) {
+            Ok(appended) => appended?,
+            Err(error) => {
+                let retry_at = cx.now.monotonic + RETRY;
+                let mut refusal = append_refusal(error);
+                if error == AppendError::Full {
+                    refusal.message = RESERVE_SPENT;
                 }
-            };
-        // No producer waits. The entry makes the commit wake the consumers and the queues of the partition.
-        lane.push_pending(PendingAck {
-            lsn,
-            caller: None,
-            base_offset,
-            epoch,
-            append_time,
+                self.failure = Some(Failure { refusal, retry_at });
+                return None;
+            }
+        };
+        lane.push_own_batch(
             partition,
-            level: Durability::QuorumDurable,
+            &appended,
             record_count,
-            bytes: entry_bytes(batch.len()) as u32,
-            socket_ns: 0,
-            queue_ns: 0,
-            want_stages: false,
-            appended_at: cx.now.monotonic,
-            deadline: Monotonic::NEVER,
-        });
-        Some(base_offset)
+            entry_bytes(batch.len()) as u32,
+            cx.now.monotonic,
+        );
+        Some(appended.base_offset)
     }
 
     pub fn has_failed(&self) -> bool {

@@ -287,6 +287,11 @@ impl<M: StateMachine> Host<M> {
         lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
     }
 
+    /// Offset behind the last record that the log has taken.
+    pub fn appended_end(&self, lane: &Lane) -> Offset {
+        lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.next_offset)
+    }
+
     /// Whether the journal has records that are not appended.
     pub fn has_backlog(&self) -> bool {
         self.journal.backlog() > 0

@@ -1,4 +1,4 @@
-//! State machines that live on a partition: consumer groups and work queues.
+//! State machines that live on a partition: consumer groups, work queues and transactional ids.
 //!
 //! The state is a fold over the records of one partition, so it is replicated like any other data. A [`host::Host`] does
 //! everything that such machines have in common:
@@ -26,6 +26,7 @@ mod host;
 pub mod queues;
 mod reader;
 mod replay;
+pub mod transactions;
 
 use corelog_api::Caller;
 use corelog_coordinator::group::ConnectionId;

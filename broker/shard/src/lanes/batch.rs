@@ -21,6 +21,7 @@ pub struct CheckedBatch {
     pub producer: Option<ProducerInfo>,
     /// Only the header has come, as a query: the batch may be acknowledged, but never appended.
     pub is_query: bool,
+    pub is_transactional: bool,
 }
 
 impl CheckedBatch {
@@ -77,7 +78,12 @@ impl CheckedBatch {
     fn of_view(partition: PartitionId, batch: &BatchView<'_>) -> Self {
         let header = batch.header();
         let producer = ProducerInfo::of(partition, header, batch.stored_crc());
-        Self { record_count: header.record_count, producer, is_query: false }
+        Self {
+            record_count: header.record_count,
+            producer,
+            is_query: false,
+            is_transactional: header.flags.is_transactional(),
+        }
     }
 
     fn of_query(partition: PartitionId, header: &[u8]) -> Self {
@@ -86,6 +92,7 @@ impl CheckedBatch {
             record_count: producer.map_or(0, |producer| producer.record_count),
             producer,
             is_query: true,
+            is_transactional: false,
         }
     }
 }

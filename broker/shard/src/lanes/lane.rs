@@ -23,6 +23,8 @@ use super::stage_clock::StageClock;
 use super::waiting::WaitingBatches;
 use crate::Cx;
 use crate::lanes::leaderless::Leaderless;
+use corelog_log::Appended;
+use corelog_protocol::Durability;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LaneState {
@@ -49,6 +51,8 @@ pub enum ReadOwner {
     Offsets(JobId),
     /// The replay of this home of consumer groups.
     Groups(PartitionId),
+    /// The replay of this home of transactional ids.
+    Transactions(PartitionId),
     /// The work queues of this partition.
     Queues(PartitionId),
 }
@@ -265,6 +269,35 @@ impl Lane {
     #[inline(always)]
     pub fn push_pending(&mut self, pending: PendingAck) {
         self.pending.push(pending, self.log.open_commit_first_lsn());
+    }
+
+    /// The broker has appended a batch of its own. No producer waits, but its commit must wake the partition's consumers and
+    /// queues as `bytes` of records would.
+    pub fn push_own_batch(
+        &mut self,
+        partition: PartitionId,
+        appended: &Appended,
+        record_count: u32,
+        bytes: u32,
+        now: Monotonic,
+    ) {
+        let Appended { lsn, base_offset, epoch, append_time, .. } = *appended;
+        self.push_pending(PendingAck {
+            lsn,
+            caller: None,
+            base_offset,
+            epoch,
+            append_time,
+            partition,
+            level: Durability::QuorumDurable,
+            record_count,
+            bytes,
+            socket_ns: 0,
+            queue_ns: 0,
+            want_stages: false,
+            appended_at: now,
+            deadline: Monotonic::NEVER,
+        });
     }
 
     /// The pending batches up to and including this LSN are answered: drops their stage times.

@@ -13,6 +13,8 @@ use corelog_replica::Leader;
 use super::inspection::BATCH_TOO_LARGE;
 use super::lane::Lane;
 use crate::Cx;
+use corelog_log::Log;
+use corelog_protocol::batch::MARKER_BYTES;
 
 /// Whether the lane takes no batches for the moment.
 pub(crate) fn must_wait(lane: &Lane) -> bool {
@@ -59,7 +61,32 @@ pub(crate) fn append(
         producer: None,
         awaited: true,
     };
-    match lane.log.append(&mut cx.io(), entry) {
+    let result = lane.log.append(&mut cx.io(), entry);
+    on_result(lane, contents, batch.len(), result)
+}
+
+/// Appends an entry or a marker of a transaction, which `append` does. These count as state. `Ok(None)`: it has to wait.
+pub(crate) fn append_for_transaction(
+    lane: &mut Lane,
+    append: impl FnOnce(&mut Log) -> Result<Appended, AppendError>,
+) -> Result<Option<Appended>, AppendError> {
+    if must_wait(lane) {
+        return Ok(None);
+    }
+    if lane.leader().is_some_and(Leader::quorum_lacks_reserve) {
+        return Err(AppendError::Full);
+    }
+    let result = append(&mut lane.log);
+    on_result(lane, Contents::State, MARKER_BYTES, result)
+}
+
+fn on_result(
+    lane: &mut Lane,
+    contents: Contents,
+    bytes: usize,
+    result: Result<Appended, AppendError>,
+) -> Result<Option<Appended>, AppendError> {
+    match result {
         Err(AppendError::Busy) => {
             lane.mark_busy();
             Ok(None)
@@ -70,7 +97,7 @@ pub(crate) fn append(
         Err(error) => Err(error),
         Ok(appended) => {
             if contents == Contents::State && is_full(lane) {
-                lane.log.on_state_in_reserve(batch.len());
+                lane.log.on_state_in_reserve(bytes);
             }
             Ok(Some(appended))
         }

@@ -7,7 +7,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_controller::{Topic, TopicSettings};
 use corelog_log::{Compaction, Log, Retention, Thinning};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{Cleanup, CleanupPolicy, GROUPS_TOPIC};
+use corelog_protocol::message::{Cleanup, CleanupPolicy, is_state_topic};
 use corelog_replica::Traffic;
 
 use super::inspection::BatchRules;
@@ -221,7 +221,7 @@ impl Partitions {
 pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) {
     let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
     log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });
-    if *topic.name == *GROUPS_TOPIC {
+    if is_state_topic(&topic.name) {
         log.set_holds_state(partition);
     }
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;

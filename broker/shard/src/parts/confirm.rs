@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | about topics, and operations on the cluster | the view, see `cluster/view_check.rs` |
 //! | offsets, deletion of records, a fetch beyond the high watermark | the leadership of their lanes, see `confirmation.rs` in `corelog_replica` |
+//! | lists of transactions and producers | the leadership of their lane |
 //! | about a group or queue, unless from a member or worker at work | the leadership of its lane |
 //!
 //! That costs one round trip and no flush. Without a confirmation the request is refused with a retriable error.
@@ -22,6 +23,7 @@ use super::Parts;
 use crate::admin::freshness;
 use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
 use crate::{Cx, LaneIndex};
+use corelog_api::transaction::TransactionRequest;
 
 /// Waiting requests that one step looks at.
 const REQUESTS_PER_STEP: usize = 256;
@@ -169,6 +171,15 @@ impl Parts {
             Request::Queue(request) if !is_of_worker(request) => {
                 led(request.partition()).into_iter().collect()
             }
+            Request::Transaction(request) => match &**request {
+                TransactionRequest::List(list) => {
+                    self.coordinators.home(list.home).and_then(led).into_iter().collect()
+                }
+                TransactionRequest::Producers(producers) => {
+                    led(producers.partition).into_iter().collect()
+                }
+                TransactionRequest::Coordinate(_) | TransactionRequest::Write(_) => Vec::new(),
+            },
             Request::Produce(_)
             | Request::Group(_)
             | Request::KafkaGroup(_)

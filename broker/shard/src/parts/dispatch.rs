@@ -181,6 +181,9 @@ impl Parts {
             Request::Queue(request) => {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
             }
+            Request::Transaction(request) => {
+                self.route_to_owner(cx, self.transaction_subject(cx, request)?)
+            }
             Request::Admin(request) => Ok(match **request {
                 AdminRequest::Health => Route::Here,
                 AdminRequest::LiveView
@@ -227,10 +230,10 @@ impl Parts {
 
     #[inline(always)]
     fn execute_produce(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Allowed) -> Flow {
-        let (Request::Produce(produce), _) = request.into_parts() else {
+        let (Request::Produce(produce), sender) = request.into_parts() else {
             unreachable!("the caller has matched it")
         };
-        let flow = self.produce().on_request(cx, caller, produce);
+        let flow = self.produce().on_request(cx, caller, &sender, produce);
         if flow != Flow::Done {
             self.connections.end_request(caller);
         }
@@ -250,6 +253,9 @@ impl Parts {
                 self.groups().on_kafka_request(cx, caller, &subject, *request)
             }
             Request::Queue(request) => self.queues().on_request(cx, caller, subject, *request),
+            Request::Transaction(request) => {
+                self.execute_transaction(cx, caller, subject, *request)
+            }
             Request::Admin(request) => self.execute_admin(cx, caller, &subject, *request),
         }
     }
@@ -338,7 +344,9 @@ impl Parts {
 
     #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
-        match crate::data::produce::copy_for_forwarding(cx, &mut request) {
+        match crate::data::produce::copy_for_forwarding(cx, &mut request, || {
+            self.connections.subject_of(caller)
+        }) {
             Ok(()) => self.forwards.send(cx, &mut self.connections, caller, shard, request),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
@@ -423,10 +431,11 @@ impl Parts {
         }
     }
 
-    /// Ends the requests of these callers that wait at a group or a queue.
+    /// Ends the requests of these callers that wait at a group, a queue or a transaction coordinator.
     pub(super) fn cancel_hosted(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups().cancel(cx, callers);
         self.queues().cancel(cx, callers);
+        self.coordinators().cancel(cx, callers);
     }
 }
 

@@ -6,7 +6,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX};
-use corelog_log::{LogEvent, LogFailure, Read, RecoveryReport};
+use corelog_log::{LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
 
 use super::Parts;
@@ -34,6 +34,10 @@ impl Parts {
         let mut has_read = self.unconfirmed.has_work();
         if has_read {
             self.run_confirmed(cx);
+        }
+        if self.have_transactions_work(cx) {
+            self.run_transactions(cx);
+            has_read = true;
         }
         has_read |= self.run_ready_fetches(cx);
         if self.offsets.has_ready() {
@@ -125,21 +129,7 @@ impl Parts {
                 self.on_log_room(cx, lane);
             }
             LogEvent::ReadDone { read, answer, pieces } => {
-                match self.lanes[lane].take_read_owner(read) {
-                    Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
-                    Some(ReadOwner::Queues(partition)) => {
-                        self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
-                    }
-                    Some(ReadOwner::Groups(partition)) => {
-                        self.groups.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
-                    }
-                    Some(ReadOwner::Offsets(id)) => self.offsets.on_read(cx, id, answer, pieces),
-                    None => {
-                        for piece in pieces {
-                            cx.memory.release(piece.slot);
-                        }
-                    }
-                }
+                self.on_read_done(cx, lane, read, answer, pieces)
             }
             LogEvent::LookupDone { read, answer } => {
                 if let Some(ReadOwner::Offsets(id)) = self.lanes[lane].take_read_owner(read) {
@@ -191,6 +181,34 @@ impl Parts {
             LogEvent::Stopped => {
                 self.lanes[lane].on_stopped();
                 self.place_lanes(cx);
+            }
+        }
+    }
+
+    fn on_read_done(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        read: ReadId,
+        answer: Read,
+        pieces: Vec<Piece>,
+    ) {
+        match self.lanes[lane].take_read_owner(read) {
+            Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
+            Some(ReadOwner::Queues(partition)) => {
+                self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+            }
+            Some(ReadOwner::Groups(partition)) => {
+                self.groups.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+            }
+            Some(ReadOwner::Transactions(partition)) => {
+                self.coordinators.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+            }
+            Some(ReadOwner::Offsets(id)) => self.offsets.on_read(cx, id, answer, pieces),
+            None => {
+                for piece in pieces {
+                    cx.memory.release(piece.slot);
+                }
             }
         }
     }
@@ -289,7 +307,7 @@ impl Parts {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
+                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
             }
         }
     }
@@ -339,6 +357,8 @@ impl Parts {
         if !is_stopping {
             include(Some(self.connections.links().next_dial_at()));
             include(self.groups.next_tick());
+            include(self.coordinators.next_tick());
+            include(self.participants.next_tick());
             // Queues that are due get a turn instead.
             include(self.queues.next_run().filter(|at| *at > now));
         }

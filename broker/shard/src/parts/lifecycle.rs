@@ -101,6 +101,7 @@ impl Parts {
         }
         self.apply_view_to_lanes(cx, &lanes);
         self.groups.on_view(&new, cx.now.monotonic);
+        self.coordinators.on_view(&new, cx.now.monotonic);
         if new.security_version() != old.security_version() {
             self.connections.begin_review();
         }
@@ -183,6 +184,8 @@ impl Parts {
             // may be waiting for these replies in turn.
             self.groups().close_all(cx);
             self.queues().close_all(cx);
+            self.coordinators().close_all(cx);
+            self.participants.close_all(cx, &mut self.connections);
             // The results of Kafka's requests become responses only in a poll, and their connections may close below.
             self.answer_exchanges(cx);
         }

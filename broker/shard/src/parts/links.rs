@@ -11,6 +11,7 @@ use corelog_protocol::peer::PeerRelation;
 use super::Parts;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};
 use crate::{Cx, cluster};
+use corelog_api::transaction::CommitMessage;
 
 impl Parts {
     /// Computes the links again if the view has changed, and dials those that are due. A single broker has none.
@@ -112,6 +113,10 @@ impl Parts {
                     PeerMessage::Lane { payload } => {
                         self.on_lane_message(cx, broker, shard, &control, payload)
                     }
+                    PeerMessage::Transaction => match CommitMessage::decode(&control) {
+                        Ok(message) => self.on_commit_message(cx, message),
+                        Err(_) => cx.counters.peer_frames_dropped += 1,
+                    },
                     PeerMessage::Health => self.health.on_peer_report(cx, broker, &control),
                     PeerMessage::Controller(kind) => {
                         let received = self

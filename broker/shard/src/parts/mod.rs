@@ -11,6 +11,7 @@
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
 //! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
 //! | `replication`, `damage` | inputs and orders of the lanes' replicas |
+//! | `transactions` | requests and messages of transactions |
 //! | `controller`, `links` | the metadata, and other brokers |
 //! | `lifecycle` | start, new views, stop |
 //! | `observe`, `test_access` | what health and tests see of a shard |
@@ -29,6 +30,7 @@ mod placement;
 mod receive;
 mod replication;
 pub mod test_access;
+mod transactions;
 
 use corelog_api::{Caller, Callers, Request};
 use corelog_base::io::disk::{DiskDone, OpId};
@@ -46,8 +48,10 @@ use crate::data::delete_records::{Deletion, DeletionHandler};
 use crate::data::fetch::{FetchHandler, Fetches};
 use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
 use crate::data::produce::ProduceHandler;
+use crate::data::transactions::Participants;
 use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
+use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
 use crate::lanes::leftovers::LEFTOVERS_OWNER;
@@ -62,6 +66,7 @@ use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
+use corelog_api::transaction::CommitMessage;
 
 /// The owners of a shard's state. Passes each event to its handler.
 #[derive(Default)]
@@ -83,6 +88,10 @@ pub(crate) struct Parts {
     driver_counters: Vec<(&'static str, u64)>,
     groups: Groups,
     queues: Queues,
+    coordinators: Coordinators,
+    participants: Participants,
+    /// Messages of coordinators and participants that this step has not sent yet.
+    commit_messages: Vec<CommitMessage>,
     /// Requests with parts on several shards.
     fan_outs: FanOuts,
     /// Requests to other shards that are not answered yet.
@@ -100,6 +109,7 @@ impl Parts {
         ProduceHandler {
             inspector: &mut self.inspector,
             recorder: &mut self.recorder,
+            participants: &mut self.participants,
             queues: &mut self.queues,
             groups: &self.groups,
             connections: &mut self.connections,
@@ -172,6 +182,7 @@ impl Parts {
     fn counters(&self) -> Counters<'_> {
         Counters {
             driver: &self.driver_counters,
+            coordinators: &self.coordinators,
             lifecycle: &self.lifecycle,
             connections: &self.connections,
             queues: &self.queues,
@@ -315,6 +326,7 @@ impl Parts {
                 self.cancel_hosted(cx, callers);
             }
             ShardMessage::ReplyTaken { bytes } => cx.release(bytes),
+            ShardMessage::Commit(message) => self.on_commit_message(cx, message),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),
@@ -345,6 +357,7 @@ impl Parts {
             && self.unconfirmed.is_empty()
             && self.fan_outs.is_empty()
             && self.forwards.is_empty()
+            && self.participants.is_idle()
             && self.connections.open_request_count() == 0
             && self.connections.runnable_exchange_count() == 0
             && self.connections.next_exchange_wake().is_none()

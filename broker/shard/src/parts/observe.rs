@@ -12,6 +12,7 @@ use corelog_health::report::{Fault, Membership};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
 use super::Parts;
+use crate::data::transactions;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
@@ -60,7 +61,12 @@ impl Shard {
         if let Depth::Inventory { groups_max } = depth {
             let directories = parts.space.directories(cx, &parts.lanes);
             let groups = parts.groups.summaries(cx, groups_max);
-            let consumer_faults = [parts.groups.faults(cx), parts.queues.faults(cx)].concat();
+            let consumer_faults = [
+                parts.groups.faults(cx),
+                parts.queues.faults(cx),
+                transactions::faults(cx, &parts.lanes),
+            ]
+            .concat();
             observation.inventory =
                 Some(Inventory { directories, partitions, groups, consumer_faults });
         }

@@ -113,7 +113,7 @@ impl Parts {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
                 // Coordinators and queues end with their leadership.
-                ReadOwner::Groups(_) | ReadOwner::Queues(_) => {}
+                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
             }
         }
         true

@@ -105,7 +105,9 @@ impl Shard {
 
     /// As [`Self::is_idle`], for a shard whose groups have members or offsets. These outlive all connections.
     pub fn is_idle_but_for_groups(&self) -> bool {
-        self.parts.is_idle() && self.held_bytes() == self.parts.groups.held_bytes()
+        self.parts.is_idle()
+            && self.held_bytes()
+                == self.parts.groups.held_bytes() + self.parts.coordinators.held_bytes()
     }
 
     /// Whether a link to this broker is established.

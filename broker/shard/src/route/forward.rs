@@ -74,7 +74,11 @@ impl Forwards {
         // These kinds may be large. The other kinds are small, or had their room checked when they were admitted.
         let needs_room = matches!(
             request,
-            Request::Produce(_) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
+            Request::Produce(_)
+                | Request::Group(_)
+                | Request::KafkaGroup(_)
+                | Request::Queue(_)
+                | Request::Transaction(_)
         );
         // Fetches, watches and joins wait for seconds, and must leave room for the requests that end their wait.
         let may_wait_long = matches!(request, Request::Fetch(..))
@@ -100,7 +104,11 @@ impl Forwards {
         let id = self.jobs.insert(Forward { caller, shard, held_bytes, is_read_only });
         if matches!(
             request,
-            Request::Fetch(..) | Request::Group(_) | Request::KafkaGroup(_) | Request::Queue(_)
+            Request::Fetch(..)
+                | Request::Group(_)
+                | Request::KafkaGroup(_)
+                | Request::Queue(_)
+                | Request::Transaction(_)
         ) {
             self.waiting.insert(caller, id);
         }
@@ -210,6 +218,7 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
         Request::Admin(request) if request.is_report() => REPORT_BYTES,
         Request::Admin(request) => REQUEST_BYTES + request.config_bytes(),
         Request::DeleteRecords(_) => REQUEST_BYTES,
+        Request::Transaction(request) => REQUEST_BYTES + request.heap_bytes(),
     }
 }
 

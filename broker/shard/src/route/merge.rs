@@ -191,5 +191,6 @@ pub(crate) fn refused_offsets(partition: PartitionId, code: ErrorCode) -> Offset
         offset_at: None,
         age_ms: None,
         timestamp: None,
+        stable_end: Offset(0),
     }
 }

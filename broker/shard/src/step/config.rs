@@ -6,11 +6,13 @@ use corelog_api::Volume;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits;
+use corelog_base::limits::LANE_TRANSACTION_ITEMS_MAX;
 use corelog_controller::State;
 use corelog_controller::balance::BalanceConfig;
 use corelog_controller::nodes::KafkaEndpoint;
 use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
+use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
@@ -88,6 +90,7 @@ pub struct ShardConfig {
     /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
     pub balance: Option<BalanceConfig>,
     pub groups: GroupSettings,
+    pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
     /// Keep histograms of stage times, and the slowest requests.
     pub records_requests: bool,
@@ -157,6 +160,7 @@ impl ShardConfig {
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
             balance: None,
             groups: GroupSettings::default(),
+            transactions: TransactionSettings::default(),
             kafka: KafkaSettings::default(),
             records_requests: true,
             security: None,
@@ -233,5 +237,21 @@ impl ShardConfig {
             ));
         }
         self.kafka_endpoint.as_ref().map_or(Ok(()), |kafka| kafka.check(self.broker, self.shards))
+    }
+}
+
+/// Bounds of transactions. Only tests lower them.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionSettings {
+    /// The last epoch of a transactional producer id.
+    pub epoch_max: u16,
+    /// See `LogConfig::transaction_items_max`.
+    pub lane_items_max: usize,
+}
+
+impl Default for TransactionSettings {
+    fn default() -> Self {
+        // Kafka's clients expect that their epoch can always be raised once more.
+        Self { epoch_max: PRODUCER_EPOCH_MAX - 1, lane_items_max: LANE_TRANSACTION_ITEMS_MAX }
     }
 }

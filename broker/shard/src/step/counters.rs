@@ -84,6 +84,10 @@ counters! {
     quota_connections_refused,
     group_heartbeats,
     group_commits,
+    /// Snapshots of transactional ids that were committed.
+    transaction_snapshots,
+    /// Transactions within one lane that were committed without a coordinator.
+    atomic_writes,
     /// Homes of groups that were replayed after a start or an election.
     group_loads,
     /// Loads that skipped records which no replica can read.

@@ -61,6 +61,10 @@ pub(crate) fn log_config(
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
         .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);
+    // Transactions have a sixteenth of a segment as a checkpoint, and a sixteenth of the memory. An item takes up to 128 bytes.
+    let items =
+        (config.segment_bytes as usize / 16 / 40).min(shard.memory_bytes / 16 / led_lanes / 128);
+    config.transaction_items_max = shard.transactions.lane_items_max.min(items.max(256));
     // Taken from the quarter of the memory that clients cannot fill with data.
     let uncommitted = shard.memory_bytes / 4 / led_lanes / UNCOMMITTED_BYTES;
     config.uncommitted_max = config.uncommitted_max.min(uncommitted).max(1_000);

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use corelog_api::transaction::CommitMessage;
 use corelog_api::{Allowed, Refusal, Reply, Request, Token};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
@@ -38,6 +39,8 @@ pub enum ShardMessage {
     ReplyTaken {
         bytes: usize,
     },
+    /// Between the coordinator of a transaction and a lane.
+    Commit(CommitMessage),
     /// To shard 0: a change of the metadata that needs no answer.
     Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.

@@ -105,7 +105,7 @@ impl Connections {
         transport: Transport,
         is_stopping: bool,
     ) {
-        let mut session = Session::for_kafka(conn, peer, transport);
+        let mut session = Session::for_kafka(conn, peer, transport, cx.now.monotonic);
         if cx.config.security.is_some() {
             session.phase = Phase::Authenticating;
         }

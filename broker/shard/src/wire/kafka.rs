@@ -56,6 +56,14 @@ pub struct KafkaSession {
     is_runnable: bool,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
+    /// When the broker accepted the connection.
+    opened_at: Monotonic,
+}
+
+impl KafkaSession {
+    pub fn new(opened_at: Monotonic) -> Self {
+        Self { opened_at, ..Self::default() }
+    }
 }
 
 /// The exchanges that need a poll: now, or at a certain time.
@@ -296,10 +304,17 @@ fn read_next(
         unreachable!("the connection is a Kafka client's")
     };
     let random = Random::new(cx.random.next_u64());
+    let opened_at = kafka.opened_at;
     let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
     let mut read = if !kafka.produces.is_arriving() {
         let new_exchange = |request: &[u8]| {
-            Exchange::new(request, peer.socket_address().ip(), random, surroundings(cx, grants))
+            Exchange::new(
+                request,
+                peer.socket_address().ip(),
+                opened_at,
+                random,
+                surroundings(cx, grants),
+            )
         };
         let screened = match cx.config.security {
             Some(_) => login.screen(*phase, bytes)?,

@@ -25,6 +25,8 @@ use corelog_protocol::{ErrorCode, MalformedError};
 use super::session::{Phase, Role};
 use super::{Connections, Frame, LinkInput};
 use crate::Cx;
+use corelog_api::transaction::TransactionRequest;
+use corelog_protocol::message::{TransactionMessage, TransactionReply};
 
 const HELLO_REQUIRED: Refusal =
     Refusal::new(ErrorCode::HelloRequired, "the first request of a connection must be a hello");
@@ -191,6 +193,7 @@ impl Connections {
 
 /// Decodes a request without a payload.
 fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedError> {
+    use AdminRequest as Admin;
     Ok(match kind {
         FrameKind::Fetch => Request::Fetch(Fetch::decode(control)?, FetchDialect::Native),
         FrameKind::Offsets => Request::Offsets(Offsets::decode(control)?.partitions),
@@ -211,29 +214,27 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::QueueDescribe => {
             Request::Queue(Box::new(QueueRequest::decode(kind, control)?))
         }
-        FrameKind::TopicList => AdminRequest::TopicList(TopicList::decode(control)?).into(),
-        FrameKind::TopicDescribe => {
-            AdminRequest::TopicDescribe(TopicDescribe::decode(control)?).into()
+        FrameKind::TransactionInit
+        | FrameKind::TransactionEnd
+        | FrameKind::TransactionAbort
+        | FrameKind::TransactionWrite
+        | FrameKind::TransactionList
+        | FrameKind::TransactionProducers => {
+            TransactionRequest::from(TransactionMessage::decode(kind, control)?).into()
         }
-        FrameKind::TopicCreate => AdminRequest::TopicCreate(TopicCreate::decode(control)?).into(),
-        FrameKind::TopicAlter => AdminRequest::TopicAlter(TopicAlter::decode(control)?).into(),
-        FrameKind::TopicDelete => AdminRequest::TopicDelete(TopicDelete::decode(control)?).into(),
-        FrameKind::Operate => AdminRequest::Operate(Operate::decode(control)?).into(),
-        FrameKind::ClusterStatus => {
-            ClusterStatus::decode(control).map(AdminRequest::ClusterStatus)?.into()
-        }
-        FrameKind::Health => Health::decode(control).map(|_| AdminRequest::Health)?.into(),
-        FrameKind::Status => AdminRequest::Status(Status::decode(control)?).into(),
-        FrameKind::SlowRequests => {
-            AdminRequest::SlowRequests(SlowRequests::decode(control)?).into()
-        }
-        FrameKind::Space => AdminRequest::Space(Space::decode(control)?).into(),
-        FrameKind::AccessChange => {
-            AdminRequest::AccessChange(AccessChange::decode(control)?).into()
-        }
-        FrameKind::AccessDescribe => {
-            AdminRequest::AccessDescribe(AccessDescribe::decode(control)?).into()
-        }
+        FrameKind::TopicList => Admin::TopicList(TopicList::decode(control)?).into(),
+        FrameKind::TopicDescribe => Admin::TopicDescribe(TopicDescribe::decode(control)?).into(),
+        FrameKind::TopicCreate => Admin::TopicCreate(TopicCreate::decode(control)?).into(),
+        FrameKind::TopicAlter => Admin::TopicAlter(TopicAlter::decode(control)?).into(),
+        FrameKind::TopicDelete => Admin::TopicDelete(TopicDelete::decode(control)?).into(),
+        FrameKind::Operate => Admin::Operate(Operate::decode(control)?).into(),
+        FrameKind::ClusterStatus => Admin::ClusterStatus(ClusterStatus::decode(control)?).into(),
+        FrameKind::Health => Health::decode(control).map(|_| Admin::Health)?.into(),
+        FrameKind::Status => Admin::Status(Status::decode(control)?).into(),
+        FrameKind::SlowRequests => Admin::SlowRequests(SlowRequests::decode(control)?).into(),
+        FrameKind::Space => Admin::Space(Space::decode(control)?).into(),
+        FrameKind::AccessChange => Admin::AccessChange(AccessChange::decode(control)?).into(),
+        FrameKind::AccessDescribe => Admin::AccessDescribe(AccessDescribe::decode(control)?).into(),
         // No arm is `_`, so that the compiler asks about a new kind.
         FrameKind::HelloReply
         | FrameKind::AuthChallenge
@@ -261,6 +262,9 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::GroupOffsetsReply
         | FrameKind::GroupDescribeReply
         | FrameKind::GroupListReply
+        | FrameKind::TransactionChanged
+        | FrameKind::TransactionListReply
+        | FrameKind::TransactionProducersReply
         | FrameKind::QueueFetchReply
         | FrameKind::QueueDescribeReply => {
             return Err(MalformedError::new("a reply instead of a request"));
@@ -281,6 +285,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::PeerSurvey
         | FrameKind::PeerSurveyReply
         | FrameKind::PeerHealth
+        | FrameKind::PeerTransaction
         | FrameKind::PeerRelay => unreachable!("{kind} is decoded before"),
     })
 }
@@ -345,6 +350,11 @@ impl Connections {
             Reply::Queue(reply) => match *reply {
                 QueueReply::Fetch(reply) => send!(reply),
                 QueueReply::Describe(reply) => send!(reply),
+            },
+            Reply::Transaction(reply) => match *reply {
+                TransactionReply::Changed(reply) => send!(reply),
+                TransactionReply::List(reply) => send!(reply),
+                TransactionReply::Producers(reply) => send!(reply),
             },
             Reply::TopicList(reply) => send!(reply),
             Reply::TopicDescribed(topic) => send!(TopicDescribeReply { topic: *topic }),

@@ -83,6 +83,12 @@ impl Connections {
         grants.require_partition(cx.view.state(), operation, partition)
     }
 
+    /// The client behind a caller on this shard.
+    pub fn subject_of(&self, caller: Caller) -> Subject {
+        let session = caller.conn().and_then(|conn| self.sessions.get(conn));
+        session.and_then(|session| session.grants.subject().cloned()).unwrap_or_default()
+    }
+
     #[inline(always)]
     fn grants_of(&mut self, caller: Caller) -> Option<&mut Grants> {
         Some(&mut self.sessions.get_mut(caller.conn()?)?.grants)

@@ -270,7 +270,13 @@ impl Commits {
             // Replicas lack a tail, so that a look from the end is short.
             let left = (0..known.log.len()).rev();
             let left = left.filter(|lsn| !corrupt.is_marked_lost(*lane, *lsn as u64));
-            let first = left.take_while(lacks).last()?;
+            // Transactions write behind the last entry that is known to be committed, so all cleaners may have removed that one.
+            let is_cleaned = |lsn: &usize| {
+                let entry = disks.known(*lane, known.log[*lsn].id.epoch, *lsn as u64);
+                disks.most_held(*lane, *lsn as u64).is_none()
+                    && entry.is_some_and(|entry| self.expired.may_be_gone(&entry.header))
+            };
+            let first = left.take_while(lacks).filter(|lsn| !is_cleaned(lsn)).last()?;
             Some((*lane, first as u64))
         });
         missing.next()

@@ -92,7 +92,7 @@ fn sequence_of(header: &EntryHeader, body: &[u8]) -> Option<Sequence> {
         return None;
     }
     let batch = *BatchView::check_header(body).ok()?.header();
-    (batch.producer_id != ProducerId::NONE).then_some(Sequence {
+    (batch.producer_id != ProducerId::NONE && !batch.flags.is_control()).then_some(Sequence {
         partition: header.partition.0,
         producer: batch.producer_id.0,
         epoch: batch.producer_epoch,

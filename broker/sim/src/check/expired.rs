@@ -8,8 +8,11 @@ use corelog_base::removed_jobs::RemovedJobs;
 use corelog_controller::State;
 use corelog_log::format::log_start;
 use corelog_protocol::batch::BatchView;
+use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::ProducerId;
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
 pub struct Expired {
@@ -23,6 +26,10 @@ pub struct Expired {
     /// The queues' checker finds out whether these jobs were really finished.
     removed_jobs: BTreeMap<PartitionId, OffsetSet>,
     /// The latest metadata of any broker.
+    /// The records of open transactions, by partition and producer. They supersede nothing.
+    undecided: BTreeMap<(PartitionId, ProducerId), Vec<Keyed>>,
+    /// Markers and aborted records.
+    void: BTreeSet<(PartitionId, u64)>,
     state: State,
 }
 
@@ -41,6 +48,8 @@ pub struct Content {
     starts: Vec<(PartitionId, Offset)>,
     removed_jobs: Vec<RemovedJobs>,
     pub records: Vec<Keyed>,
+    /// The producer of a transactional batch, and the outcome if the batch is a marker.
+    transaction: Option<(ProducerId, Option<TransactionOutcome>)>,
 }
 
 impl Content {
@@ -51,6 +60,10 @@ impl Content {
                 content.starts.extend(log_start::decode(body).into_iter().flatten())
             }
             (EntryKind::Batch, Ok(batch)) => {
+                let producer = Some(batch.header().producer_id)
+                    .filter(|_| batch.header().flags.is_transactional());
+                content.transaction =
+                    producer.map(|producer| (producer, TransactionOutcome::of_marker(body)));
                 for record in batch.records().map_while(Result::ok) {
                     content.removed_jobs.extend(RemovedJobs::from_record(record.key, record.value));
                     content.records.push(Keyed {
@@ -87,16 +100,44 @@ impl Expired {
             let known = self.starts.entry(*partition).or_default();
             *known = (*start).max(*known);
         }
+        let records = self.take_effective(partition, content);
         if self
             .state
             .topic_of(partition)
             .is_some_and(|topic| topic.settings.cleanup.policy.compacts())
         {
-            for record in &content.records {
-                self.records.insert((partition, record.offset), *record);
-                self.latest.insert((partition, record.key), record.offset);
+            for record in records {
+                self.records.insert((partition, record.offset), record);
+                let latest = self.latest.entry((partition, record.key)).or_default();
+                *latest = record.offset.max(*latest);
             }
         }
+    }
+
+    /// The records that take effect with this committed entry. Those of a transaction wait for its marker.
+    fn take_effective(&mut self, partition: PartitionId, content: &Content) -> Vec<Keyed> {
+        let Some((producer, outcome)) = content.transaction else { return content.records.clone() };
+        let undecided = self.undecided.entry((partition, producer)).or_default();
+        let Some(outcome) = outcome else {
+            undecided.extend(&content.records);
+            return Vec::new();
+        };
+        let mut records = std::mem::take(undecided);
+        let aborted = records.extract_if(.., |_| outcome == TransactionOutcome::Abort);
+        self.void.extend(
+            aborted.chain(content.records.iter().copied()).map(|record| (partition, record.offset)),
+        );
+        records
+    }
+
+    /// The offsets in a compacted partition that have taken effect, each with the checksum of its value.
+    pub fn effective_values(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = (u64, Option<u32>)> {
+        self.records
+            .range((partition, 0)..(partition, u64::MAX))
+            .map(|(_, record)| (record.offset, record.value))
     }
 
     /// Notes the removed jobs in a committed entry of a state partition.
@@ -109,6 +150,9 @@ impl Expired {
     /// Whether compaction may remove the record at this offset.
     pub fn may_be_compacted(&self, partition: PartitionId, offset: u64) -> bool {
         if self.removed_jobs.get(&partition).is_some_and(|jobs| jobs.contains(Offset(offset))) {
+            return true;
+        }
+        if self.void.contains(&(partition, offset)) {
             return true;
         }
         let record = self.records.get(&(partition, offset));

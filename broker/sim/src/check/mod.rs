@@ -32,6 +32,7 @@ pub mod record;
 pub mod reserve;
 pub mod rules;
 pub mod share_groups;
+pub mod transactions;
 
 use std::collections::BTreeSet;
 

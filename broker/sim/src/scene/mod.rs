@@ -9,7 +9,7 @@ mod login;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_base::io::disk::{DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -60,6 +60,10 @@ pub struct World {
     /// While the disk is held: holds only orders for files of this lane.
     pub held_lane: Option<LaneId>,
     held: VecDeque<(usize, OpId, DiskOrder)>,
+    /// Duration of each flush. With it, a test can count the flushes that a request waits for in a row.
+    pub flush_time: Nanos,
+    /// The flushes in progress, each with the time of its completion. Oldest first.
+    flushes: VecDeque<(Monotonic, usize, OpId)>,
     pub fail_writes: bool,
     /// Capacity of the disk. Less than its present content means that nothing more fits.
     pub disk_bytes_max: u64,
@@ -96,6 +100,8 @@ impl World {
             is_disk_held: false,
             held_lane: None,
             held: VecDeque::new(),
+            flush_time: Nanos(0),
+            flushes: VecDeque::new(),
             fail_writes: false,
             disk_bytes_max: 1 << 40,
             config: Box::new(config),
@@ -153,6 +159,7 @@ impl World {
         self.nodes.clear();
         self.events.clear();
         self.held.clear();
+        self.flushes.clear();
         self.dials.clear();
     }
 
@@ -190,13 +197,18 @@ impl World {
         self.advance(end - self.now.monotonic);
     }
 
-    /// When the first of the shards asked to be woken.
+    /// When the first of the shards asked to be woken, or a flush completes.
     pub fn next_wake(&self) -> Option<Monotonic> {
-        self.nodes.iter().filter_map(|node| node.wake).min()
+        let flush = self.flushes.front().map(|(at, ..)| *at);
+        self.nodes.iter().filter_map(|node| node.wake).chain(flush).min()
     }
 
     /// Wakes the one that asked for the earliest time, if any did.
     pub fn wake(&mut self) {
+        let now = self.now.monotonic;
+        if let Some((_, shard, op)) = self.flushes.pop_front_if(|(at, ..)| *at <= now) {
+            return self.tell(shard, Event::Disk { op, done: DiskDone::Done });
+        }
         let wakes = self.nodes.iter().enumerate().filter_map(|(at, node)| Some((node.wake?, at)));
         let Some((_, shard)) = wakes.min() else { return };
         self.nodes[shard].wake = None;
@@ -275,6 +287,8 @@ impl World {
             Effect::Disk { op, order } => {
                 if self.is_disk_held && self.is_held(shard, &order) {
                     self.held.push_back((shard, op, order));
+                } else if self.flush_time > Nanos(0) && matches!(order, DiskOrder::Flush { .. }) {
+                    self.flushes.push_back((self.now.monotonic + self.flush_time, shard, op));
                 } else {
                     self.complete(shard, op, order);
                 }

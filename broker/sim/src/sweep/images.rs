@@ -137,6 +137,7 @@ pub fn samples() -> [Vec<u8>; 3] {
                 clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
                 compactions: vec![CompactionPoint::default()],
             },
+            transactions: Default::default(),
         }),
         log_start::encode(starts.into_iter()),
     ]

@@ -425,6 +425,10 @@ impl Groups {
         let Some(asked) = self.asked.remove(&(stream, header.correlation)) else { return };
         let Ok(reply) = GroupReply::decode(header.kind, control) else { return };
         cx.line(|| format!("broker {broker} answers {:?} with {reply:?}", asked.request));
+        if super::transactions::GROUPS.contains(&asked.request.group()) {
+            // Transactions move the offsets of these groups, and their own checker judges them.
+            return;
+        }
         let home_epoch = |shard: &Shard| {
             let home = shard.view().topic(GROUPS_TOPIC)?.assignments[asked.request.home() as usize];
             Some(shard.view().lane(home.lane)?.epoch)

@@ -280,7 +280,14 @@ fn native_request(attempt: &Attempt, wait_ms: u32) -> Vec<u8> {
             let wait_max_ms = wait_ms;
             encode(
                 attempt,
-                &Fetch { wait_max_ms, bytes_min, bytes_max, partitions, any_replica: true },
+                &Fetch {
+                    wait_max_ms,
+                    bytes_min,
+                    bytes_max,
+                    partitions,
+                    any_replica: true,
+                    read_committed: false,
+                },
             )
         }
         Purpose::Offsets => {

@@ -18,6 +18,7 @@ mod queues;
 pub mod records;
 mod sampling;
 mod topics;
+mod transactions;
 
 use corelog::Error;
 use corelog::engine::{AdminReply, AssignmentId, RequestId};
@@ -58,6 +59,8 @@ pub enum Role {
     KafkaDirector,
     /// A Kafka producer, consumer or member. Its native engine stays idle.
     KafkaClient,
+    /// A transactional producer, or the auditor of their results.
+    Transactions,
     /// Changes users, passwords, roles and rules.
     AccessOperator,
     /// Tries everything, whatever its rights are. Its native engine stays idle.
@@ -81,6 +84,7 @@ pub struct Workloads {
     pub groups: groups::Groups,
     queues: queues::Queues,
     kafka: kafka::Kafka,
+    transactions: transactions::Transactions,
     /// `None` in a run without a cluster key, and until the users exist.
     security: Option<Security>,
 }
@@ -144,6 +148,9 @@ impl Workloads {
         if plan.kafka.is_some() {
             cx.add_client(Role::KafkaDirector, |_| {});
         }
+        if plan.has_transactions {
+            cx.add_client(Role::Transactions, |_| {});
+        }
         if plan.is_secured {
             let [operator, intruder] =
                 [Role::AccessOperator, Role::Intruder].map(|role| cx.add_client(role, |_| {}));
@@ -181,6 +188,7 @@ impl Workloads {
             Role::KafkaClient => self.kafka.client_work(cx, client),
             Role::AccessOperator => self.security().operator.work(cx),
             Role::Intruder => self.security().intruder.work(cx),
+            Role::Transactions => self.transactions.work(cx, client),
             Role::Probe | Role::Verifier => {}
         }
     }
@@ -205,6 +213,7 @@ impl Workloads {
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.on_answered(cx, &answer)),
             Role::Operator => self.operator.on_answered(cx, client, id, answer),
             Role::GrowthOperator => self.growth.on_answered(cx, client, answer),
+            Role::Transactions => self.transactions.on_answered(cx, client, id, answer),
             Role::Worker => self.queues.on_answer_ended(cx, client, id, answer.is_ok()),
             Role::AccessOperator => self.security().operator.on_answered(cx, id, &answer),
             _ => {}
@@ -222,6 +231,7 @@ impl Workloads {
     ) {
         match role {
             Role::Intruder => self.security().intruder.on_stream_event(cx, stream, event),
+            Role::Transactions => self.transactions.on_stream_event(cx, client, stream, event),
             _ => self.kafka.on_stream_event(cx, client, stream, event),
         }
     }
@@ -264,6 +274,7 @@ impl Workloads {
         // Kafka's clients come last, since they are closed when they have recovered.
         self.groups.have_recovered(cx, waited)
             && self.queues.have_recovered(cx, waited)
+            && self.transactions.have_recovered(cx, waited)
             && self.kafka.have_recovered(cx, waited)
     }
 }

@@ -286,3 +286,23 @@ pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
         _ => [ALL, CLUSTER].concat(),
     }
 }
+
+/// Further counters for runs with transactions.
+pub const TRANSACTIONS: &[&str] = &[
+    "checked T2 records",
+    "checked T4 jobs",
+    "checked T4 offsets",
+    "checked T5 transactions ended",
+    "native transactions committed",
+    "atomic writes committed",
+    "transactions of version 1 committed",
+    "transactions of version 2 committed",
+    "transactions aborted",
+    "transactions aborted by the broker",
+    "transactional producers fenced",
+    "producer ids used up",
+    "aborted batches skipped",
+    "reads that ended at an open transaction",
+    "requests of transactions delayed",
+    "requests of transactions repeated later",
+];

@@ -227,13 +227,19 @@ impl World {
         config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
         config.groups = crate::workload::groups::SETTINGS;
+        if self.plan.has_few_epochs() {
+            config.transactions.epoch_max = 2;
+        }
+        if self.plan.seed.is_multiple_of(3) {
+            config.transactions.lane_items_max = 24;
+        }
         config.gather_bytes = self.plan.gather_bytes;
         config.memory_bytes = self.plan.memory_bytes;
         config.frame_bytes_max = self.plan.frame_bytes;
         config.broker = number(broker);
         config.advertise = self.address_of(broker);
         config.kafka_endpoint =
-            self.plan.kafka.map(|layout| crate::kafka::endpoint(broker, layout));
+            self.plan.kafka_listeners().map(|layout| crate::kafka::endpoint(broker, layout));
         config.security = self.plan.is_secured.then(|| security_config(seed));
         config.life = seed | 1;
         config.age = self.machines[broker].lives as u32;

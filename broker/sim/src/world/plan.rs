@@ -395,6 +395,8 @@ pub struct Plan {
     pub kafka: Option<NodeLayout>,
     /// The brokers have a cluster key, so every client logs in.
     pub is_secured: bool,
+    /// Transactional producers of all kinds run beside the other clients.
+    pub has_transactions: bool,
     /// Slowest ordinary disk order, and network hop, ns.
     pub disk_latency: u64,
     pub net_latency: u64,
@@ -440,10 +442,28 @@ impl Plan {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
         let kafka = self.kafka.map_or(0, |_| crate::workload::kafka::PRODUCERS);
-        let entries =
-            (self.producers.len() + kafka + 1) * partitions + if self.churns { 24 } else { 0 };
+        let entries = (self.producers.len() + kafka + 1) * partitions
+            + if self.churns { 24 } else { 0 }
+            + if self.has_transactions { 48 } else { 0 };
         matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay)
+            || self.has_few_epochs()
             || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
+    }
+
+    /// Adds transactional producers, and readers of their records.
+    pub fn with_transactions(self) -> Self {
+        // One of their topics keeps everything.
+        Self { has_transactions: true, disk_bytes: ROOMY_BYTES, ..self }.with_full_disks()
+    }
+
+    /// The layout of the brokers' Kafka listeners, if any client needs them.
+    pub fn kafka_listeners(&self) -> Option<NodeLayout> {
+        self.kafka.or(self.has_transactions.then_some(NodeLayout::Brokers))
+    }
+
+    /// Whether a transactional producer id has only three epochs.
+    pub fn has_few_epochs(&self) -> bool {
+        self.has_transactions && self.seed.is_multiple_of(5)
     }
 
     pub fn has_clock_jumps(&self) -> bool {
@@ -593,6 +613,7 @@ impl Plan {
             queues: 0,
             kafka: None,
             is_secured: false,
+            has_transactions: false,
             end,
         }
     }
@@ -678,6 +699,7 @@ impl Plan {
             queues: 0,
             kafka: None,
             is_secured: false,
+            has_transactions: false,
             end: QUIET_START + length,
         }
     }

@@ -54,8 +54,15 @@ impl RawClient {
         let bytes_max = 1 << 19;
         let partitions = vec![FetchPartition { partition, offset, bytes_max }];
         let mut request = Vec::new();
-        Fetch { wait_max_ms: 30_000, bytes_min: 1, bytes_max, partitions, any_replica: false }
-            .encode(3, &mut request);
+        Fetch {
+            wait_max_ms: 30_000,
+            bytes_min: 1,
+            bytes_max,
+            partitions,
+            any_replica: false,
+            read_committed: false,
+        }
+        .encode(3, &mut request);
         self.call(&request, FrameKind::FetchReply).1
     }
 

@@ -10,6 +10,7 @@ use corelog::access::{
     Denial, Membership, Operation, Pattern, Permission, Principal, ResourceKind, Rule, WILDCARD,
 };
 use corelog::queue::QueueConfig;
+use corelog::transaction::TRANSACTIONS_TOPIC;
 
 use crate::audit::AUDIT_TOPIC;
 use crate::failure::Failure;
@@ -35,7 +36,7 @@ pub struct Rights {
     /// Be a member of a role. Built in: admin, operator and monitor.
     #[arg(long, value_name = "ROLE", value_parser = super::name)]
     role: Vec<String>,
-    /// Any other right, as in create:topic:logs-*, delete:group:shop or describe:cluster.
+    /// Any other right, as in create:topic:logs-*, delete:group:shop, write:transactionalid:billing-* or describe:cluster.
     #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
     allow: Vec<Right>,
     /// A rule that denies, as in read:topic:salaries. It wins over every rule that allows.
@@ -118,7 +119,7 @@ impl Right {
                 Ok(Self { operation, kind: Cluster, pattern: Pattern::cluster() })
             }
             (Some(kind), Some(name)) if kind != Cluster => Ok(Self::new(operation, kind, name)),
-            _ => Err("use OPERATION:topic:NAME, OPERATION:group:NAME or OPERATION:cluster".into()),
+            _ => Err("use OPERATION:topic:NAME, OPERATION:group:NAME, OPERATION:transactionalid:NAME or OPERATION:cluster".into()),
         }
     }
 }
@@ -146,7 +147,9 @@ pub fn denial_fix(denial: &Denial) -> String {
         return "no rule allows changes of the audit log: only `corelog --cluster-key FILE` can make them".into();
     }
     let (option, value) = match (*operation, *kind) {
-        (_, Topic) if name == GROUPS_TOPIC || name == AUDIT_TOPIC => ("--role", "admin".to_owned()),
+        (_, Topic) if [GROUPS_TOPIC, TRANSACTIONS_TOPIC, AUDIT_TOPIC].contains(&name) => {
+            ("--role", "admin".to_owned())
+        }
         (Describe, Topic | Group) if name == WILDCARD => ("--role", "monitor".to_owned()),
         (Write, Topic) => ("--produce", name.to_owned()),
         (Read, Topic) => ("--consume", name.to_owned()),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use corelog::group::{
     Commits, GroupConfig, GroupConsumer, GroupError, Rebalance, Reset, ResetTo, TopicPartition,
 };
-use corelog::{Client, ConsumeError, Error, Position};
+use corelog::{Admin, Client, ConsumeError, Error, Position};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::POLL_INTERVAL;
@@ -31,6 +31,7 @@ pub fn run(
     let (admin, failure) = (context.admin(&client), of_group(context, group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
+    let ends = readable_ends(&admin, command, ends).map_err(&failure)?;
     let settings = admin.describe_topic(&command.topic).map_err(&failure)?.settings;
     if settings.cleanup.policy == corelog::CleanupPolicy::Queue {
         let topic = &command.topic;
@@ -124,6 +125,19 @@ pub fn run(
     })
 }
 
+/// Lowers the high watermarks to the ends at which this consumer stops.
+fn readable_ends(
+    admin: &Admin,
+    command: &Consume,
+    mut ends: Vec<Reset>,
+) -> Result<Vec<Reset>, Error> {
+    for end in &mut ends {
+        let bounds = admin.offsets(&command.topic, end.partition.partition, Position::End)?;
+        end.to = end.to.min(command.isolation().end(bounds.stable_end, bounds.committed_end));
+    }
+    Ok(ends)
+}
+
 fn join(
     client: &Client,
     command: &Consume,
@@ -133,6 +147,7 @@ fn join(
     let mut config = GroupConfig::new(group, [&command.topic]);
     (config.start, config.commits) = (command.from.position(), Commits::Manual);
     config.consumer.rack.clone_from(&command.rack);
+    config.consumer.isolation = command.isolation();
     config.instance.clone_from(&command.instance);
     config.session_timeout = command.session_timeout;
     config.reconnect_grace = command.reconnect_grace;

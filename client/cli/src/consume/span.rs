@@ -143,9 +143,11 @@ fn span(
         let found = context.admin(client).offsets(topic, partition, place.position());
         found.map_err(context.of_topic(topic))
     };
+    let starts_at_end = matches!(from, Place::End);
     let from = find(from)?;
+    let readable_end = command.isolation().end(from.stable_end, from.committed_end).0;
     let (log_start, committed_end) = (from.log_start.0, from.committed_end.0);
-    let next = from.found.0;
+    let next = if starts_at_end { readable_end } else { from.found.0 };
     if !(log_start..=committed_end).contains(&next) {
         let error = Error::OffsetOutOfRange {
             offset: from.found,
@@ -158,11 +160,12 @@ fn span(
     let end = match command.until {
         _ if ends_later => None,
         None if command.follow => None,
-        None | Some(Place::End) => Some(committed_end),
+        None | Some(Place::End) => Some(readable_end),
         Some(Place::Beginning) => Some(log_start),
         Some(Place::Offset(offset)) if command.follow => Some(offset),
-        Some(Place::Offset(offset)) => Some(offset.min(committed_end)),
-        Some(time @ Place::Time(_)) => Some(find(time)?.found.0),
+        Some(Place::Offset(offset)) => Some(offset.min(readable_end)),
+        Some(time @ Place::Time(_)) if command.follow => Some(find(time)?.found.0),
+        Some(time @ Place::Time(_)) => Some(find(time)?.found.0.min(readable_end)),
     };
     Ok(Span { next, end })
 }

@@ -7,3 +7,4 @@ mod command_line;
 mod profiles;
 mod support;
 mod tokens;
+mod transactions;

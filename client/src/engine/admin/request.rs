@@ -1,12 +1,12 @@
 //! The kinds of admin requests, their replies, and the decoding of a reply.
 
-use crate::engine::Position;
 use crate::engine::wire;
 use crate::engine::wire::ProtocolViolation;
+use crate::engine::{Isolation, Position};
 use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClusterStatus,
     ClusterStatusReply, ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC,
@@ -15,6 +15,7 @@ use corelog_protocol::message::{
     TopicConfig, TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings,
     TopicSummary,
 };
+use corelog_protocol::message::{TransactionMessage, TransactionReply};
 use std::time::Duration;
 
 /// A request to the cluster, not to a partition's data.
@@ -53,6 +54,13 @@ pub enum AdminRequest {
     DescribeAccess(AccessDescribe),
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
+    /// A request about a transaction, for the leader of a partition. That is a partition of `__transactions` for requests to
+    /// a coordinator, and any partition in the lane of a write. The caller has set the partition ids within the request.
+    Transaction { topic: String, partition: u32, request: Box<TransactionMessage> },
+    /// The lanes of a topic's partitions, from the engine's metadata. Waits until that has this partition.
+    Layout { topic: String, partition: u32 },
+    /// Sends nothing, and is answered at its deadline. A timer for drivers that repeat requests.
+    Sleep,
     /// A request about the queues of a partition. The engine fills in the partition's id.
     Queue { topic: String, partition: u32, request: Box<QueueRequest> },
     /// Begins a planned change of the cluster, or only checks whether it is possible now.
@@ -103,6 +111,10 @@ pub enum AdminReply {
     Group(GroupReply),
     /// The answer about a queue.
     Queue(QueueReply),
+    /// The answer to a request about a transaction.
+    Transaction(TransactionReply),
+    /// Id and lane of each partition of a topic, by its number.
+    Layout(Vec<(PartitionId, LaneId)>),
     /// The commit or the leave of a group's member is complete, or the answer of a queue's worker.
     Done,
 }
@@ -114,7 +126,10 @@ pub struct PartitionOffsets {
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
-    /// Offset of the requested position.
+    /// Last stable offset: the first offset of the oldest open transaction, or else the high watermark. Consumers that read
+    /// committed stop here.
+    pub stable_end: Offset,
+    /// Offset of the requested position. The end is the high watermark.
     pub found: Offset,
     /// For a position by offset or by append time: how long ago the first record from there on was appended, by the leader's
     /// clock. `None` for other positions, and if there is no readable record.
@@ -125,11 +140,23 @@ pub struct PartitionOffsets {
 }
 
 impl AdminRequest {
+    /// Prepares the request for another attempt. A refused write of a coordinated transaction may have left its first batches
+    /// in the log, and a lane that has forgotten the producer must not store them again.
+    pub(crate) fn on_refused(&mut self) {
+        if let Self::Transaction { request, .. } = self
+            && let TransactionMessage::Write(write) = &mut **request
+        {
+            write.sent_before |= write.atomic_number == 0;
+        }
+    }
+
     /// Topic and number of the partition, if only its leader can answer.
     pub(super) fn partition(&self) -> Option<(&str, u32)> {
         match self {
             Self::Offsets { topic, partition, .. }
+            | Self::Layout { topic, partition }
             | Self::Queue { topic, partition, .. }
+            | Self::Transaction { topic, partition, .. }
             | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
             Self::Group(request) => Some((GROUPS_TOPIC, request.home())),
             _ => None,
@@ -140,6 +167,13 @@ impl AdminRequest {
     pub(super) fn is_read_only(&self) -> bool {
         if let Self::Group(request) = self {
             return request.is_read_only();
+        }
+        if let Self::Transaction { request, .. } = self {
+            return match &**request {
+                TransactionMessage::List(_) => true,
+                TransactionMessage::Producers(producers) => producers.abort == ProducerId::NONE,
+                _ => false,
+            };
         }
         if let Self::Queue { request, .. } = self {
             return request.is_read_only();
@@ -236,6 +270,9 @@ pub(super) fn read_answer(
         (AdminRequest::Queue { .. }, kind) => {
             AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)
         }
+        (AdminRequest::Transaction { .. }, kind) => {
+            AdminReply::Transaction(TransactionReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
         (AdminRequest::Health, FrameKind::HealthReply) => {
             AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
         }
@@ -254,12 +291,14 @@ pub(super) fn read_answer(
             if let Some(code) = answer.error {
                 return Ok(Answer::Refused(code));
             }
-            let (found, timestamp_ms) = (at.offset_in(&answer), answer.timestamp);
+            let (found, timestamp_ms) =
+                (at.offset_in(&answer, Isolation::ReadUncommitted), answer.timestamp);
             let (log_start, committed_end) = (answer.log_start, answer.committed_end);
             let age = answer.age_ms.map(Duration::from_millis);
             AdminReply::Offsets(PartitionOffsets {
                 log_start,
                 committed_end,
+                stable_end: answer.stable_end,
                 found,
                 age,
                 timestamp_ms,

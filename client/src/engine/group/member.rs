@@ -1,5 +1,6 @@
 //! The state of a member, and the calls of the application.
 
+use super::claims::{Claims, Delivered};
 use super::commits::{Committer, Wanted};
 use super::missing_topics::MissingTopics;
 use super::positions::Beginning;
@@ -25,6 +26,7 @@ pub(in crate::engine) struct MemberState {
     pub(super) config: GroupConfig,
     pub(super) session: Session,
     pub(super) committer: Committer,
+    pub(super) claims: Claims,
     pub(super) missing_topics: MissingTopics,
     /// The partitions that the member has not released, by their reader.
     pub(super) owned: BTreeMap<AssignmentId, Owned>,
@@ -58,6 +60,8 @@ pub(super) struct Owned {
     pub returned: Option<Offset>,
     /// How far records were returned before the last seek, at most up to its offset.
     before_seek: Option<Offset>,
+    /// The records that the application has got since the assignment or the last rewind.
+    pub delivered: Option<Delivered>,
     pub committed: Option<Offset>,
     pub wanted: Option<Wanted>,
     /// The start is the group's first position in the partition, and is committed as soon as it is resolved.
@@ -94,6 +98,7 @@ impl MemberState {
             config,
             session: Session::new(cx),
             committer: Committer::default(),
+            claims: Claims::default(),
             missing_topics: MissingTopics::default(),
             owned: BTreeMap::new(),
             notices: VecDeque::new(),
@@ -118,12 +123,13 @@ impl<T> Member<'_, T> {
                 {
                     let (reader, end) = (records.batch().assignment, records.offset());
                     member.on_returned(reader, record.offset(), end);
+                    member.on_delivered(reader, record.offset(), end);
                     return Some(record);
                 }
                 member.state.current = None;
                 let records = member.take()?.into_iter();
                 if records.len() == 0 {
-                    // Compaction has left nothing to process.
+                    // Only compacted offsets, markers or aborted records: there is nothing to process.
                     member.on_returned(
                         records.batch().assignment,
                         records.offset(),
@@ -141,6 +147,9 @@ impl<T> Member<'_, T> {
             member.give_back();
             let batch = member.take()?;
             member.on_returned(batch.assignment, batch.first_offset, batch.end_offset);
+            if !batch.is_hidden() {
+                member.on_delivered(batch.assignment, batch.first_offset, batch.end_offset);
+            }
             Some(batch)
         })
     }
@@ -274,7 +283,11 @@ impl<T> Member<'_, T> {
     /// # Errors
     /// [`Error::NotAssigned`].
     pub fn seek(&mut self, topic: &str, partition: u32, position: Position) -> Result<(), Error> {
-        let reader = self.reader(topic, partition)?;
+        self.seek_reader(self.reader(topic, partition)?, position);
+        Ok(())
+    }
+
+    pub(super) fn seek_reader(&mut self, reader: AssignmentId, position: Position) {
         self.give_back();
         let target = if let Position::Offset(offset) = position { Some(offset) } else { None };
         self.state.owned.entry(reader).and_modify(|it| {
@@ -282,7 +295,6 @@ impl<T> Member<'_, T> {
             (it.start, it.commits_start) = (position, false);
         });
         self.consumers.seek(self.cx, reader, position, self.effects);
-        Ok(())
     }
 
     /// Pauses (true) or resumes a partition. The member keeps it meanwhile.
@@ -340,6 +352,7 @@ impl<T> Member<'_, T> {
                     start,
                     returned,
                     before_seek: None,
+                    delivered: None,
                     committed,
                     wanted,
                     commits_start,
@@ -369,6 +382,7 @@ impl<T> Member<'_, T> {
         self.state.in_progress = InProgress::Nothing;
         // A revocation that is handled later must not release the partition of the next session.
         self.state.notices.retain(|it| !matches!(it, Ok(Rebalance::Revoked(_))));
+        self.state.owned.values().for_each(|owned| self.state.claims.on_given_up(owned));
         let lost = std::mem::take(&mut self.state.owned).into_values();
         self.announce(Rebalance::Lost, lost.map(|it| it.name).collect());
     }

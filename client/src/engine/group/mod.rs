@@ -1,9 +1,10 @@
 //! Members of consumer groups. A member is a consumer whose partitions a coordinator assigns.
 //!
 //! `member` has the state and the application's side, `session` the heartbeats, `commits` the offsets, `positions` where reading
-//! starts and continues, and `missing_topics` the topics that do not exist. Requests travel as
+//! starts and continues, `claims` the offsets that transactions commit, and `missing_topics` the topics that do not exist. Requests travel as
 //! admin requests about a partition of the internal topic, so they find the coordinator as any request finds a leader.
 
+mod claims;
 mod commits;
 mod config;
 mod member;
@@ -11,6 +12,7 @@ mod missing_topics;
 mod positions;
 mod session;
 
+pub(crate) use claims::{Claim, ClaimEnd};
 pub use config::{Commits, GroupConfig};
 pub use member::Member;
 

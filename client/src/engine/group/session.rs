@@ -24,7 +24,7 @@ pub(super) struct Session {
     pub id: String,
     /// The member's id before it joined again. Empty during its first session.
     previous_id: String,
-    /// The leave of a stalled member's previous id, until it is answered. It precedes all other requests.
+    /// The leave of a stalled or rejoining member's previous id, until it is answered. It precedes all other requests.
     stalled_leave: Option<GroupHeartbeat>,
     pub epoch: i32,
     pub life: Life,
@@ -163,14 +163,15 @@ impl<T> Member<'_, T> {
             self.state.busy_since.get_or_insert(now);
         }
         let stalls_at = self.check_processing_time();
-        let MemberState { session, owned, committer, .. } = &mut *self.state;
+        let MemberState { session, owned, committer, claims, .. } = &mut *self.state;
         if session.in_flight.is_none() && session.not_before <= now {
             let released = owned.extract_if(.., |reader, it| {
                 it.stage == Stage::Releasing
                     && it.wanted.is_none()
                     && committer.unchecked().all(|other| other != *reader)
             });
-            if released.count() > 0 {
+            for (_, owned) in released {
+                claims.on_given_up(&owned);
                 session.heartbeat_at = now;
             }
             self.send_next();
@@ -225,6 +226,22 @@ impl<T> Member<'_, T> {
             GroupHeartbeat { epoch: GroupHeartbeat::STALLED, stalled_at, ..self.state.heartbeat() };
         self.state.session.stalled_leave = Some(leave);
         self.restart_session(&Error::DeadlineExceeded { sent: false });
+    }
+
+    /// Leaves the group and joins again, so that the coordinator names the committed offsets anew.
+    pub(super) fn rejoin(&mut self) {
+        let session = &self.state.session;
+        if session.epoch == GroupHeartbeat::JOIN
+            || !matches!(session.life, Life::Active | Life::Stalled(_))
+        {
+            return;
+        }
+        let leave = GroupHeartbeat { epoch: GroupHeartbeat::LEAVE, ..self.state.heartbeat() };
+        self.state.session.stalled_leave = Some(leave);
+        // The answer to a request of the old session must not reach the new one.
+        self.state.session.in_flight = None;
+        self.restart_session(&Error::DeadlineExceeded { sent: true });
+        self.advance();
     }
 
     /// Drops all partitions, and prepares a join with a new id.

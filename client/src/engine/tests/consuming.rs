@@ -79,6 +79,7 @@ pub fn offsets(id: u32, log_start: u64, end: u64) -> OffsetsReply {
             offset_at: None,
             age_ms: None,
             timestamp: None,
+            stable_end: Offset(end),
         }],
     }
 }
@@ -152,6 +153,8 @@ fn out_of_range() -> FetchReply {
             committed_end: Offset(20),
             bytes: 0,
             corrupt: None,
+            aborted: Vec::new(),
+            stable_end: Offset(20),
         }],
     }
 }

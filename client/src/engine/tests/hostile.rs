@@ -128,6 +128,7 @@ fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
                     offset_at: one.search.map(|_| Offset(4)),
                     age_ms: None,
                     timestamp: None,
+                    stable_end: Offset(9),
                 })
                 .collect();
             encoder.encode(&OffsetsReply { partitions }, correlation).to_vec()

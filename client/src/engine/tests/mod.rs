@@ -14,6 +14,7 @@ mod login;
 mod members;
 pub mod peer;
 mod producing;
+mod read_committed;
 mod sharing;
 mod silence;
 mod stale_metadata;

@@ -489,6 +489,8 @@ pub fn refused_fetch(request: &ClientRequest, end: u64, code: ErrorCode) -> Vec<
         committed_end: Offset(end),
         bytes: 0,
         corrupt: None,
+        aborted: Vec::new(),
+        stable_end: Offset(end),
     };
     let reply = FetchReply { partitions: vec![refused] };
     Encoder::new().encode(&reply, request.header.correlation).to_vec()
@@ -505,6 +507,8 @@ pub fn fetch_reply(request: &ClientRequest, end: u64, entries: &[(u32, Vec<u8>)]
             committed_end: Offset(end),
             bytes: bytes.len() as u32,
             corrupt: None,
+            aborted: Vec::new(),
+            stable_end: Offset(end),
         })
         .collect();
     let reply = FetchReply { partitions };

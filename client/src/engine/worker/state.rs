@@ -203,6 +203,11 @@ impl<T> Worker<'_, T> {
         self.state.held.detach(receipt, at);
     }
 
+    /// Stops the renewals of a record that a transaction has accepted. Sends nothing.
+    pub fn forget(&mut self, receipt: Receipt) {
+        self.state.held.remove(receipt);
+    }
+
     /// The time for which the lease of a taken record lasts without another renewal. Zero: it may have ended.
     #[must_use]
     pub fn time_left(&self, receipt: Receipt) -> Duration {

@@ -296,6 +296,7 @@ fn fetch_of_4_gib_is_clamped_and_fetch_of_too_many_partitions_is_refused() {
             bytes_max: u32::MAX,
             partitions,
             any_replica: true,
+            read_committed: false,
         }
     };
     world.ask(client, 2, &greedy(1));

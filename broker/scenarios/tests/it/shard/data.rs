@@ -34,7 +34,7 @@ pub fn fetch_of(wanted: &[(PartitionId, u64)], wait_max_ms: u32, bytes_min: u32)
             bytes_max: 1 << 20,
         })
         .collect();
-    Fetch { wait_max_ms, bytes_min, bytes_max: 1 << 20, partitions, any_replica: false }
+    Fetch { wait_max_ms, bytes_min, bytes_max: 1 << 20, partitions, ..Fetch::default() }
 }
 
 /// Partitions of a fetch reply, each with the offsets and values of its records.

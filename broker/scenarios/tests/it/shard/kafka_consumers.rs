@@ -123,7 +123,7 @@ fn join(member: &str) -> ConsumerGroupHeartbeatRequest {
 }
 
 #[test]
-fn groups_have_a_coordinator_and_transactions_have_none() {
+fn groups_and_transactional_ids_have_a_coordinator() {
     let mut scene = Scene::new(1);
     let node = scene.call(12, &MetadataRequest::default()).brokers.remove(0);
     let mut find = FindCoordinatorRequest {
@@ -134,8 +134,13 @@ fn groups_have_a_coordinator_and_transactions_have_none() {
     let found: Vec<_> = found.iter().map(|one| (&*one.key, one.node_id, one.port)).collect();
     assert_eq!(found, [("a", node.node_id, node.port), ("b", node.node_id, node.port)]);
     find.key_type = 1;
-    assert_eq!(scene.call(2, &find).error_code, KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    assert_eq!(scene.call(3, &find).error_code, KafkaError::UNSUPPORTED_VERSION);
+    // The first request waits until the internal topic is created.
+    scene.world.kafka_ask(scene.client, 6, 1, &find);
+    scene.world.pass(Nanos::from_secs(1));
+    let (_, found) = scene.world.kafka_take::<FindCoordinatorRequest>(scene.client, 6).unwrap();
+    let found: Vec<_> =
+        found.coordinators.iter().map(|one| (one.error_code, one.node_id)).collect();
+    assert_eq!(found, [(NONE, node.node_id); 2]);
 }
 
 #[test]

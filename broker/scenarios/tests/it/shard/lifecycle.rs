@@ -33,8 +33,8 @@ fn election_of_a_single_broker_needs_no_extra_commit() {
         let mut lanes = world.nodes[0].shard.lane_counters();
         lanes.next().map(|(_, counters)| counters.commits).unwrap()
     };
-    // The log's own commit, then one with snapshot, election and lanes, then a checkpoint.
-    assert_eq!(commits(&world), 3);
+    // The log's own commit, one with snapshot, election and cluster version, one with the lanes, and a checkpoint.
+    assert_eq!(commits(&world), 4);
     world.crash_and_restart(1);
     assert_eq!(commits(&world), 2, "the election shares one with the checkpoint");
     let client = world.client(0);

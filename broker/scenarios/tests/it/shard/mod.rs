@@ -49,6 +49,7 @@ mod share_groups;
 mod silence;
 mod status;
 mod timestamps;
+mod transactions;
 mod users;
 
 use corelog_sim::scene as world;

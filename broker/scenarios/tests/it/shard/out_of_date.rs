@@ -63,7 +63,7 @@ fn fetch(partition: PartitionId, offset: u64, wait_max_ms: u32) -> Fetch {
         bytes_min: 1,
         bytes_max: 1 << 16,
         partitions: vec![wanted],
-        any_replica: false,
+        ..Fetch::default()
     }
 }
 

@@ -50,7 +50,7 @@ fn long_polls(partition: PartitionId) -> Vec<u8> {
     let bytes_max = 1 << 20;
     let partitions = vec![FetchPartition { partition, offset: Offset(0), bytes_max }];
     let fetch =
-        Fetch { wait_max_ms: 30_000, bytes_min: 1, bytes_max, any_replica: false, partitions };
+        Fetch { wait_max_ms: 30_000, bytes_min: 1, bytes_max, partitions, ..Fetch::default() };
     (0..256).flat_map(|correlation| Encoder::new().encode(&fetch, correlation).to_vec()).collect()
 }
 

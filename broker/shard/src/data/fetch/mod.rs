@@ -11,6 +11,7 @@
 //!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
 //! ```
 
+mod committed;
 mod waking;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -40,7 +41,7 @@ use crate::{Cx, LaneIndex};
 const READ_BYTES_MIN: usize = 256 << 10;
 
 /// Upper bounds for the control part of a reply, in bytes: for each partition, and for the rest.
-const CONTROL_BYTES_PER_PARTITION: usize = 56;
+const CONTROL_BYTES_PER_PARTITION: usize = 64;
 const CONTROL_BYTES: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +67,8 @@ struct FetchJob {
     read_role: ReadRole,
     /// Results of this pass, in the order of the request. The length is the index of the current partition.
     found: Vec<FetchedPartition>,
+    /// Bytes that the aborted ranges in `found` take in a native reply.
+    range_bytes: usize,
     pieces: Vec<Piece>,
     bytes: usize,
     has_error: bool,
@@ -219,11 +222,19 @@ impl FetchHandler<'_> {
         // A follower may lag behind the leader, from which the client may have read further.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
-        let control = CONTROL_BYTES + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION;
+        let control = CONTROL_BYTES
+            + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION
+            + job.range_bytes;
         let reply_bytes_max =
             (job.fetch.bytes_max as usize).min(job.reply_bytes_max(cx).saturating_sub(control));
         let room_in_reply = reply_bytes_max.saturating_sub(job.bytes);
-        if is_beyond_follower || job.is_full || room_in_reply == 0 && job.bytes > 0 {
+        let unstable = self.lanes[lane].log().stable_end(wanted.partition, bounds.committed_end)
+            ..bounds.committed_end;
+        if is_beyond_follower
+            || job.fetch.read_committed && unstable.contains(&wanted.offset)
+            || job.is_full
+            || room_in_reply == 0 && job.bytes > 0
+        {
             return Some(ReadPlan::Skip(Ok(bounds)));
         }
         let bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
@@ -305,9 +316,24 @@ impl FetchHandler<'_> {
                 let listed: usize =
                     job.pieces[before..].iter().map(|piece| piece.len as usize).sum();
                 assert!(listed == bytes as usize, "pieces hold what was announced");
+                let log =
+                    self.partitions.get(partition).map(|local| self.lanes[local.lane()].log());
+                let (bytes, aborted) = match log.filter(|_| job.fetch.read_committed) {
+                    Some(log) => committed::select(
+                        cx.memory,
+                        log,
+                        partition,
+                        bounds,
+                        &mut job.pieces,
+                        before,
+                        bytes,
+                    ),
+                    None => (bytes, Vec::new()),
+                };
+                let range_bytes = job.range_bytes + aborted.len() * committed::RANGE_BYTES;
                 let partitions = job.fetch.partitions.len().min(job.found.len() + 1);
                 let control = CONTROL_BYTES + partitions * CONTROL_BYTES_PER_PARTITION;
-                let whole = job.bytes + bytes as usize + control;
+                let whole = job.bytes + bytes as usize + control + range_bytes;
                 if job.bytes > 0 && whole > job.reply_bytes_max(cx) {
                     // The entry is too large for the rest of this reply. The next fetch starts with it.
                     job.is_full = true;
@@ -318,8 +344,14 @@ impl FetchHandler<'_> {
                     return None;
                 }
                 job.bytes += bytes as usize;
+                job.range_bytes = range_bytes;
                 cx.counters.follower_reads += u64::from(role == ReadRole::Follower);
                 self.add_result(id, partition, Ok(bounds), bytes, None);
+                if let Some(found) =
+                    self.fetches.jobs.get_mut(id).and_then(|job| job.found.last_mut())
+                {
+                    found.aborted = aborted;
+                }
             }
             Read::AtEnd => self.add_result(id, partition, Ok(bounds), 0, None),
             Read::OutOfRange { .. } => {
@@ -406,11 +438,15 @@ impl FetchHandler<'_> {
             bounds.map_or_else(|_| Default::default(), |b| (b.log_start, b.committed_end));
         job.has_error |= bounds.is_err();
         let error = bounds.err();
+        let log = self.partitions.get(partition).map(|local| self.lanes[local.lane()].log());
+        let stable_end = log.map_or(committed_end, |log| log.stable_end(partition, committed_end));
         job.found.push(FetchedPartition {
             partition,
             error,
             log_start,
             committed_end,
+            stable_end,
+            aborted: Vec::new(),
             bytes,
             corrupt,
         });
@@ -442,6 +478,7 @@ impl FetchHandler<'_> {
         }
         job.missing_bytes = u64::from(job.fetch.bytes_min) - job.bytes as u64;
         job.bytes = 0;
+        job.range_bytes = 0;
         job.is_stale = false;
         job.found.clear();
         if grew {
@@ -590,6 +627,7 @@ impl Fetches {
             read_role: ReadRole::Leader,
             found: Vec::with_capacity(fetch.partitions.len()),
             pieces: Vec::new(),
+            range_bytes: 0,
             bytes: 0,
             has_error: false,
             is_full: false,

@@ -31,6 +31,11 @@ use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
+use corelog_api::refusal::RECOVERING;
+use corelog_coordinator::group::{GroupError, Journal};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::TRANSACTIONS_TOPIC;
+use std::ops::RangeInclusive;
 
 /// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
@@ -42,6 +47,8 @@ const FAULTS_MAX: usize = 8;
 pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
+    /// The ids of the partitions of `__transactions`, which are as closed to clients.
+    transaction_homes: Option<RangeInclusive<PartitionId>>,
     homes: BTreeMap<PartitionId, Home>,
     parked: Parked,
     /// Whether a home is loading, or has records or replies that wait. If not, a step has nothing to do here.
@@ -68,6 +75,12 @@ impl Groups {
 
     /// Learns the homes when the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
+        if self.transaction_homes.is_none()
+            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC).filter(|_| view.has_transactions())
+        {
+            let ids = || topic.partitions().map(|(id, _)| id);
+            self.transaction_homes = ids().min().zip(ids().max()).map(|(first, last)| first..=last);
+        }
         if self.partitions.is_empty()
             && let Some(topic) = view.topic(GROUPS_TOPIC)
         {
@@ -81,10 +94,11 @@ impl Groups {
         self.partitions.get(number as usize).copied()
     }
 
-    /// Whether a partition belongs to the internal topic, whose ids are consecutive.
+    /// Whether a partition is a home of groups or of transactional ids. The ids of each kind are consecutive.
     #[inline]
     pub fn is_home(&self, partition: PartitionId) -> bool {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
+            || self.transaction_homes.as_ref().is_some_and(|homes| homes.contains(&partition))
     }
 
     /// When the groups need their next step. `None` as long as the cluster has never had a group.
@@ -284,6 +298,34 @@ impl GroupsHandler<'_> {
         home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
         self.groups.is_busy |= home.is_busy();
         result
+    }
+
+    /// Lets a transaction change the coordinator of a home, and appends the change if the log has room. Returns the end of the
+    /// journal. `is_required`: the change ends a transaction, and so cannot be refused for a shortage.
+    pub fn change_for_transaction(
+        &mut self,
+        cx: &mut Cx<'_>,
+        partition: PartitionId,
+        subject: &Subject,
+        is_required: bool,
+        change: impl FnOnce(&mut Coordinator, &Context<'_>, &mut Journal) -> Result<(), GroupError>,
+    ) -> Result<Offset, Refusal> {
+        self.follow_leadership(cx, partition);
+        let view = Arc::clone(cx.view);
+        let context = Context { subject, ..self.groups.context(cx, &view) };
+        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        self.groups.is_busy = true;
+        let lane = &mut self.lanes[home.leadership().lane];
+        home::continue_load(home, cx, lane, &context);
+        let Serving { machine: coordinator, journal, appender, .. } =
+            home.serving().ok_or(RECOVERING)?;
+        if let Some(refusal) = appender.refusal(journal).filter(|_| !is_required) {
+            return Err(refusal);
+        }
+        let result = change(coordinator, &context, journal).map(|()| journal.end());
+        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
+        home.advance(cx, self.connections, lane);
+        result.map_err(|error| Refusal::new(error.code, error.message))
     }
 
     /// Ends the waiting requests of these callers. Their changes stay in the journal, and a member whose request

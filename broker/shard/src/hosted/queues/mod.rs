@@ -46,6 +46,8 @@ use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
+use corelog_coordinator::queue::Queue;
+use corelog_protocol::ids::Offset;
 
 /// A partition runs at least this often: for retention, sweeps, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
@@ -191,7 +193,9 @@ impl HostedPartition {
             now: cx.now,
             partition,
             readable: bounds
-                .map(|bounds| bounds.log_start..bounds.committed_end)
+                .map(|bounds| {
+                    bounds.log_start..lane.log().stable_end(partition, bounds.committed_end)
+                })
                 .unwrap_or_default(),
             budget: total.budget(cx.config.memory_bytes),
             journal,
@@ -231,6 +235,31 @@ impl HostedPartition {
     fn is_unused(&self, now: Monotonic) -> bool {
         self.used_at + UNUSED <= now && !self.host.is_busy() && self.host.machine().is_at_rest()
     }
+}
+
+/// Returns the host of a partition, which is created if there is none.
+fn load<'a>(
+    hosted: &'a mut BTreeMap<PartitionId, HostedPartition>,
+    schedule: &mut BTreeSet<Run>,
+    cx: &mut Cx<'_>,
+    lane: &mut Lane,
+    partition: PartitionId,
+    leadership: Leadership,
+    total: Usage,
+) -> &'a mut HostedPartition {
+    let now = cx.now.monotonic;
+    let hosted = hosted.entry(partition).or_insert_with(|| {
+        let state = partition.queue_state();
+        lane.log_mut().open_partition(state, Retention { age_ms: None, bytes: None });
+        let host = Box::new(Host::new(state, leadership, ReadOwner::Queues(partition)));
+        let next_run = Run { at: now, partition };
+        schedule.insert(next_run);
+        HostedPartition { host, next_run, used_at: now, usage: Usage::default() }
+    });
+    hosted.used_at = now;
+    // A short state is replayed at once, so that the first request need not be repeated.
+    hosted.continue_load(cx, lane, total);
+    hosted
 }
 
 /// Borrows what queue requests may change.
@@ -284,17 +313,7 @@ impl QueuesHandler<'_> {
         if usage.state_bytes >= cx.config.memory_bytes / 4 && adds_state() {
             return Err(NO_ROOM);
         }
-        let hosted = hosted.entry(partition).or_insert_with(|| {
-            let state = partition.queue_state();
-            lane.log_mut().open_partition(state, Retention { age_ms: None, bytes: None });
-            let host = Box::new(Host::new(state, leadership, ReadOwner::Queues(partition)));
-            let next_run = Run { at: now, partition };
-            schedule.insert(next_run);
-            HostedPartition { host, next_run, used_at: now, usage: Usage::default() }
-        });
-        hosted.used_at = now;
-        // A short state is replayed at once, so that the first request need not be repeated.
-        hosted.continue_load(cx, lane, *usage);
+        let hosted = load(hosted, schedule, cx, lane, partition, leadership, *usage);
         let result = match hosted.handler(cx, lane, *usage) {
             Some(mut handler) => {
                 handler.execute(cx, caller, subject, request, usage.has_room_for_watches(cx))
@@ -304,6 +323,37 @@ impl QueuesHandler<'_> {
         hosted.update_usage(cx, usage);
         self.queues.wake(partition, now);
         result
+    }
+
+    /// Lets a transaction change each queue of a partition, and appends the changes if the log has room. Returns the end of the
+    /// journal. `is_required`: the change ends a transaction, and so cannot be refused for a shortage.
+    pub fn change_for_transaction(
+        &mut self,
+        cx: &mut Cx<'_>,
+        partition: PartitionId,
+        is_required: bool,
+        mut change: impl FnMut(&mut Queue, &mut Context<'_>),
+    ) -> Result<Offset, Refusal> {
+        let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
+        let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
+        let lane = &mut self.lanes[leadership.lane];
+        let hosted = load(hosted, schedule, cx, lane, partition, leadership, *usage);
+        let mut handler = hosted.handler(cx, lane, *usage).ok_or(LOADING)?;
+        if !is_required {
+            handler.appender.refusal(handler.context.journal).map_or(Ok(()), Err)?;
+            // An acceptance must not find a lease that has expired since the last run.
+            handler.refresh(cx);
+        }
+        handler
+            .state
+            .queues
+            .values_mut()
+            .for_each(|active| change(&mut active.queue, &mut handler.context));
+        let journal_end = handler.context.journal.end();
+        hosted.host.advance(cx, self.connections, lane);
+        hosted.update_usage(cx, usage);
+        self.queues.wake(partition, cx.now.monotonic);
+        Ok(journal_end)
     }
 
     /// Ends the waiting requests of these callers. Their acknowledgments stay applied, and their leases are given back.

@@ -37,6 +37,9 @@ use crate::hosted::reader::{Found, Reader};
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
+use corelog_base::planted::is_planted;
+use corelog_log::Transactions;
+use corelog_protocol::batch::BatchFlags;
 
 /// Bounds of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;
@@ -298,7 +301,7 @@ impl PartitionQueuesHandler<'_> {
         if is_writable {
             self.refresh(cx);
             if let Some(found) = found {
-                self.on_found(cx, found);
+                self.on_found(cx, lane, found);
             }
             for ActiveQueue { queue, workers, stall, .. } in self.state.queues.values_mut() {
                 workers.end_graces(&mut self.context, queue);
@@ -354,11 +357,13 @@ impl PartitionQueuesHandler<'_> {
     }
 
     /// Passes a completed read to the queue that asked for it.
-    fn on_found(&mut self, cx: &mut Cx<'_>, found: Found) {
+    fn on_found(&mut self, cx: &mut Cx<'_>, lane: &Lane, found: Found) {
         let (name, context) = (&self.state.reading, &mut self.context);
         let Some(ActiveQueue { queue, .. }) = self.state.queues.get_mut(name) else { return };
         let unreadable = match found {
-            Found::Entries { from, bytes } => feed(context, queue, from, &bytes).err(),
+            Found::Entries { from, bytes } => {
+                feed(context, queue, lane.log().transactions(), from, &bytes).err()
+            }
             Found::Lost(offsets) => Some(offsets.start..offsets.end.min(context.readable.end)),
         };
         let Some(offsets) = unreadable else { return };
@@ -445,12 +450,26 @@ impl PartitionQueuesHandler<'_> {
 fn feed(
     context: &mut Context<'_>,
     queue: &mut Queue,
+    transactions: &Transactions,
     mut next: Offset,
     entries: &[u8],
 ) -> Result<(), Range<Offset>> {
     let mut unpacked_bytes = 0;
     for (header, body) in Entries::new(entries).map_while(Result::ok) {
+        // A read of the log goes on behind the last stable offset.
+        if header.base_offset >= context.readable.end {
+            break;
+        }
         let covered = next..header.next_offset();
+        let is_aborted =
+            || transactions.aborted_range(context.partition, header.base_offset, body).is_some();
+        if (BatchFlags::of(body).is_control() || is_aborted())
+            && !is_planted(Bug::MarkerDeliveredAsJob)
+        {
+            next = covered.end;
+            queue.on_void_batch(context, covered, header.base_offset, Wall(header.append_time));
+            continue;
+        }
         let plain;
         let mut batch = BatchView::check_header(body).map_err(|_| covered.clone())?;
         if batch.header().compression != Compression::None {

@@ -14,6 +14,7 @@ use crate::Cx;
 use crate::wire::native::ticket_of;
 use crate::wire::session::Phase;
 use crate::wire::{Connections, Frame, Input};
+use corelog_api::transaction::CommitMessage;
 
 const NOT_CERTIFIED: Refusal = Refusal::new(
     ErrorCode::AuthFailed,
@@ -43,6 +44,7 @@ pub(crate) enum PeerMessage {
         payload: Piece,
     },
     Health,
+    Transaction,
     Controller(FrameKind),
 }
 
@@ -121,6 +123,7 @@ impl Connections {
         let message = match frame.header.kind {
             FrameKind::PeerLane => PeerMessage::Lane { payload: frame.payload() },
             FrameKind::PeerHealth => PeerMessage::Health,
+            FrameKind::PeerTransaction => PeerMessage::Transaction,
             FrameKind::PeerRelay if let Ok(relay) = Relay::decode(frame.control(cx.memory)) => {
                 let ticket = Ticket { number: relay.token, tag: FrameKind::PeerRelay.to_wire() };
                 return Input::Link(LinkInput::Relayed { conn, ticket, relay: Box::new(relay) });
@@ -165,6 +168,14 @@ impl Connections {
         payload: &[Piece],
     ) -> bool {
         self.send_peer(cx, to, shard, FrameKind::PeerLane, control, payload)
+    }
+
+    /// Sends a message of a transaction. The first one for a shard is lost, and has the link dialed.
+    pub fn send_commit_message(&mut self, cx: &mut Cx<'_>, to: PeerShard, message: &CommitMessage) {
+        if self.links.demanded.insert(to) {
+            self.links.invalidate_links();
+        }
+        self.send_peer(cx, to.0, to.1, FrameKind::PeerTransaction, &message.encode(), &[]);
     }
 
     /// Sends this broker's health report to all brokers that it has a link to.

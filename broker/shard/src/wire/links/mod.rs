@@ -50,6 +50,8 @@ pub(crate) struct Links {
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this one. Each is logged once.
     refusals: BTreeSet<String>,
+    /// The shards to which transactions have sent messages. They need not share a lane with this one.
+    demanded: BTreeSet<PeerShard>,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,7 @@ impl Default for Links {
             control: Vec::new(),
             announced_addresses: BTreeMap::new(),
             refusals: BTreeSet::new(),
+            demanded: BTreeSet::new(),
         }
     }
 }

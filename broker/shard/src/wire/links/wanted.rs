@@ -25,7 +25,7 @@ fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
 
 impl Links {
     /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards with the
-    /// other replicas of its lanes.
+    /// other replicas of its lanes, and to those that its transactions have needed.
     ///
     /// The first address is the one in the view. It may be outdated: if all brokers have moved at once, none could
     /// register its new address. Then the address announced by the broker itself helps, or the one from the
@@ -61,6 +61,11 @@ impl Links {
                     let place = (broker.id, lane_shard(lane.id, broker.shards));
                     want(&mut wanted, place, broker.address);
                 }
+            }
+        }
+        for &(id, shard) in &self.demanded {
+            if let Some(broker) = cx.view.broker(id).filter(|broker| shard.0 < broker.shards) {
+                want(&mut wanted, (id, shard), broker.address);
             }
         }
         wanted.retain(|(id, _), _| *id != cx.config.broker && !is_gone(*id));

@@ -10,6 +10,7 @@ use corelog_protocol::message::{GroupRequest, QueueRecord, QueueReply, QueueRequ
 use super::accounts::{Account, BURST, Rate};
 use super::last_producer::{LastProducer, ProducerPair};
 use crate::Cx;
+use corelog_api::transaction::TransactionRequest;
 
 /// Kafka's requests that keep a member in its group, end its membership, or answer its jobs.
 const KAFKA_MEMBER_KEYS: [i16; 8] = [
@@ -74,6 +75,12 @@ impl Demand {
                         fetch.records_max = 0;
                     }
                     if fetch.records_max == 0 { Self::default() } else { Self::read() }
+                }
+                _ => Self::request(),
+            },
+            Request::Transaction(request) => match &**request {
+                TransactionRequest::Write(write) => {
+                    Self::request().and(Rate::BytesIn, write.batch_bytes() as u64)
                 }
                 _ => Self::request(),
             },

@@ -17,6 +17,7 @@ use super::kafka::KafkaSession;
 use super::login::SessionLogin;
 use super::quotas::Meter;
 use crate::LaneIndex;
+use corelog_base::io::time::Monotonic;
 
 /// Phase of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -192,8 +193,12 @@ impl Session {
     }
 
     /// The session of a Kafka client, which sends no hello.
-    pub fn for_kafka(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
-        Self { kafka: Some(Box::default()), phase: Phase::Open, ..Self::new(conn, peer, transport) }
+    pub fn for_kafka(conn: Conn, peer: RemoteAddr, transport: Transport, now: Monotonic) -> Self {
+        Self {
+            kafka: Some(Box::new(KafkaSession::new(now))),
+            phase: Phase::Open,
+            ..Self::new(conn, peer, transport)
+        }
     }
 
     pub fn is_within_kafka_request(&self) -> bool {

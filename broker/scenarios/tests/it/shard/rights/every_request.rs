@@ -9,11 +9,11 @@ use corelog_kafka::translations;
 use corelog_protocol::access::Operation::{
     Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
 };
-use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic};
+use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic, TransactionalId};
 use corelog_protocol::access::{CLUSTER_NAME, Operation, ResourceKind};
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId};
+use corelog_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
 use corelog_protocol::message as native;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::{Client, batch, frame, kafka_fetch, kafka_produce, produce, topic_create};
@@ -65,6 +65,7 @@ impl Sample {
     fn is_denial(&self, answer: &str, kind: ResourceKind) -> bool {
         let code = match kind {
             _ if !self.is_kafka => "AccessDenied",
+            TransactionalId => "KafkaError(53)",
             // A producer's id belongs to no topic.
             _ if self.name == InitProducerIdRequest::NAME => "KafkaError(31)",
             Topic => "KafkaError(29)",
@@ -187,8 +188,48 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
             with!(QueueDescribe { partition, queue }),
             &[(Describe, Group, group), (Describe, Topic, topic)]
         ),
-        _ => return None,
+        _ => return native_transaction_sample(kind, Names { topic, partition, group }),
     })
+}
+
+/// The transactional id has the name of the group. `transactions.rs` has the right that a write needs on it.
+fn native_transaction_sample(kind: FrameKind, names: Names) -> Option<Sample> {
+    use native::*;
+    let Names { topic, partition, group } = names;
+    let (id, on_id) = (group.to_owned(), vec![(Write, TransactionalId, group)]);
+    let (request, needs) = match kind {
+        FrameKind::TransactionInit => {
+            (TransactionMessage::Init(with!(TransactionInit { id, timeout_ms: 1_000 })), on_id)
+        }
+        FrameKind::TransactionEnd => (TransactionMessage::End(with!(TransactionEnd { id })), on_id),
+        FrameKind::TransactionAbort => (TransactionMessage::Abort(TransactionAbort { id }), on_id),
+        FrameKind::TransactionList => {
+            let list = with!(TransactionList { home: transaction_home(&id), id });
+            (TransactionMessage::List(list), vec![(Describe, TransactionalId, group)])
+        }
+        FrameKind::TransactionWrite => {
+            let write = with!(TransactionWrite {
+                producer: ProducerId(7),
+                atomic_number: 1,
+                batches: vec![TransactionBatch { partition, bytes: Some(batch("new", 1)) }],
+                acceptances: vec![with!(TransactionAcceptance { partition, queue: "jobs".into() })],
+                group: id,
+                offsets: vec![with!(TransactionOffset { partition })]
+            });
+            let needs = vec![(Write, Topic, topic), (Read, Topic, topic)];
+            let on_groups = ["jobs", group].map(|name| (Read, Group, name));
+            (TransactionMessage::Write(write), [needs, on_groups.into()].concat())
+        }
+        FrameKind::TransactionProducers => {
+            let abort = TransactionProducers { partition, abort: ProducerId(7) };
+            let needs = vec![(Alter, Cluster, CLUSTER_NAME), (Read, Topic, topic)];
+            (TransactionMessage::Producers(abort), needs)
+        }
+        _ => return None,
+    };
+    let mut bytes = Vec::new();
+    request.encode(1, &mut bytes);
+    Some(native_bytes(kind, bytes, &needs))
 }
 
 fn drain() -> native::Operate {
@@ -210,7 +251,8 @@ fn is_no_request(kind: FrameKind) -> bool {
     use FrameKind::*;
     kind.name().ends_with("Reply")
         || kind.name().starts_with("Peer")
-        || [Error, Pong, ProduceAck, GroupChanged, AuthChallenge].contains(&kind)
+        || [Error, Pong, ProduceAck, GroupChanged, TransactionChanged, AuthChallenge]
+            .contains(&kind)
         || [Hello, Ping, AuthResponse, Reauthenticate].contains(&kind)
 }
 
@@ -443,6 +485,51 @@ fn kafka_share_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sa
     ]
 }
 
+/// The transactional id has the name of the group.
+fn kafka_transaction_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sample)> {
+    let (id, on_id) = (|| group.to_owned(), (Write, TransactionalId, group));
+    let topics = || vec![TransactionTopic { name: topic.into(), partitions: vec![0] }];
+    let init = with!(InitProducerIdRequest {
+        transactional_id: Some(id()),
+        transaction_timeout_ms: 1_000
+    });
+    let staged =
+        TxnOffsetCommitRequestTopic { name: topic.into(), partitions: vec![Default::default()] };
+    let stage = with!(TxnOffsetCommitRequest {
+        transactional_id: id(),
+        group_id: id(),
+        topics: vec![staged]
+    });
+    let markers = vec![with!(WriteTxnMarkersRequestMarker { topics: topics() })];
+    vec![
+        kafka(4, init, &[on_id]),
+        kafka(
+            3,
+            with!(AddPartitionsToTxnRequest { transactional_id: id(), topics: topics() }),
+            &[on_id, (Write, Topic, topic)],
+        ),
+        kafka(
+            3,
+            with!(AddOffsetsToTxnRequest { transactional_id: id(), group_id: id() }),
+            &[on_id, (Read, Group, group)],
+        ),
+        kafka(3, stage, &[on_id, (Read, Group, group), (Read, Topic, topic)]),
+        kafka(3, with!(EndTxnRequest { transactional_id: id() }), &[on_id]),
+        kafka(1, ListTransactionsRequest::default(), &[]),
+        kafka(
+            0,
+            DescribeTransactionsRequest { transactional_ids: vec![id()] },
+            &[(Describe, TransactionalId, group)],
+        ),
+        kafka(0, DescribeProducersRequest { topics: topics() }, &[(Read, Topic, topic)]),
+        kafka(
+            1,
+            WriteTxnMarkersRequest { markers },
+            &[(Alter, Cluster, CLUSTER_NAME), (Read, Topic, topic)],
+        ),
+    ]
+}
+
 fn native_samples(names: Names) -> Vec<Sample> {
     let requests = FrameKind::ALL.iter().filter(|kind| !is_no_request(**kind));
     requests
@@ -457,6 +544,7 @@ fn kafka_samples(Names { topic, group, .. }: Names) -> Vec<Sample> {
         kafka_cluster_samples(),
         kafka_group_samples(topic, group),
         kafka_share_samples(topic, group),
+        kafka_transaction_samples(topic, group),
     ];
     let (keys, samples): (Vec<_>, Vec<_>) = lists.into_iter().flatten().unzip();
     for translation in translations().iter().filter(|api| !api.name.starts_with("Sasl")) {
@@ -478,8 +566,9 @@ fn scene_with_group() -> (Scene, Names) {
 /// Every right that does not include `missing`, and `missing` itself on another name.
 fn all_rights_but(missing: Right) -> Vec<Right> {
     let (operation, kind, name) = missing;
-    // These two rights on the cluster stand in for rights on topics.
+    // These rights on the cluster stand in for rights on topics, and for the right to abort a transaction.
     let stand_in = match operation {
+        Write if kind == TransactionalId => Some((Alter, Cluster, "*")),
         Create => Some((Create, Cluster, "*")),
         Write => Some((IdempotentWrite, Cluster, "*")),
         _ => None,
@@ -527,7 +616,7 @@ fn check_rights(samples_for: fn(Names) -> Vec<Sample>) {
             scene.allow(&user, &sample.needs);
         }
         let answer = sample.answer(&mut scene, &user);
-        let is_denied = [Topic, Group, Cluster].iter().any(|kind| sample.is_denial(&answer, *kind));
+        let is_denied = ResourceKind::ALL.iter().any(|kind| sample.is_denial(&answer, *kind));
         assert!(!is_denied, "{}: {answer}", sample.name);
         assert!(
             !answer.contains(&format!("{:?}", ErrorCode::Malformed)),
@@ -570,7 +659,7 @@ pub(super) fn assert_denials_ignore_names(scene: &mut Scene) {
             if answer.contains("Malformed")
                 || other.group.is_empty()
                     && !twin.is_kafka
-                    && twin.needs.iter().any(|need| need.1 == Group)
+                    && twin.needs.iter().any(|need| [Group, TransactionalId].contains(&need.1))
             {
                 continue;
             }

@@ -6,6 +6,7 @@ mod in_cluster;
 mod names;
 mod revocation;
 mod side_doors;
+mod transactions;
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::{Nanos, Wall};
@@ -154,7 +155,7 @@ fn fetch(partitions: &[PartitionId], offset: u64, wait_max_ms: u32) -> Fetch {
     let wanted =
         |&partition| FetchPartition { partition, offset: Offset(offset), bytes_max: 1 << 16 };
     let partitions = partitions.iter().map(wanted).collect();
-    Fetch { wait_max_ms, bytes_min: 1, bytes_max: 1 << 16, partitions, any_replica: false }
+    Fetch { wait_max_ms, bytes_min: 1, bytes_max: 1 << 16, partitions, ..Fetch::default() }
 }
 
 /// The join of a member of the group "shop".

@@ -1,0 +1,274 @@
+//! Requests about transactions, in no protocol's terms, and the messages between a coordinator and the lanes.
+
+use corelog_base::codec::{self, DecodeError, variants};
+use corelog_base::io::time::Monotonic;
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    CommittedOffset, TransactionAcceptance, TransactionBatch, TransactionList, TransactionMessage,
+    TransactionProducers, TransactionWrite,
+};
+
+use crate::kafka_group::MemberClaim;
+use crate::{Request, Subject};
+
+const FORMAT: u8 = 1;
+
+#[derive(Debug)]
+pub enum TransactionRequest {
+    /// For the coordinator of a transactional id.
+    Coordinate(Coordination),
+    /// For the coordinator of one home.
+    List(TransactionList),
+    /// For the leader of one lane.
+    Write(Write),
+    /// For the leader of a partition.
+    Producers(TransactionProducers),
+}
+
+/// A request that changes the state of a transactional id.
+#[derive(Clone, Debug)]
+pub struct Coordination {
+    pub id: String,
+    pub action: Action,
+    /// When the broker accepted the connection of a Kafka client. It orders the connections of a producer.
+    pub connected_at: Option<Monotonic>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// `current`: the sender already has the id, and must not take it from a successor.
+    Init { timeout_ms: u32, current: Option<ProducerEpoch> },
+    /// Version 1 of Kafka's protocol: adds the lanes of these partitions to the transaction.
+    Add { producer: ProducerEpoch, partitions: Vec<PartitionId> },
+    /// `raises_epoch` is false in version 1 of Kafka's protocol.
+    End { producer: ProducerEpoch, outcome: TransactionOutcome, raises_epoch: bool },
+    /// An operator ends the open transaction, as its timeout would.
+    Abort,
+}
+
+/// Parts of a transaction that lie in one lane.
+#[derive(Debug)]
+pub struct Write {
+    pub producer: ProducerEpoch,
+    pub admission: Admission,
+    /// An earlier copy of this request may have arrived.
+    pub sent_before: bool,
+    pub batches: Vec<TransactionBatch>,
+    pub acceptances: Vec<TransactionAcceptance>,
+    pub offsets: Option<StagedOffsets>,
+}
+
+/// How a lane comes to take part in the transaction of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// The lane joins at the coordinator, which opens the transaction if necessary.
+    Join,
+    /// Version 1 of Kafka's protocol: the coordinator verifies that the producer has added the lane.
+    Verify,
+    /// The write is a whole transaction with this number, and has no coordinator.
+    Atomic(u64),
+}
+
+/// Offsets that a group commits if the transaction does.
+#[derive(Clone, Debug)]
+pub struct StagedOffsets {
+    pub group: String,
+    pub member: MemberClaim,
+    /// The rules of Kafka's commits apply: the member need not own the partitions, and offsets may go back.
+    pub is_kafka: bool,
+    pub offsets: Vec<CommittedOffset>,
+}
+
+/// A message between a coordinator and a lane. It may be lost, and its sender repeats it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CommitMessage {
+    /// From a lane, which has a write to `partition` by `subject`. A refusal repeats `token`. `decided_end` is that of
+    /// the latest decision that the lane has seen from this home.
+    Join {
+        producer: ProducerEpoch,
+        lane: LaneId,
+        partition: PartitionId,
+        may_open: bool,
+        subject: Subject,
+        token: u64,
+        decided_end: Offset,
+    },
+    /// The transaction with this number has the lane, and was open when the journal was committed up to `journal_end`.
+    Joined {
+        producer: ProducerEpoch,
+        lane: LaneId,
+        number: Offset,
+        journal_end: Offset,
+        remaining_ms: u32,
+    },
+    JoinRefused {
+        producer: ProducerId,
+        lane: LaneId,
+        token: u64,
+        code: ErrorCode,
+    },
+    /// The journal is committed up to `decided_end`, and has this outcome.
+    Decide {
+        producer: ProducerId,
+        lane: LaneId,
+        number: Offset,
+        outcome: TransactionOutcome,
+        decided_end: Offset,
+    },
+    /// From a lane, which has committed the end of this transaction.
+    Confirm {
+        producer: ProducerId,
+        lane: LaneId,
+        number: Offset,
+    },
+    /// From a lane: an operator wants its open transaction aborted.
+    Abort {
+        producer: ProducerId,
+        lane: LaneId,
+        number: Offset,
+    },
+}
+
+/// The receiver of a [`CommitMessage`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Addressee {
+    /// The coordinator that has issued this producer id.
+    Coordinator(ProducerId),
+    Lane(LaneId),
+}
+
+impl CommitMessage {
+    pub fn addressee(&self) -> Addressee {
+        match *self {
+            Self::Join { producer, .. } => Addressee::Coordinator(producer.id),
+            Self::Confirm { producer, .. } | Self::Abort { producer, .. } => {
+                Addressee::Coordinator(producer)
+            }
+            Self::Joined { lane, .. }
+            | Self::JoinRefused { lane, .. }
+            | Self::Decide { lane, .. } => Addressee::Lane(lane),
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &(), self)
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(FORMAT, bytes).map(|((), message)| message)
+    }
+}
+
+variants!(CommitMessage {
+    1 => Join { producer, lane, partition, may_open, subject, token, decided_end },
+    2 => Joined { producer, lane, number, journal_end, remaining_ms },
+    3 => JoinRefused { producer, lane, token, code },
+    4 => Decide { producer, lane, number, outcome, decided_end },
+    5 => Confirm { producer, lane, number },
+    6 => Abort { producer, lane, number },
+});
+
+impl TransactionRequest {
+    /// Estimate of the heap bytes of the request's lists.
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Coordinate(Coordination {
+                id, action: Action::Add { partitions, .. }, ..
+            }) => id.len() + size_of_val(&partitions[..]),
+            Self::Coordinate(coordination) => coordination.id.len(),
+            Self::List(list) => list.after.len() + list.id.len(),
+            Self::Write(write) => write.heap_bytes(),
+            Self::Producers(_) => 0,
+        }
+    }
+}
+
+impl Write {
+    /// The partitions of its batches and acceptances. Offsets lie in the home of their group instead.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let written = self.batches.iter().map(|batch| batch.partition);
+        written.chain(self.acceptances.iter().map(|acceptance| acceptance.partition))
+    }
+
+    /// Length of all its batches.
+    pub fn batch_bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.bytes.as_ref().map_or(0, Vec::len)).sum()
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        let acceptances = self
+            .acceptances
+            .iter()
+            .map(|acceptance| size_of_val(acceptance) + acceptance.queue.len());
+        let offsets = self.offsets.iter().flat_map(|staged| &staged.offsets);
+        let offsets = offsets.map(|offset| size_of_val(offset) + offset.text.len());
+        self.batch_bytes()
+            + size_of_val(&self.batches[..])
+            + acceptances.chain(offsets).sum::<usize>()
+    }
+}
+
+impl From<TransactionRequest> for Request {
+    fn from(request: TransactionRequest) -> Self {
+        Self::Transaction(Box::new(request))
+    }
+}
+
+impl From<TransactionMessage> for TransactionRequest {
+    fn from(message: TransactionMessage) -> Self {
+        let coordinate =
+            |id, action| Self::Coordinate(Coordination { id, action, connected_at: None });
+        match message {
+            TransactionMessage::Init(init) => {
+                let current = ProducerEpoch { id: init.producer, epoch: init.epoch };
+                let current = Some(current).filter(|current| current.id != ProducerId::NONE);
+                coordinate(init.id, Action::Init { timeout_ms: init.timeout_ms, current })
+            }
+            TransactionMessage::End(end) => {
+                let producer = ProducerEpoch { id: end.producer, epoch: end.epoch };
+                let outcome =
+                    if end.commit { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
+                coordinate(end.id, Action::End { producer, outcome, raises_epoch: true })
+            }
+            TransactionMessage::Abort(abort) => coordinate(abort.id, Action::Abort),
+            TransactionMessage::Write(write) => Self::Write(write.into()),
+            TransactionMessage::List(list) => Self::List(list),
+            TransactionMessage::Producers(producers) => Self::Producers(producers),
+        }
+    }
+}
+
+impl From<TransactionWrite> for Write {
+    fn from(write: TransactionWrite) -> Self {
+        let offsets = write.offsets.iter().map(|staged| CommittedOffset {
+            partition: staged.partition,
+            offset: staged.offset,
+            leader_epoch: staged.leader_epoch,
+            text: String::new(),
+            lost: staged.lost,
+        });
+        let member = MemberClaim { id: write.member, instance: None, epoch: write.member_epoch };
+        let staged = StagedOffsets {
+            group: write.group,
+            member,
+            is_kafka: false,
+            offsets: offsets.collect(),
+        };
+        Self {
+            producer: ProducerEpoch { id: write.producer, epoch: write.epoch },
+            admission: match write.atomic_number {
+                0 => Admission::Join,
+                number => Admission::Atomic(number),
+            },
+            sent_before: write.sent_before,
+            batches: write.batches,
+            acceptances: write.acceptances,
+            offsets: Some(staged).filter(|staged| !staged.offsets.is_empty()),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The rules for one transactional id: who may open, extend and end its transactions.
+
+use std::sync::Arc;
+
+use corelog_api::Refusal;
+use corelog_api::transaction::Action;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{TRANSACTION_HOMES, TransactionChanged, transaction_home};
+
+use super::state::{Cause, Ending, IdState, LastEnd, Record, Transaction};
+use super::{Answer, Context};
+
+/// Lanes of one transaction. The record of an id with two such transactions still fits a batch of the journal.
+const LANES_MAX: usize = 768;
+
+pub const FENCED: Refusal = Refusal::new(
+    ErrorCode::ProducerFenced,
+    "the producer is fenced: a later epoch has its transactional id",
+);
+pub const UNKNOWN_ID: Refusal = Refusal::new(
+    ErrorCode::UnknownTransactionalId,
+    "the coordinator does not know this transactional id with this producer id: initialize it again",
+);
+pub const ABORTED: Refusal = Refusal::new(
+    ErrorCode::TransactionAborted,
+    "the coordinator has aborted the transaction: its timeout has passed, or an operator has ended it",
+);
+pub const NOT_ADDED: Refusal = Refusal::new(
+    ErrorCode::InvalidTransactionState,
+    "the producer has not added this partition to an open transaction",
+);
+pub const TOO_MANY_LANES: Refusal =
+    Refusal::new(ErrorCode::LimitReached, "a transaction writes to at most 768 lanes");
+const NOTHING_TO_END: Refusal = Refusal::new(
+    ErrorCode::InvalidTransactionState,
+    "the producer has no open transaction that could end this way",
+);
+const STALE_CONNECTION: Refusal = Refusal::new(
+    ErrorCode::StaleConnection,
+    "the end of a transaction has come on an old connection",
+);
+
+/// A transactional id in memory.
+#[derive(Debug)]
+pub struct Id {
+    pub state: IdState,
+    /// The state is durable once the journal is committed up to here.
+    pub written_end: Offset,
+    /// When the open transaction is aborted.
+    pub deadline: Monotonic,
+    /// When the lanes get the decision, for the first time or again.
+    pub decide_at: Monotonic,
+    /// When the broker accepted the newest connection on which this coordinator has heard from the id.
+    pub newest_connection: Option<Monotonic>,
+}
+
+impl Id {
+    pub fn new(state: IdState) -> Self {
+        Self {
+            state,
+            written_end: Offset(0),
+            deadline: Monotonic(0),
+            decide_at: Monotonic(0),
+            newest_connection: None,
+        }
+    }
+
+    pub fn timeout(&self) -> Nanos {
+        Nanos::from_millis(self.state.timeout_ms.into())
+    }
+}
+
+/// Draws a producer id whose low bits name the home of the transactional id.
+pub fn new_producer(cx: &mut Context<'_>, name: &str) -> ProducerEpoch {
+    let drawn = ProducerId::draw(cx.now.wall, cx.random.next_u64()).0;
+    let id = drawn - drawn % u64::from(TRANSACTION_HOMES) + u64::from(transaction_home(name));
+    ProducerEpoch { id: ProducerId(id), epoch: 0 }
+}
+
+pub fn changed(producer: ProducerEpoch) -> TransactionChanged {
+    TransactionChanged { producer: producer.id, epoch: producer.epoch, aborted: false }
+}
+
+/// Borrows what a request about one id may change.
+pub struct IdHandler<'a, 'c> {
+    pub name: &'a Arc<str>,
+    pub id: &'a mut Id,
+    pub cx: &'a mut Context<'c>,
+}
+
+impl IdHandler<'_, '_> {
+    /// Queues the changed state for the log.
+    pub fn write(&mut self) {
+        self.id.state.used_at = self.cx.now.wall;
+        self.cx.journal.push(self.name, Record::State(self.id.state.clone()));
+        self.id.written_end = self.cx.journal.end();
+    }
+
+    /// `loaded_at`: when this coordinator began to serve.
+    pub fn handle(
+        &mut self,
+        action: &Action,
+        connected_at: Option<Monotonic>,
+        loaded_at: Monotonic,
+    ) -> Result<Answer, Refusal> {
+        // In version 1 all transactions of a producer have one epoch, so a delayed end would hit the next one. A client repeats
+        // a request only on a new connection. An earlier coordinator may have seen a connection that this one has not.
+        if let (Action::End { raises_epoch: false, .. }, Some(connection)) = (action, connected_at)
+            && Some(connection) != self.id.newest_connection
+            && connection < self.id.newest_connection.unwrap_or(loaded_at).max(loaded_at)
+            && !is_planted(Bug::NoConnectionFence)
+        {
+            return Err(STALE_CONNECTION);
+        }
+        let answer = match *action {
+            Action::Init { timeout_ms, current } => self.init(timeout_ms, current),
+            Action::Add { producer, ref partitions } => self.add(producer, partitions),
+            Action::End { producer, outcome, raises_epoch } => {
+                self.end(producer, outcome, raises_epoch)
+            }
+            Action::Abort => Ok(self.abort()),
+        }?;
+        self.id.newest_connection = self.id.newest_connection.max(connected_at);
+        Ok(answer)
+    }
+
+    /// Answers only when earlier transactions have ended in all lanes, so that the new producer finds their results.
+    fn init(&mut self, timeout_ms: u32, current: Option<ProducerEpoch>) -> Result<Answer, Refusal> {
+        let IdState { producer, previous, .. } = self.id.state;
+        let is_repeated = current.is_some() && current == previous;
+        if current.is_some_and(|current| current != producer) && !is_repeated {
+            return Err(FENCED);
+        }
+        if self.id.state.ending.is_some() {
+            return Ok(Answer::Later);
+        }
+        if is_repeated {
+            return Ok(Answer::AfterCommit(changed(producer)));
+        }
+        if self.id.state.open.is_some() {
+            self.id.state.timeout_ms = timeout_ms;
+            self.decide(
+                TransactionOutcome::Abort,
+                if current.is_some() { Cause::Timeout } else { Cause::Successor },
+                true,
+            );
+            return Ok(Answer::Later);
+        }
+        self.id.state.producer = self.next_producer();
+        (self.id.state.previous, self.id.state.timeout_ms) = (current, timeout_ms);
+        self.write();
+        Ok(Answer::AfterCommit(changed(self.id.state.producer)))
+    }
+
+    fn add(
+        &mut self,
+        producer: ProducerEpoch,
+        partitions: &[PartitionId],
+    ) -> Result<Answer, Refusal> {
+        self.check_producer(producer)?;
+        let metadata = self.cx.metadata;
+        let lane_of = |partition: &PartitionId| {
+            Some((metadata.topic_of(*partition)?.assignment(*partition)?.lane, *partition))
+        };
+        self.add_lanes(partitions.iter().filter_map(lane_of))?;
+        // A deposed coordinator may give this answer too. The lanes ask again before they append.
+        Ok(if self.is_ready_for_writes() { Answer::Now(changed(producer)) } else { Answer::Later })
+    }
+
+    /// Fails unless this producer may write now.
+    pub fn check_producer(&self, producer: ProducerEpoch) -> Result<(), Refusal> {
+        let state = &self.id.state;
+        let last_end = state.last_end.filter(|last| last.producer == producer);
+        match last_end.map(|last| last.cause) {
+            _ if producer == state.producer => Ok(()),
+            Some(Cause::Timeout) => Err(ABORTED),
+            None if producer.id != state.producer.id && state.previous != Some(producer) => {
+                Err(UNKNOWN_ID)
+            }
+            _ => Err(FENCED),
+        }
+    }
+
+    /// Adds lanes to the open transaction, and opens one if there is none.
+    pub fn add_lanes(
+        &mut self,
+        lanes: impl Iterator<Item = (LaneId, PartitionId)>,
+    ) -> Result<(), Refusal> {
+        let new = || Transaction {
+            number: self.cx.journal.end(),
+            began_at: self.cx.now.wall,
+            lanes: Vec::new(),
+        };
+        let mut open = self.id.state.open.clone().unwrap_or_else(new);
+        let count_before = open.lanes.len();
+        for (lane, partition) in lanes {
+            if !open.has_lane(lane) {
+                open.lanes.push((lane, partition));
+            }
+        }
+        if open.lanes.len() > LANES_MAX {
+            return Err(TOO_MANY_LANES);
+        }
+        if open.lanes.len() > count_before {
+            if self.id.state.open.replace(open).is_none() {
+                self.id.deadline = self.cx.now.monotonic + self.id.timeout();
+                let producer = self.id.state.producer;
+                self.id.state.last_end.take_if(|last| last.producer == producer);
+            }
+            self.write();
+        }
+        Ok(())
+    }
+
+    /// Whether lanes may append for the open transaction: it is durable, and no lane still has the previous one open.
+    pub fn is_ready_for_writes(&self) -> bool {
+        self.id.written_end <= self.cx.committed_end
+            && (self.id.state.ending.is_none() || is_planted(Bug::NextTransactionNotHeld))
+    }
+
+    fn end(
+        &mut self,
+        producer: ProducerEpoch,
+        outcome: TransactionOutcome,
+        raises_epoch: bool,
+    ) -> Result<Answer, Refusal> {
+        if let Some(last) = self.id.state.last_end.filter(|last| last.producer == producer) {
+            return match last.cause {
+                Cause::Request if last.outcome == outcome => {
+                    Ok(Answer::AfterCommit(changed(last.next)))
+                }
+                Cause::Request => Err(NOTHING_TO_END),
+                // A producer of version 1 would go on with its old epoch.
+                Cause::Timeout if last.outcome == outcome && raises_epoch => {
+                    Ok(Answer::AfterCommit(changed(last.next)))
+                }
+                Cause::Timeout => Err(ABORTED),
+                Cause::Successor => Err(FENCED),
+            };
+        }
+        self.check_producer(producer)?;
+        match self.id.state.open {
+            Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),
+            Some(_) => {}
+            // The producer cannot know whether a write has opened the transaction. The new epoch keeps a late one out.
+            None if raises_epoch && outcome == TransactionOutcome::Abort => {}
+            None => return Err(NOTHING_TO_END),
+        }
+        self.decide(outcome, Cause::Request, raises_epoch);
+        Ok(Answer::AfterCommit(changed(self.id.state.producer)))
+    }
+
+    /// Ends the open transaction without its producer.
+    pub fn abort(&mut self) -> Answer {
+        let aborted = self.id.state.open.is_some();
+        if aborted && self.id.state.ending.is_some() {
+            return Answer::Later;
+        }
+        if aborted {
+            self.decide(TransactionOutcome::Abort, Cause::Timeout, true);
+        }
+        Answer::AfterCommit(TransactionChanged { aborted, ..changed(self.id.state.producer) })
+    }
+
+    /// Writes the decision. If a transaction is open, no other may be ending.
+    fn decide(&mut self, outcome: TransactionOutcome, cause: Cause, raises_epoch: bool) {
+        let producer = self.id.state.producer;
+        let next = if raises_epoch { self.next_producer() } else { producer };
+        let (state, counts) = (&mut self.id.state, &mut *self.cx.counts);
+        if let Some(transaction) = state.open.take() {
+            assert!(state.ending.is_none(), "a decision is never replaced");
+            state.ending = Some(Ending {
+                transaction,
+                producer,
+                outcome,
+                decided_end: self.cx.journal.end().next(),
+            });
+            self.id.decide_at = Monotonic(0);
+            match outcome {
+                TransactionOutcome::Commit => counts.committed += 1,
+                TransactionOutcome::Abort => counts.aborted += 1,
+            }
+        }
+        if raises_epoch {
+            state.previous = (cause != Cause::Successor).then_some(producer);
+        }
+        (state.producer, state.last_end) = (next, Some(LastEnd { producer, outcome, cause, next }));
+        self.write();
+    }
+
+    /// The next epoch, or a new producer id if the epochs have run out.
+    fn next_producer(&mut self) -> ProducerEpoch {
+        let producer = self.id.state.producer;
+        match producer.epoch < self.cx.epoch_max {
+            true => ProducerEpoch { epoch: producer.epoch + 1, ..producer },
+            false => new_producer(self.cx, self.name),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The durable state of one transactional id, and its records.
+//!
+//! A record has the whole state, so a snapshot is one record per id, and a crash cannot keep half a change.
+
+use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
+use corelog_base::io::time::Wall;
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+use corelog_protocol::message::TransactionState;
+
+use crate::journal::JournalRecord;
+
+const FORMAT: u8 = 1;
+
+/// A change of the transactional id that is the record's key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly every record is a state")]
+pub enum Record {
+    State(IdState),
+    /// The id has expired.
+    Forgotten,
+    /// Changes nothing, and has an empty key. Its commit shows that the coordinator is not deposed.
+    Barrier,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IdState {
+    /// Only this producer may open a transaction.
+    pub(super) producer: ProducerEpoch,
+    /// The producer before the last change of its epoch. An `Init` that names it is a retry, and gets `producer`.
+    pub(super) previous: Option<ProducerEpoch>,
+    pub(super) timeout_ms: u32,
+    pub(super) used_at: Wall,
+    pub(super) open: Option<Transaction>,
+    /// The transaction before `open`, until all its lanes have confirmed the decision.
+    pub(super) ending: Option<Ending>,
+    /// The latest decision, for a request that repeats it.
+    pub(super) last_end: Option<LastEnd>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transaction {
+    /// The journal offset of its first record.
+    pub number: Offset,
+    pub began_at: Wall,
+    /// Each lane with the first partition that was named for it. A lane leaves the list when it confirms the decision.
+    pub lanes: Vec<(LaneId, PartitionId)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ending {
+    pub transaction: Transaction,
+    pub producer: ProducerEpoch,
+    pub outcome: TransactionOutcome,
+    /// The journal offset behind the decision.
+    pub decided_end: Offset,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LastEnd {
+    pub producer: ProducerEpoch,
+    pub outcome: TransactionOutcome,
+    pub cause: Cause,
+    /// The producer id and epoch after the decision.
+    pub next: ProducerEpoch,
+}
+
+/// Why a transaction has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// Its producer has asked for it.
+    Request,
+    /// Its time was over, an operator has aborted it, or its own producer has asked for a new epoch.
+    Timeout,
+    /// Another producer has taken over the id.
+    Successor,
+}
+
+impl Transaction {
+    pub fn has_lane(&self, lane: LaneId) -> bool {
+        self.lanes.iter().any(|(known, _)| *known == lane)
+    }
+}
+
+impl IdState {
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.open.is_some() || self.ending.is_some()
+    }
+
+    pub(super) fn transaction_state(&self) -> TransactionState {
+        let last_end = self.last_end.filter(|last| last.next == self.producer);
+        match (&self.ending, &self.open, last_end) {
+            (Some(Ending { outcome: TransactionOutcome::Commit, .. }), ..) => {
+                TransactionState::Committing
+            }
+            (Some(_), ..) => TransactionState::Aborting,
+            (None, Some(_), _) => TransactionState::Open,
+            (None, None, Some(LastEnd { outcome: TransactionOutcome::Commit, .. })) => {
+                TransactionState::Committed
+            }
+            (None, None, Some(_)) => TransactionState::Aborted,
+            (None, None, None) => TransactionState::Empty,
+        }
+    }
+
+    /// The transaction that [`Self::transaction_state`] is about, if it is unfinished.
+    pub(super) fn oldest_unfinished(&self) -> Option<&Transaction> {
+        self.ending.as_ref().map(|ending| &ending.transaction).or(self.open.as_ref())
+    }
+
+    pub(super) fn lane_count(&self) -> usize {
+        let ending = self.ending.iter().map(|ending| &ending.transaction);
+        ending.chain(&self.open).map(|transaction| transaction.lanes.len()).sum()
+    }
+}
+
+impl JournalRecord for Record {
+    fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &(), self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(FORMAT, bytes).map(|((), record)| record)
+    }
+}
+
+variants!(Record {
+    1 => State(state),
+    2 => Forgotten,
+    3 => Barrier,
+});
+variants!(Cause {
+    1 => Request,
+    2 => Timeout,
+    3 => Successor,
+});
+fields!(IdState {
+    producer, previous(read_optional, write_optional), timeout_ms, used_at,
+    open(read_optional, write_optional), ending(read_optional, write_optional), last_end(read_optional, write_optional)
+});
+fields!(Transaction { number, began_at, lanes });
+fields!(Ending { transaction, producer, outcome, decided_end });
+fields!(LastEnd { producer, outcome, cause, next });

@@ -1,0 +1,137 @@
+//! The body of a transaction entry, and the parts of a checkpoint that describe transactions.
+
+use std::ops::Range;
+
+use corelog_base::codec::{
+    self, DecodeError, Field, Reader, Writer, fields, read_offset, read_optional, variants,
+    write_optional,
+};
+use corelog_base::io::time::Wall;
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+
+const FORMAT: u8 = 1;
+
+/// Upper bound for one item of a [`TransactionsImage`], in bytes.
+pub const ITEM_BYTES: usize = 40;
+
+/// Names a transaction among those of its producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionNumber {
+    /// The journal offset at which the coordinator has opened the transaction.
+    Coordinated(Offset),
+    /// The client's number for an atomic write, which the lane decides by itself.
+    Atomic(u64),
+    /// The entry that named the transaction is corrupt, or lies in a gap.
+    Unknown,
+}
+
+/// A step of a transaction in a lane. Its batches and markers are entries of their own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionEntry {
+    /// The lane takes part from here on. `deadline` is when the coordinator will abort.
+    Join { producer: ProducerEpoch, number: TransactionNumber, deadline: Wall },
+    /// The transaction may stage offsets or acceptances in this partition of groups or queues.
+    Enlist { producer: ProducerId, state: PartitionId },
+    /// The outcome. `decided_end` is the journal offset behind the coordinator's decision, and 0 for an atomic write.
+    End {
+        producer: ProducerId,
+        number: TransactionNumber,
+        outcome: TransactionOutcome,
+        decided_end: Offset,
+    },
+    /// All markers and journal records of the transaction lie before this entry.
+    Done { producer: ProducerId },
+}
+
+/// A transaction between its `Join` and its `Done`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LaneTransaction {
+    pub producer: ProducerEpoch,
+    pub number: TransactionNumber,
+    pub deadline: Wall,
+    /// `None` until the `End`.
+    pub outcome: Option<TransactionOutcome>,
+    /// The partitions with records and without a marker, ascending. Each has the span from its first record to its last.
+    pub spans: Vec<(PartitionId, Range<Offset>)>,
+    /// The enlisted partitions of groups and queues.
+    pub states: Vec<PartitionId>,
+}
+
+/// The outcome of the latest atomic write of a producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AtomicOutcome {
+    pub number: u64,
+    pub outcome: TransactionOutcome,
+    /// Counts the lane's atomic writes. The outcome with the lowest count is forgotten first.
+    pub ordinal: u64,
+}
+
+/// An aborted range. In this order, the ranges of a producer in a partition are neighbors, sorted by their markers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct StoredRange {
+    pub partition: PartitionId,
+    pub producer: ProducerId,
+    pub last: Offset,
+    pub first: Offset,
+}
+
+/// The transactions of a lane in a checkpoint.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TransactionsImage {
+    pub unfinished: Vec<LaneTransaction>,
+    pub aborted: Vec<StoredRange>,
+    /// By home: the highest `decided_end` of any `End`.
+    pub decided_ends: Vec<(u32, Offset)>,
+    pub atomic_outcomes: Vec<(ProducerId, AtomicOutcome)>,
+    /// The highest producer id whose atomic outcome was forgotten.
+    pub forgotten_max: Option<ProducerId>,
+}
+
+impl TransactionEntry {
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(FORMAT, &(), self)
+    }
+
+    /// `None` if the body is damaged.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        codec::decode(FORMAT, body).ok().map(|((), entry)| entry)
+    }
+}
+
+impl TransactionsImage {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        self.write(&mut writer);
+        writer.finish()
+    }
+
+    /// # Errors
+    /// The bytes are damaged.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
+        let image = reader.get()?;
+        reader.finish().map(|()| image)
+    }
+}
+
+variants!(TransactionNumber {
+    0 => Unknown,
+    1 => Coordinated(offset),
+    2 => Atomic(number),
+});
+variants!(TransactionEntry {
+    1 => Join { producer, number, deadline },
+    2 => Enlist { producer, state },
+    3 => End { producer, number, outcome, decided_end },
+    4 => Done { producer },
+});
+fields!(LaneTransaction {
+    producer, number, deadline, outcome(read_optional, write_optional), spans, states
+} if |transaction| transaction.spans.is_sorted_by(|one, next| one.0 < next.0));
+fields!(AtomicOutcome { number, outcome, ordinal } if |latest| latest.ordinal <= super::POSITION_MAX);
+fields!(StoredRange { partition, producer, last(read_offset), first(read_offset) });
+fields!(TransactionsImage {
+    unfinished, aborted, decided_ends, atomic_outcomes, forgotten_max(read_optional, write_optional)
+});

@@ -1,0 +1,475 @@
+//! The transactions of a lane: which are unfinished, which offsets are aborted, and where each partition is stable.
+//!
+//! ```text
+//! Join ─ batches, Enlist and journal records ─ End ─ a marker for each partition, journal records ─ Done
+//! ```
+//! Like the producers, this state is a fold over the lane's entries, and every checkpoint carries it. So a replica knows each
+//! outcome even if it has never seen the marker, which the cleaner may have removed.
+//!
+//! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::batch::{BatchFlags, BatchHeader, TransactionOutcome};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    AbortedRange, PartitionProducer, TRANSACTION_PAGE_MAX, producer_home,
+};
+
+use super::append::EntrySpec;
+use super::format::transactions::{
+    AtomicOutcome, ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
+    TransactionsImage,
+};
+use super::partitions::{Partition, Partitions};
+use super::reserve::ReserveAccess;
+use super::{AppendError, Appended, Io, Log, NO_PARTITION};
+
+/// Producers whose latest atomic write a lane remembers.
+const ATOMIC_OUTCOMES_MAX: usize = 8_192;
+
+#[derive(Debug, Default)]
+pub struct Transactions {
+    /// A producer has at most one, since its next transaction waits until all lanes have confirmed the last.
+    unfinished: BTreeMap<ProducerId, LaneTransaction>,
+    aborted: BTreeSet<StoredRange>,
+    /// By home: the journal offset behind the latest decision of its coordinator.
+    decided_ends: BTreeMap<u32, Offset>,
+    atomic_outcomes: BTreeMap<ProducerId, AtomicOutcome>,
+    atomic_count: u64,
+    /// The highest id that was evicted from `atomic_outcomes`.
+    forgotten_max: Option<ProducerId>,
+    /// The first offsets of all spans, also of those in `uncommitted_markers`.
+    unstable: BTreeSet<(PartitionId, Offset)>,
+    /// The markers that wait for their commit, each with the first offset of its span. A checkpoint needs none of them,
+    /// since a restarted replica serves nothing until all that it has recovered is committed.
+    uncommitted_markers: VecDeque<(Lsn, PartitionId, Offset)>,
+    /// Enlisted partitions of all unfinished transactions.
+    state_count: usize,
+}
+
+/// What a lane knows about an atomic write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AtomicHistory {
+    New,
+    Ended(TransactionOutcome),
+    /// The producer has made a later write since.
+    Superseded,
+    /// The lane may have forgotten the producer.
+    Forgotten,
+}
+
+impl LaneTransaction {
+    /// The offset of the transaction's first record in a partition that has no marker yet.
+    pub fn first_offset(&self, partition: PartitionId) -> Option<Offset> {
+        let at = self.span_at(partition).ok()?;
+        Some(self.spans[at].1.start)
+    }
+
+    /// Whether an `End` with this number is meant for this transaction.
+    pub fn has_number(&self, number: TransactionNumber) -> bool {
+        [number, TransactionNumber::Unknown].contains(&self.number)
+            || is_planted(Bug::DecisionEndsAnyTransaction)
+    }
+
+    fn span_at(&self, partition: PartitionId) -> Result<usize, usize> {
+        self.spans.binary_search_by_key(&partition, |(of, _)| *of)
+    }
+}
+
+impl Transactions {
+    pub fn has_unfinished(&self) -> bool {
+        !self.unfinished.is_empty()
+    }
+
+    pub fn unfinished(&self) -> impl ExactSizeIterator<Item = &LaneTransaction> {
+        self.unfinished.values()
+    }
+
+    pub fn get(&self, producer: ProducerId) -> Option<&LaneTransaction> {
+        self.unfinished.get(&producer)
+    }
+
+    /// The journal offset behind the latest decision that this lane has seen from the producer's coordinator.
+    pub fn decided_end(&self, producer: ProducerId) -> Offset {
+        self.decided_ends.get(&producer_home(producer)).copied().unwrap_or_default()
+    }
+
+    pub fn atomic_history(&self, producer: ProducerId, number: u64) -> AtomicHistory {
+        match self.atomic_outcomes.get(&producer) {
+            Some(latest) if latest.number == number => AtomicHistory::Ended(latest.outcome),
+            Some(latest) if latest.number > number => AtomicHistory::Superseded,
+            None if Some(producer) <= self.forgotten_max => AtomicHistory::Forgotten,
+            _ => AtomicHistory::New,
+        }
+    }
+
+    /// The aborted transaction to which the batch at this offset belongs, with its marker. `head`: the batch's beginning.
+    pub fn aborted_range(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        head: &[u8],
+    ) -> Option<AbortedRange> {
+        if !BatchFlags::of(head).is_transactional() {
+            return None;
+        }
+        let producer = BatchHeader::decode(head).ok()?.producer_id;
+        let from = StoredRange { partition, producer, last: offset, first: Offset(0) };
+        let next = self.aborted.range(from..).next().filter(|next| next.partition == partition)?;
+        let range = AbortedRange { producer: next.producer, first: next.first, last: next.last };
+        range.contains(producer, offset).then_some(range)
+    }
+
+    pub fn has_aborted(&self, partition: PartitionId) -> bool {
+        self.aborted_in(partition).next().is_some()
+    }
+
+    pub fn aborted_count(&self) -> usize {
+        self.aborted.len()
+    }
+
+    /// Unfinished transactions, their partitions, and aborted ranges. `LogConfig::transaction_items_max` bounds them.
+    pub fn item_count(&self) -> usize {
+        self.unfinished.len() + self.unstable.len() + self.state_count + self.aborted.len()
+    }
+
+    pub(super) fn aborted_in(&self, partition: PartitionId) -> impl Iterator<Item = &StoredRange> {
+        let from =
+            StoredRange { partition, producer: ProducerId(0), last: Offset(0), first: Offset(0) };
+        self.aborted.range(from..).take_while(move |range| range.partition == partition)
+    }
+
+    /// The partitions with aborted ranges, ascending.
+    pub(super) fn partitions_with_aborted(&self) -> Vec<PartitionId> {
+        let mut partitions: Vec<_> = self.aborted.iter().map(|range| range.partition).collect();
+        partitions.dedup();
+        partitions
+    }
+
+    /// The last stable offset: the first record of a transaction without a committed marker, or else the high watermark.
+    pub(super) fn stable_end(&self, partition: &Partition) -> Offset {
+        let of_partition = (partition.id, Offset(0))..(partition.id, partition.committed_end);
+        let Some((_, first)) = self.unstable.range(of_partition).next() else {
+            return partition.committed_end;
+        };
+        first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)
+    }
+
+    /// Folds an entry that was appended, copied or recovered. `body` may be only the beginning of a batch.
+    #[inline]
+    pub(super) fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
+        match header.kind {
+            EntryKind::Batch if BatchFlags::of(body).is_transactional() => {
+                self.on_batch(header, body)
+            }
+            EntryKind::Transaction => {
+                TransactionEntry::decode(body).into_iter().for_each(|entry| self.apply(entry))
+            }
+            _ => {}
+        }
+    }
+
+    fn on_batch(&mut self, header: &EntryHeader, head: &[u8]) {
+        let Ok(batch) = BatchHeader::decode(head) else { return };
+        let (partition, offset) = (header.partition, header.base_offset);
+        let producer = ProducerEpoch { id: batch.producer_id, epoch: batch.producer_epoch };
+        if batch.flags.is_control() {
+            let Some(outcome) = TransactionOutcome::of_marker(head) else { return };
+            let Some(transaction) = self.unfinished.get_mut(&producer.id) else { return };
+            let Ok(at) = transaction.span_at(partition) else { return };
+            let first = transaction.spans.remove(at).1.start;
+            if outcome == TransactionOutcome::Abort {
+                self.aborted.insert(StoredRange {
+                    partition,
+                    producer: producer.id,
+                    last: offset,
+                    first,
+                });
+            }
+            if is_planted(Bug::StableOffsetMovedAtAppend) {
+                self.unstable.remove(&(partition, first));
+            }
+            return self.uncommitted_markers.push_back((header.lsn, partition, first));
+        }
+        if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
+            self.finish_previous(producer.id);
+        }
+        let transaction =
+            self.begin(producer, TransactionNumber::Unknown, Wall(header.append_time));
+        match transaction.span_at(partition) {
+            Ok(at) => {
+                transaction.spans[at].1.end = header.next_offset().max(transaction.spans[at].1.end)
+            }
+            Err(at) => {
+                transaction.spans.insert(at, (partition, offset..header.next_offset()));
+                self.unstable.insert((partition, offset));
+            }
+        }
+    }
+
+    /// Returns the producer's unfinished transaction, which is created if there is none.
+    fn begin(
+        &mut self,
+        producer: ProducerEpoch,
+        number: TransactionNumber,
+        deadline: Wall,
+    ) -> &mut LaneTransaction {
+        let (spans, states) = Default::default();
+        let new = LaneTransaction { producer, number, deadline, outcome: None, spans, states };
+        self.unfinished.entry(producer.id).or_insert(new)
+    }
+
+    fn apply(&mut self, entry: TransactionEntry) {
+        match entry {
+            TransactionEntry::Join { producer, number, deadline } => {
+                self.finish_previous(producer.id);
+                self.begin(producer, number, deadline);
+            }
+            TransactionEntry::Enlist { producer, state } => {
+                if let Some(transaction) = self.unfinished.get_mut(&producer)
+                    && !transaction.states.contains(&state)
+                {
+                    transaction.states.push(state);
+                    self.state_count += 1;
+                }
+            }
+            TransactionEntry::End { producer, number, outcome, decided_end } => {
+                if decided_end > self.decided_end(producer) {
+                    self.decided_ends.insert(producer_home(producer), decided_end);
+                }
+                if let Some(transaction) =
+                    self.unfinished.get_mut(&producer).filter(|it| it.has_number(number))
+                {
+                    transaction.number = number;
+                    transaction.outcome.get_or_insert(outcome);
+                }
+            }
+            TransactionEntry::Done { producer } => self.finish(producer),
+        }
+    }
+
+    /// The producer's next transaction begins. A leader allows that only behind the `Done` of the previous one, so a previous
+    /// one that is still here has lost entries.
+    ///
+    /// If its outcome is lost too, its records are hidden, which is all that an operator could do. They must not take the
+    /// outcome of the next transaction. Readers learn of the loss at the corrupt marker.
+    fn finish_previous(&mut self, producer: ProducerId) {
+        if let Some(previous) = self.unfinished.get_mut(&producer)
+            && previous.outcome.is_none()
+        {
+            previous.number = TransactionNumber::Unknown;
+            previous.outcome = Some(TransactionOutcome::Abort);
+        }
+        self.finish(producer);
+    }
+
+    /// Removes a transaction, unless it has records with an unknown outcome. Those stay unreadable until an operator aborts.
+    fn finish(&mut self, producer: ProducerId) {
+        let is_decided = |transaction: &LaneTransaction| {
+            transaction.outcome.is_some() || transaction.spans.is_empty()
+        };
+        if !self.get(producer).is_some_and(is_decided) {
+            return;
+        }
+        let Some(LaneTransaction { number, outcome, spans, states, .. }) =
+            self.unfinished.remove(&producer)
+        else {
+            return;
+        };
+        self.state_count -= states.len();
+        // These partitions are deleted, or their marker is corrupt.
+        for (partition, Range { start: first, end }) in spans {
+            self.unstable.remove(&(partition, first));
+            if outcome == Some(TransactionOutcome::Abort) {
+                self.aborted.insert(StoredRange {
+                    partition,
+                    producer,
+                    last: Offset(end.0 - 1),
+                    first,
+                });
+            }
+        }
+        if let (TransactionNumber::Atomic(number), Some(outcome)) = (number, outcome) {
+            self.atomic_count += 1;
+            self.atomic_outcomes
+                .insert(producer, AtomicOutcome { number, outcome, ordinal: self.atomic_count });
+            self.forget_atomic_outcomes();
+        }
+    }
+
+    /// Forgets the oldest eighth of the outcomes at once, so that the search for them is rare.
+    fn forget_atomic_outcomes(&mut self) {
+        if self.atomic_outcomes.len() <= ATOMIC_OUTCOMES_MAX {
+            return;
+        }
+        let mut ordinals: Vec<_> =
+            self.atomic_outcomes.values().map(|latest| latest.ordinal).collect();
+        let oldest_kept = *ordinals.select_nth_unstable(ATOMIC_OUTCOMES_MAX / 8).1;
+        for (producer, _) in
+            self.atomic_outcomes.extract_if(.., |_, latest| latest.ordinal < oldest_kept)
+        {
+            self.forgotten_max = self.forgotten_max.max(Some(producer));
+        }
+    }
+
+    /// All entries below `end` are committed: their markers move the last stable offsets.
+    #[inline]
+    pub(super) fn on_committed(&mut self, end: Lsn) {
+        while let Some((_, partition, first)) =
+            self.uncommitted_markers.pop_front_if(|(lsn, ..)| *lsn < end)
+        {
+            self.unstable.remove(&(partition, first));
+        }
+    }
+
+    /// Drops the ranges that no consumer can read any more.
+    pub(super) fn drop_expired(&mut self, partitions: &Partitions) {
+        let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
+        self.aborted.retain(|range| range.last.0 >= expired_end(range.partition));
+    }
+
+    /// Upper bound of the state's size in a checkpoint, in bytes.
+    pub(super) fn image_bytes(&self) -> usize {
+        match self.item_count() + self.decided_ends.len() + self.atomic_outcomes.len() {
+            0 => 0,
+            items => (items + 2) * ITEM_BYTES,
+        }
+    }
+
+    pub(super) fn image(&self) -> TransactionsImage {
+        let aborted = self.aborted.iter().filter(|_| !is_planted(Bug::RangesMissingInCheckpoint));
+        TransactionsImage {
+            unfinished: self.unfinished.values().cloned().collect(),
+            aborted: aborted.copied().collect(),
+            decided_ends: self.decided_ends.iter().map(|(home, end)| (*home, *end)).collect(),
+            atomic_outcomes: self
+                .atomic_outcomes
+                .iter()
+                .map(|(producer, latest)| (*producer, *latest))
+                .collect(),
+            forgotten_max: self.forgotten_max,
+        }
+    }
+
+    /// Replaces the state with that of a checkpoint. Markers in front of it may still wait for their commit.
+    pub(super) fn load(&mut self, image: &TransactionsImage) {
+        self.unfinished = image.unfinished.iter().map(|it| (it.producer.id, it.clone())).collect();
+        self.aborted = image.aborted.iter().copied().collect();
+        self.decided_ends = image.decided_ends.iter().copied().collect();
+        self.atomic_outcomes = image.atomic_outcomes.iter().copied().collect();
+        self.atomic_count =
+            self.atomic_outcomes.values().map(|latest| latest.ordinal).max().unwrap_or(0);
+        self.forgotten_max = image.forgotten_max;
+        self.state_count =
+            self.unfinished.values().map(|transaction| transaction.states.len()).sum();
+        let spans = self.unfinished.values().flat_map(|transaction| &transaction.spans);
+        let ended =
+            self.uncommitted_markers.iter().map(|(_, partition, first)| (*partition, *first));
+        self.unstable =
+            spans.map(|(partition, span)| (*partition, span.start)).chain(ended).collect();
+    }
+}
+
+impl Log {
+    pub fn transactions(&self) -> &Transactions {
+        &self.tail.transactions
+    }
+
+    /// The last stable offset of a partition whose high watermark is `committed_end`.
+    #[inline]
+    pub fn stable_end(&self, partition: PartitionId, committed_end: Offset) -> Offset {
+        let transactions = &self.tail.transactions;
+        if transactions.unstable.is_empty() {
+            return committed_end;
+        }
+        let known = self.partitions.get(partition);
+        known.map_or(committed_end, |partition| {
+            transactions.stable_end(partition).min(committed_end)
+        })
+    }
+
+    /// Whether the lane must not let a transaction join. A new one needs an item for itself, and one for its first partition.
+    pub fn is_full_of_transactions(&self) -> bool {
+        !self.has_room_for_transaction_items(2)
+    }
+
+    /// Whether the lane may remember so many further transactions, or partitions of them.
+    pub fn has_room_for_transaction_items(&self, count: usize) -> bool {
+        self.tail.transactions.item_count() + count <= self.common.config.transaction_items_max
+    }
+
+    /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    pub fn describe_producers(&self, partition: PartitionId) -> Vec<PartitionProducer> {
+        let describe = |transaction: &LaneTransaction| {
+            let ProducerEpoch { id: producer, epoch } = transaction.producer;
+            let first_offset = transaction.first_offset(partition)?;
+            let last =
+                self.producers.describe(partition, producer..=producer).next().unwrap_or_default();
+            Some(PartitionProducer { producer, epoch, is_open: true, first_offset, ..last })
+        };
+        let mut producers: Vec<_> =
+            self.tail.transactions.unfinished().filter_map(describe).collect();
+        producers.sort_by_key(|producer| producer.first_offset);
+        let is_open = |id| {
+            self.tail.transactions.get(id).is_some_and(|it| it.first_offset(partition).is_some())
+        };
+        let all = self.producers.describe(partition, ProducerId(0)..=ProducerId::MAX);
+        producers.extend(all.filter(|known| !is_open(known.producer)).take(TRANSACTION_PAGE_MAX));
+        producers.truncate(TRANSACTION_PAGE_MAX);
+        producers
+    }
+
+    /// Appends a step of a transaction. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_transaction_entry(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: &TransactionEntry,
+    ) -> Result<Appended, AppendError> {
+        self.append_for_transaction(
+            io,
+            EntrySpec::own(EntryKind::Transaction, NO_PARTITION, &entry.encode()),
+        )
+    }
+
+    /// Appends the marker that ends a producer's transaction in a partition. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_marker(
+        &mut self,
+        io: &mut Io<'_>,
+        partition: PartitionId,
+        producer: ProducerEpoch,
+        outcome: TransactionOutcome,
+    ) -> Result<Appended, AppendError> {
+        let marker = outcome.marker(producer.id, producer.epoch, io.now.wall.0);
+        let entry =
+            EntrySpec { record_count: 1, ..EntrySpec::own(EntryKind::Batch, partition, &marker) };
+        self.append_for_transaction(io, entry)
+    }
+
+    /// These entries may use the reserve like the state of groups. Otherwise an open transaction on a full disk would block
+    /// the compaction that frees it.
+    fn append_for_transaction(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: EntrySpec<'_>,
+    ) -> Result<Appended, AppendError> {
+        self.check_open()?;
+        self.follow_clock(io);
+        let access =
+            if self.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };
+        let appended = self.append_entry(io, EntrySpec { access, ..entry })?;
+        self.writer.flush_now();
+        Ok(appended)
+    }
+}

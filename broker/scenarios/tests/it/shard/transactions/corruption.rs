@@ -1,0 +1,122 @@
+//! Corrupt entries of transactions. A broker may refuse to serve records, and never shows an aborted one.
+
+use std::ops::Range;
+
+use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::{TopicSettings, TransactionProducers};
+
+use super::producer::Producer;
+use super::reader::FILLER_BYTES;
+use super::scene::{MOMENT, Scene};
+
+/// Each transaction has five entries: `Join`, a batch, `End`, a marker and `Done`.
+const ENTRY_COUNT: usize = 5;
+/// Each entry by itself, and the entries that share a block.
+const DAMAGES: [Range<usize>; 7] = [0..1, 1..2, 2..3, 3..4, 4..5, 0..2, 2..5];
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    /// The outcomes of two transactions of one producer.
+    commits: [bool; 2],
+    /// The index of the one with the damage.
+    damaged: usize,
+    /// The place of the damage within each entry.
+    byte: usize,
+    /// Large records behind the transactions.
+    filler_count: usize,
+}
+
+fn cases(filler_count: usize) -> Vec<(Case, Range<usize>)> {
+    let mut cases = Vec::new();
+    for commits in [[true, false], [false, true]] {
+        for (damaged, byte) in [(0, 20), (0, ENTRY_HEADER_BYTES), (1, ENTRY_HEADER_BYTES)] {
+            let case = Case { commits, damaged, byte, filler_count };
+            cases.extend(DAMAGES.map(|entries| (case, entries)));
+        }
+    }
+    cases
+}
+
+/// Runs the transactions in lane 2, and restarts its leader with the damage.
+fn run(scene: &mut Scene, case: Case, entries: Range<usize>) -> Producer {
+    let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
+    for commit in case.commits {
+        scene.write(&mut producer, partition, if commit { "committed" } else { "aborted" });
+        scene.try_end(&mut producer, commit).unwrap();
+        scene.pass(MOMENT);
+    }
+    (0..case.filler_count).for_each(|_| scene.produce(partition, &"x".repeat(FILLER_BYTES)));
+    scene.produce(partition, "last");
+    scene.pass(MOMENT);
+    let broker = scene.leader(partition);
+    scene.cluster.kill(broker);
+    let is_of_transaction = |entry: EntryHeader| {
+        let is_batch = entry.kind == EntryKind::Batch && entry.partition == partition;
+        entry.lane == LaneId(2) && (is_batch || entry.kind == EntryKind::Transaction)
+    };
+    let files = &mut scene.cluster.world(broker).files;
+    let bytes = files
+        .iter_mut()
+        .find(|(file, _)| file.path.starts_with("lanes/2/") && file.path.ends_with(".seg"))
+        .unwrap()
+        .1;
+    let starts = (0..bytes.len()).step_by(ENTRY_ALIGNMENT);
+    let starts =
+        starts.filter(|at| EntryHeader::decode(&bytes[*at..]).is_ok_and(is_of_transaction));
+    let starts: Vec<_> = starts.take(2 * ENTRY_COUNT).collect();
+    for start in &starts[case.damaged * ENTRY_COUNT..][entries] {
+        bytes[start + case.byte..][..4].iter_mut().for_each(|byte| *byte ^= 0x55);
+    }
+    scene.restart(broker);
+    producer
+}
+
+#[test]
+fn broker_without_replicas_shows_no_aborted_record_and_loses_only_what_is_corrupt() {
+    let mut failures = Vec::new();
+    for (case, entries) in cases(0) {
+        let topic = TopicSettings::unlimited(3);
+        let mut scene = Scene::with_shards(&[1], topic, |config| config.lanes_per_shard = 3);
+        let (mut producer, partition) =
+            (run(&mut scene, case, entries.clone()), scene.partitions[1]);
+        let first = scene.read_at(0, partition);
+        // An operator ends a transaction whose outcome is lost.
+        scene.call(partition, &TransactionProducers { partition, abort: producer.id }).unwrap();
+        scene.pass(MOMENT);
+        scene.write(&mut producer, partition, "next");
+        scene.commit(&mut producer);
+        scene.pass(MOMENT);
+        let values = scene.read_at(0, partition).values;
+        // A corrupt header also takes the entries behind it in its block.
+        let is_header = case.byte < ENTRY_HEADER_BYTES;
+        let loses_batch = entries.contains(&1) || is_header && entries.start == 0;
+        let loses_outcome = entries.start == 2 && (is_header || entries.contains(&3));
+        let is_lost = case.commits[case.damaged] && (loses_batch || loses_outcome);
+        if values != ["committed", "last", "next"][usize::from(is_lost)..]
+            || !values.starts_with(&first.values)
+        {
+            failures.push(format!("{case:?}, entries {entries:?}: {values:?}"));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn replica_knows_each_outcome_again_after_the_repair_of_its_corrupt_entries() {
+    let mut failures = Vec::new();
+    // With the fillers, the damage lies in a sealed segment.
+    for (case, entries) in [cases(0), cases(40)].concat() {
+        let mut scene = Scene::new();
+        run(&mut scene, case, entries.clone());
+
+        for broker in 0..3 {
+            let values = scene.read_at(broker, scene.partitions[1]).values;
+            if values != ["committed", "last"] {
+                failures
+                    .push(format!("{case:?}, entries {entries:?}, broker {broker}: {values:?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}

@@ -1,0 +1,58 @@
+//! Read committed: a read ends at the last stable offset, and names the aborted transactions among its batches.
+//!
+//! Clients drop those batches themselves, so a fetch still copies nothing.
+
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_log::{Log, PartitionBounds};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::AbortedRange;
+
+/// Bytes of an aborted range in a native reply.
+pub const RANGE_BYTES: usize = 32;
+/// A read ends in front of a further range. The ranges of a partition then fit the room that a frame leaves beside its batches.
+const RANGES_MAX: usize = 1_024;
+
+/// Cuts a completed read, which has `bytes` in the pieces from index `first` on. Returns its remaining bytes and their ranges.
+pub fn select(
+    memory: &mut dyn Memory,
+    log: &Log,
+    partition: PartitionId,
+    bounds: PartitionBounds,
+    pieces: &mut Vec<Piece>,
+    first: usize,
+    bytes: u32,
+) -> (u32, Vec<AbortedRange>) {
+    let (stable_end, transactions) =
+        (log.stable_end(partition, bounds.committed_end), log.transactions());
+    if stable_end == bounds.committed_end && !transactions.has_aborted(partition) {
+        return (bytes, Vec::new());
+    }
+    let (mut kept_bytes, mut aborted) = (0, Vec::<AbortedRange>::new());
+    for at in first..pieces.len() {
+        let mut rest = memory.piece(pieces[at]);
+        while let Ok(header) = EntryHeader::decode(rest) {
+            let range = transactions.aborted_range(
+                partition,
+                header.base_offset,
+                &rest[ENTRY_HEADER_BYTES..],
+            );
+            let range = range.filter(|range| !aborted.iter().rev().any(|known| known == range));
+            if header.base_offset >= stable_end || range.is_some() && aborted.len() == RANGES_MAX {
+                break;
+            }
+            aborted.extend(range);
+            rest = rest.get(header.entry_bytes()..).unwrap_or_default();
+        }
+        let cut_bytes = rest.len() as u32;
+        pieces[at].len -= cut_bytes;
+        kept_bytes += pieces[at].len;
+        if cut_bytes > 0 {
+            let end = at + usize::from(pieces[at].len > 0);
+            pieces.drain(end..).for_each(|piece| memory.release(piece.slot));
+            break;
+        }
+    }
+    aborted.sort_by_key(|range| range.first);
+    (kept_bytes, aborted)
+}

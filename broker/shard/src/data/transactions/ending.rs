@@ -1,0 +1,269 @@
+//! Ends a transaction in a lane: `End`, a marker for each partition, the outcome in each enlisted journal, and `Done`.
+
+use corelog_api::transaction::CommitMessage;
+use corelog_api::{Caller, Refusal, Subject};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::{AppendError, LaneTransaction, TransactionEntry, TransactionNumber};
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    TransactionProducers, TransactionProducersReply, TransactionReply,
+};
+
+use super::joining::WriteQueue;
+use super::{
+    Answer, Halt, Journals, Participant, ParticipantHandler, append_entry, halt_unless_appended,
+};
+use crate::lanes::own_batch::append_for_transaction;
+use crate::route::unknown_partition;
+use crate::{Cx, LaneIndex};
+
+/// The outcome of a transaction, from its coordinator.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Decision {
+    pub producer: ProducerId,
+    pub number: Offset,
+    pub outcome: TransactionOutcome,
+    pub decided_end: Offset,
+}
+
+impl Participant {
+    pub(super) fn on_decision(&mut self, decision: Decision) {
+        if !self.decisions.contains(&decision) {
+            self.decisions.push_back(decision);
+        }
+    }
+}
+
+impl ParticipantHandler<'_> {
+    /// Lists the producers of a partition, and asks the coordinator to abort the one in `request.abort`.
+    /// The caller has confirmed the leadership.
+    pub fn on_producers(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        request: &TransactionProducers,
+    ) {
+        let result = self
+            .describe_producers(cx, request)
+            .map(|reply| TransactionReply::Producers(reply).into());
+        self.connections.reply(cx, caller, result);
+    }
+
+    fn describe_producers(
+        &mut self,
+        cx: &Cx<'_>,
+        request: &TransactionProducers,
+    ) -> Result<TransactionProducersReply, Refusal> {
+        let partition = self
+            .partitions
+            .get(request.partition)
+            .ok_or_else(|| unknown_partition(cx, request.partition))?;
+        let lane = &self.lanes[partition.lane()];
+        if let Some(code) = lane.read_error() {
+            return Err(Refusal::retry_soon(code, "this broker cannot serve the partition now"));
+        }
+        // Only the coordinator may abort, so that no operator can tear a transaction apart.
+        let open = lane
+            .log()
+            .transactions()
+            .get(request.abort)
+            .filter(|transaction| transaction.outcome.is_none());
+        let number = open.and_then(|open| match open.number {
+            TransactionNumber::Coordinated(number) => Some(number),
+            TransactionNumber::Unknown => Some(Offset(0)),
+            TransactionNumber::Atomic(_) => None,
+        });
+        self.out.extend(number.map(|number| CommitMessage::Abort {
+            producer: request.abort,
+            lane: lane.id(),
+            number,
+        }));
+        Ok(TransactionProducersReply {
+            producers: lane.log().describe_producers(request.partition),
+        })
+    }
+
+    /// Takes over what an earlier leader, or a write that was given up, has left unfinished.
+    pub(super) fn adopt_unfinished(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+    ) {
+        let mut torn = Vec::new();
+        for transaction in self.lanes[lane].log().transactions().unfinished() {
+            let (producer, number) = (transaction.producer.id, transaction.number);
+            let has_job =
+                || participant.queues.get(&producer).is_some_and(WriteQueue::has_begun_atomic);
+            if transaction.outcome.is_some() {
+                participant.endings.entry(producer).or_default();
+            } else if matches!(number, TransactionNumber::Atomic(_)) && !has_job() {
+                torn.push((producer, number));
+            }
+        }
+        let outcome = if is_planted(Bug::TornTransactionCommitted) {
+            TransactionOutcome::Commit
+        } else {
+            TransactionOutcome::Abort
+        };
+        for (producer, number) in torn {
+            let end = TransactionEntry::End { producer, number, outcome, decided_end: Offset(0) };
+            if append_entry(cx, &mut self.lanes[lane], &end).is_ok() {
+                participant.endings.entry(producer).or_default();
+            }
+        }
+    }
+
+    pub(super) fn advance_endings(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+    ) {
+        while let Some(&decision) = participant.decisions.front()
+            && self.append_end(cx, lane, participant, decision).is_ok()
+        {
+            participant.decisions.pop_front();
+        }
+        for producer in participant.endings.keys().copied().collect::<Vec<_>>() {
+            self.advance_ending(cx, lane, participant, producer);
+        }
+    }
+
+    fn append_end(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+        decision: Decision,
+    ) -> Result<(), Halt> {
+        let Decision { producer, outcome, decided_end, .. } = decision;
+        let (lane, number) =
+            (&mut self.lanes[lane], TransactionNumber::Coordinated(decision.number));
+        // Rule 3: a repeated decision must not end the producer's next transaction.
+        let transaction = lane
+            .log()
+            .transactions()
+            .get(producer)
+            .filter(|transaction| transaction.has_number(number));
+        let (is_here, has_end) =
+            (transaction.is_some(), transaction.is_some_and(|it| it.outcome.is_some()));
+        // Rule 2: a deposed leader may see nothing open although its successor has records. Only a commit shows that it leads.
+        if !has_end && (is_here || !is_planted(Bug::ConfirmedWithoutEnd)) {
+            append_entry(
+                cx,
+                lane,
+                &TransactionEntry::End { producer, number, outcome, decided_end },
+            )?;
+        }
+        if is_here {
+            participant.endings.entry(producer).or_default();
+        } else {
+            let confirmation =
+                CommitMessage::Confirm { producer, lane: lane.id(), number: decision.number };
+            participant.hold(cx, lane, Answer::Confirm(confirmation));
+        }
+        Ok(())
+    }
+
+    /// Continues a transaction that has its `End`. It leaves `endings` with its `Done`.
+    pub(super) fn advance_ending(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+        producer: ProducerId,
+    ) {
+        let Some(mut journals) = participant.endings.remove(&producer) else { return };
+        let Some(transaction) = self.lanes[lane].log().transactions().get(producer).cloned() else {
+            return;
+        };
+        let Some(outcome) = transaction.outcome else { return };
+        if self.finish(cx, lane, &transaction, outcome, &mut journals).is_err() {
+            participant.endings.insert(producer, journals);
+            return;
+        }
+        if let TransactionNumber::Coordinated(number) = transaction.number {
+            let confirmation =
+                CommitMessage::Confirm { producer, lane: self.lanes[lane].id(), number };
+            participant.hold(cx, &self.lanes[lane], Answer::Confirm(confirmation));
+        }
+        if participant.queues.contains_key(&producer) {
+            participant.ready.insert(producer);
+        }
+    }
+
+    fn finish(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        transaction: &LaneTransaction,
+        outcome: TransactionOutcome,
+        journals: &mut Journals,
+    ) -> Result<(), Halt> {
+        for &(partition, _) in &transaction.spans {
+            let lane = &mut self.lanes[lane];
+            let result = append_for_transaction(lane, |log| {
+                log.append_marker(&mut cx.io(), partition, transaction.producer, outcome)
+            });
+            // A deleted partition needs no marker.
+            if !matches!(result, Err(AppendError::UnknownPartition)) {
+                // The marker makes the whole transaction readable, so it ends every long poll.
+                lane.push_own_batch(
+                    partition,
+                    &halt_unless_appended(result)?,
+                    1,
+                    u32::MAX,
+                    cx.now.monotonic,
+                );
+            }
+        }
+        for &state in &transaction.states {
+            if !journals.0.contains_key(&state)
+                && !cx.view.state().is_deleted(state.without_queue_state())
+            {
+                journals.0.insert(
+                    state,
+                    self.end_in_journal(cx, state, transaction.producer.id, outcome)?,
+                );
+            }
+        }
+        if !journals.are_appended(self.lanes[lane].log()) {
+            return Err(Halt::Blocked);
+        }
+        append_entry(
+            cx,
+            &mut self.lanes[lane],
+            &TransactionEntry::Done { producer: transaction.producer.id },
+        )
+    }
+
+    /// Gives the outcome to the groups or queues of a state partition. Returns the end of its journal.
+    fn end_in_journal(
+        &mut self,
+        cx: &mut Cx<'_>,
+        state: PartitionId,
+        producer: ProducerId,
+        outcome: TransactionOutcome,
+    ) -> Result<Offset, Refusal> {
+        if state == state.queue_state() {
+            return self.queues().change_for_transaction(
+                cx,
+                state.without_queue_state(),
+                true,
+                |queue, context| queue.end_transaction(context, producer, outcome),
+            );
+        }
+        self.groups().change_for_transaction(
+            cx,
+            state,
+            &Subject::Unauthenticated,
+            true,
+            |coordinator, context, journal| {
+                coordinator.end_transaction(context, journal, producer, outcome);
+                Ok(())
+            },
+        )
+    }
+}

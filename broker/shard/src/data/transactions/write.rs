@@ -1,0 +1,391 @@
+//! A write with several parts: acceptances of jobs, offsets of a group, and batches.
+//!
+//! An *atomic* write is a whole transaction. The lane appends its `Join`, its parts and its `End` at once, normally into one commit.
+//! That `End` is the decision, so a leader that finds the `Join` without it aborts (`ending.rs`).
+
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::transaction::{Admission, Write};
+use corelog_api::{Caller, Dialect, Refusal, Subject};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_log::{AtomicHistory, TransactionEntry, TransactionNumber};
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    TransactionAcceptance, TransactionChanged, TransactionReply, group_home,
+};
+use corelog_protocol::produce::Produce;
+use corelog_protocol::{Durability, ErrorCode};
+
+use super::joining::{JoinRequest, WaitingWrite, Work};
+use super::{
+    Answer, Halt, Journals, LANE_FULL, NOT_COMMITTED, Participant, ParticipantHandler,
+    append_entry, open_transaction,
+};
+use crate::data::produce::batch_refusal;
+use crate::lanes::batch::{CheckedBatch, NewBatch};
+use crate::route::unknown_partition;
+use crate::{Cx, LaneIndex};
+
+const NOT_ONE_LANE: Refusal = Refusal::new(
+    ErrorCode::NotOneLane,
+    "the parts of the write lie in different lanes: use a transactional id, or create the topics with the config `beside`",
+);
+const FOREIGN_BATCH: Refusal = Refusal::new(
+    ErrorCode::InvalidBatch,
+    "each batch of a write must be transactional, and have the write's producer id and epoch",
+);
+const LEASE_ENDED: Refusal = Refusal::new(
+    ErrorCode::LeaseEnded,
+    "the lease of a job has ended, so the transaction cannot accept it",
+);
+const ABORTED: Refusal = Refusal::new(
+    ErrorCode::TransactionAborted,
+    "the lane has aborted the write: nothing of it takes effect",
+);
+const SUPERSEDED: Refusal = Refusal::new(
+    ErrorCode::InvalidTransactionState,
+    "this producer id has made an atomic write with a higher number",
+);
+const FORGOTTEN: Refusal = Refusal::new(
+    ErrorCode::DuplicateForgotten,
+    "the lane no longer knows whether an earlier copy of the write was committed",
+);
+
+#[derive(Debug)]
+pub(super) struct WriteJob {
+    caller: Caller,
+    /// The parts that are not in the log or in a journal yet. Its lists are taken from their ends.
+    rest: Write,
+    /// The home of the group whose offsets the write has.
+    home: Option<PartitionId>,
+    journals: Journals,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    New,
+    /// The `Join` of an atomic write is appended.
+    Writing,
+    /// All parts of an atomic write are appended, or one has failed.
+    Decided(Result<(), Refusal>),
+    /// Its `End` is appended, too.
+    Ending(Result<(), Refusal>),
+}
+
+impl WriteJob {
+    pub fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.rest.heap_bytes()
+    }
+
+    pub fn has_begun_atomic(&self) -> bool {
+        !matches!(self.stage, Stage::New)
+    }
+
+    /// The result for a job that is dropped. Only a later request can learn what becomes of an atomic write that has begun.
+    pub fn refusal_when_given_up(&self, refusal: Refusal) -> Refusal {
+        if self.has_begun_atomic() { NOT_COMMITTED } else { refusal }
+    }
+}
+
+impl ParticipantHandler<'_> {
+    /// Queues a write behind the earlier ones of its producer.
+    pub fn on_write(&mut self, cx: &mut Cx<'_>, caller: Caller, sender: Subject, mut write: Write) {
+        let home =
+            write.offsets.as_ref().and_then(|staged| self.groups.home(group_home(&staged.group)));
+        let (lane, partition) = match self.admit_write(cx, &write, home) {
+            Ok(place) => place,
+            Err(refusal) => return self.connections.refuse(cx, caller, refusal),
+        };
+        write.batches.reverse();
+        write.acceptances.sort_by_key(|acceptance| acceptance.partition);
+        let join_request =
+            JoinRequest { producer: write.producer, admission: write.admission, sender };
+        let job = WriteJob {
+            caller,
+            rest: write,
+            home,
+            journals: Journals::default(),
+            stage: Stage::New,
+        };
+        let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)));
+        self.participants.push(cx, self.connections, self.lanes, lane, write);
+    }
+
+    /// Checks everything that does not depend on the log. Returns the lane, and the first partition of the write.
+    fn admit_write(
+        &mut self,
+        cx: &mut Cx<'_>,
+        write: &Write,
+        home: Option<PartitionId>,
+    ) -> Result<(LaneIndex, PartitionId), Refusal> {
+        if write.offsets.is_some() && home.is_none() {
+            return Err(NOT_LEADER);
+        }
+        if write.partitions().any(|partition| self.groups.is_home(partition)) {
+            return Err(INTERNAL_TOPIC);
+        }
+        let first = write.partitions().chain(home).next().ok_or(NOT_ONE_LANE)?;
+        let lane = self.partitions.get(first).ok_or_else(|| unknown_partition(cx, first))?.lane();
+        for partition in write.partitions().chain(home) {
+            match cx.view.locate(partition, cx.config.shards) {
+                Some(location) if location.assignment.lane == self.lanes[lane].id() => {}
+                Some(_) => return Err(NOT_ONE_LANE),
+                None => return Err(unknown_partition(cx, partition)),
+            }
+        }
+        // A commit has a copy of each batch, and the job another one until then.
+        if !cx.can_hold(2 * write.heap_bytes()) {
+            return Err(OVERLOADED);
+        }
+        for batch in &write.batches {
+            let bytes = batch.bytes.as_deref().unwrap_or_default();
+            let checked = CheckedBatch::of_request(Dialect::Native, false, batch.partition, bytes);
+            let CheckedBatch { producer, is_transactional, .. } =
+                checked.map_err(|error| batch_refusal(cx, Dialect::Native, error))?;
+            if !is_transactional
+                || producer.map(|it| (it.producer, it.epoch))
+                    != Some((write.producer.id, write.producer.epoch))
+            {
+                return Err(FOREIGN_BATCH);
+            }
+        }
+        Ok((lane, first))
+    }
+
+    /// Continues a write. After `Ok`, its answer is held.
+    pub(super) fn advance_job(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+        join_request: &JoinRequest,
+        job: &mut WriteJob,
+    ) -> Result<(), Halt> {
+        let result = match join_request.admission {
+            Admission::Atomic(number) => {
+                self.advance_atomic(cx, lane, participant, join_request, number, job)?
+            }
+            Admission::Join | Admission::Verify => {
+                open_transaction(self.lanes[lane].log(), join_request.producer, false)
+                    .ok_or(Halt::NeedsJoin)?;
+                refusal_as_result(self.write_parts(cx, lane, join_request, job))?
+            }
+        };
+        let changed = TransactionChanged {
+            producer: join_request.producer.id,
+            epoch: join_request.producer.epoch,
+            aborted: false,
+        };
+        // A refusal waits too, for the `Enlist` of its part: a deposed leader may be wrong about members and leases.
+        let result = result.map(|()| TransactionReply::Changed(changed).into());
+        participant.hold(cx, &self.lanes[lane], Answer::Reply(job.caller, result));
+        Ok(())
+    }
+
+    /// Returns the result of the whole transaction, once its `Done` is appended.
+    fn advance_atomic(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+        join_request: &JoinRequest,
+        number: u64,
+        job: &mut WriteJob,
+    ) -> Result<Result<(), Refusal>, Halt> {
+        let producer = join_request.producer;
+        loop {
+            let log = self.lanes[lane].log();
+            job.stage = match job.stage {
+                Stage::New if log.transactions().get(producer.id).is_some() => {
+                    return Err(Halt::Blocked);
+                }
+                Stage::New => {
+                    match log.transactions().atomic_history(producer.id, number) {
+                        AtomicHistory::Ended(TransactionOutcome::Abort)
+                            if !is_planted(Bug::RetryOfAbortedAcknowledged) =>
+                        {
+                            return Ok(Err(ABORTED));
+                        }
+                        AtomicHistory::Ended(_) => return Ok(Ok(())),
+                        AtomicHistory::Superseded | AtomicHistory::Forgotten
+                            if job.rest.sent_before =>
+                        {
+                            return Ok(Err(FORGOTTEN));
+                        }
+                        AtomicHistory::Superseded => return Ok(Err(SUPERSEDED)),
+                        _ if log.is_full_of_transactions() => return Err(Halt::Refused(LANE_FULL)),
+                        AtomicHistory::New | AtomicHistory::Forgotten => {}
+                    }
+                    let (number, deadline) = (TransactionNumber::Atomic(number), cx.now.wall);
+                    append_entry(
+                        cx,
+                        &mut self.lanes[lane],
+                        &TransactionEntry::Join { producer, number, deadline },
+                    )?;
+                    Stage::Writing
+                }
+                Stage::Writing => Stage::Decided(refusal_as_result(self.write_parts(
+                    cx,
+                    lane,
+                    join_request,
+                    job,
+                ))?),
+                Stage::Decided(result) => {
+                    let outcome = if result.is_ok() {
+                        TransactionOutcome::Commit
+                    } else {
+                        TransactionOutcome::Abort
+                    };
+                    let number = TransactionNumber::Atomic(number);
+                    let end = TransactionEntry::End {
+                        producer: producer.id,
+                        number,
+                        outcome,
+                        decided_end: Offset(0),
+                    };
+                    append_entry(cx, &mut self.lanes[lane], &end)?;
+                    cx.counters.atomic_writes += u64::from(result.is_ok());
+                    participant.endings.entry(producer.id).or_default();
+                    Stage::Ending(result)
+                }
+                Stage::Ending(result) => {
+                    self.advance_ending(cx, lane, participant, producer.id);
+                    if participant.endings.contains_key(&producer.id) {
+                        return Err(Halt::Blocked);
+                    }
+                    // A retry would get `ABORTED`. So a retriable refusal is reported as `ABORTED` now.
+                    let is_final = |refusal: &Refusal| !refusal.code.may_retry();
+                    return Ok(result.map_err(|refusal| {
+                        if is_final(&refusal) {
+                            refusal
+                        } else {
+                            Refusal { message: refusal.message, ..ABORTED }
+                        }
+                    }));
+                }
+            };
+        }
+    }
+
+    /// Puts the remaining parts into the log. The batches come last, since the other parts are more likely to be refused.
+    fn write_parts(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        join_request: &JoinRequest,
+        job: &mut WriteJob,
+    ) -> Result<(), Halt> {
+        let producer = join_request.producer.id;
+        while let Some(&TransactionAcceptance { partition, .. }) = job.rest.acceptances.last() {
+            let first =
+                job.rest.acceptances.partition_point(|acceptance| acceptance.partition < partition);
+            let (acceptances, mut staged) = (&job.rest.acceptances[first..], 0);
+            // The queues are loaded first, so that the `Enlist` is not repeated while they load.
+            self.queues().change_for_transaction(cx, partition, true, |_, _| {})?;
+            append_entry(
+                cx,
+                &mut self.lanes[lane],
+                &TransactionEntry::Enlist { producer, state: partition.queue_state() },
+            )?;
+            let end =
+                self.queues().change_for_transaction(cx, partition, false, |queue, context| {
+                    for acceptance in acceptances {
+                        let is_staged = acceptance.queue == queue.name()
+                            && queue.stage(context, producer, acceptance.offset, acceptance.lease);
+                        staged += usize::from(is_staged);
+                    }
+                })?;
+            if staged < acceptances.len() {
+                return Err(Halt::Refused(LEASE_ENDED));
+            }
+            job.journals.0.insert(partition.queue_state(), end);
+            job.rest.acceptances.truncate(first);
+        }
+        if let Some((staged, home)) = job.rest.offsets.as_ref().zip(job.home) {
+            self.groups().change_for_transaction(
+                cx,
+                home,
+                &join_request.sender,
+                true,
+                |_, _, _| Ok(()),
+            )?;
+            append_entry(
+                cx,
+                &mut self.lanes[lane],
+                &TransactionEntry::Enlist { producer, state: home },
+            )?;
+            let end = self.groups().change_for_transaction(
+                cx,
+                home,
+                &join_request.sender,
+                false,
+                |coordinator, context, journal| {
+                    coordinator.stage(context, journal, producer, staged)
+                },
+            )?;
+            job.journals.0.insert(home, end);
+            job.rest.offsets = None;
+        }
+        while let Some(batch) = job.rest.batches.last() {
+            self.append_part(
+                cx,
+                lane,
+                batch.partition,
+                batch.bytes.as_deref().unwrap_or_default(),
+                job.rest.sent_before,
+            )?;
+            job.rest.batches.pop();
+        }
+        if job.journals.are_appended(self.lanes[lane].log()) { Ok(()) } else { Err(Halt::Blocked) }
+    }
+
+    fn append_part(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        partition: PartitionId,
+        bytes: &[u8],
+        sent_before: bool,
+    ) -> Result<(), Halt> {
+        if self.lanes[lane].is_busy() || self.lanes[lane].is_refusing_batches() {
+            return Err(Halt::Blocked);
+        }
+        let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
+        let durability = Durability::QuorumDurable;
+        let produce = Produce {
+            partition,
+            timeout_ms: 0,
+            durability,
+            want_stages: false,
+            check_delays: true,
+            sent_before,
+            former: None,
+        };
+        let (batch, received_at) = (cx.memory.move_in(bytes.to_vec()), cx.now.monotonic);
+        let new = NewBatch {
+            caller: Caller::Broker,
+            produce,
+            dialect: Dialect::Native,
+            checked,
+            batch,
+            socket_ns: 0,
+            received_at,
+        };
+        let result = self.append_waiting(cx, lane, &new);
+        cx.memory.release(batch.slot);
+        result
+    }
+}
+
+/// Separates a refusal, which ends a write, from the reasons for which it has to wait.
+fn refusal_as_result(result: Result<(), Halt>) -> Result<Result<(), Refusal>, Halt> {
+    match result {
+        Err(Halt::Refused(refusal)) => Ok(Err(refusal)),
+        result => result.map(Ok),
+    }
+}

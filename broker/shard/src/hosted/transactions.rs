@@ -1,0 +1,435 @@
+//! Runs a transaction coordinator for each partition of `__transactions` that this shard leads. The rules are in
+//! `corelog_coordinator::transaction`, and the lanes' side is in `data/transactions/`.
+//!
+//! A request that needs the previous transaction to end first is *parked* here, and handled again after each change.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_api::refusal::{CANCELED, NOT_LEADER, OVERLOADED, RECOVERING};
+use corelog_api::transaction::{CommitMessage, Coordination};
+use corelog_api::{Caller, Callers, Refusal, Reply, Rights, Subject};
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::Bug;
+use corelog_controller::view::View;
+use corelog_coordinator::group::WallWatch;
+use corelog_coordinator::transaction::{Answer, Context, Coordinator, Counts, Journal, Record};
+use corelog_log::{Read, ReadId};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    TRANSACTIONS_TOPIC, TransactionList, TransactionReply, producer_home, transaction_home,
+};
+
+use super::held_replies::Recipient;
+use super::host::{Host, Leadership, Serving, StateMachine};
+use crate::lanes::Lanes;
+use crate::lanes::lane::{Lane, ReadOwner};
+use crate::lanes::partitions::Partitions;
+use crate::step::counters::ShardCounters;
+use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
+
+/// Interval at which new homes are loaded, transactions time out, and decisions are repeated.
+const TICK: Nanos = Nanos::from_millis(100);
+/// The same while no home here has an unfinished transaction.
+const IDLE_TICK: Nanos = Nanos::from_millis(500);
+/// Time for which a request may be parked.
+const PARKED_MAX: Nanos = Nanos::from_secs(3);
+/// Estimate of the heap bytes of a parked request, with the longest id.
+const PARKED_BYTES: usize = 2 << 10;
+
+const LOADING: Refusal =
+    Refusal { message: "the coordinator is loading its transactions", ..RECOVERING };
+const NOT_COMMITTED: Refusal = Refusal::new(
+    ErrorCode::OutcomeUnknown,
+    "the coordinator could not commit the transaction's state: repeat the request to learn its result",
+);
+const STILL_ENDING: Refusal = Refusal::retry_soon(
+    ErrorCode::TransactionBusy,
+    "a lane has not confirmed the end of the id's previous transaction: see `corelog transaction describe`",
+);
+
+impl StateMachine for Coordinator {
+    type Record = Record;
+    type Reply = TransactionReply;
+
+    const NAME: &'static str = "transactions";
+    const REPLY_BEFORE_COMMIT: Bug = Bug::EndAnsweredBeforeCommit;
+
+    fn replay(&mut self, name: &str, record: Record) {
+        self.apply_committed(name, record);
+    }
+
+    fn snapshot_bytes(&self) -> usize {
+        self.bytes()
+    }
+
+    fn write_snapshot(&mut self, journal: &mut Journal) -> bool {
+        self.continue_snapshot(journal)
+    }
+
+    fn snapshot_counter(counters: &mut ShardCounters) -> &mut u64 {
+        &mut counters.transaction_snapshots
+    }
+
+    fn on_reply_sent(&mut self, _: &mut Cx<'_>, reply: TransactionReply, _: Offset) -> Reply {
+        reply.into()
+    }
+}
+
+/// The transaction coordinators of this shard.
+#[derive(Debug, Default)]
+pub(crate) struct Coordinators {
+    /// The partitions of the internal topic, by number. Empty until the topic exists.
+    partitions: Vec<PartitionId>,
+    homes: BTreeMap<PartitionId, Home>,
+    /// Whether a home is loading, has records or replies that wait, or has changed in this step.
+    is_busy: bool,
+    tick_at: Monotonic,
+    wall: WallWatch,
+    counts: Counts,
+    /// Bytes that count against the shard's budget.
+    held_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Home {
+    host: Host<Coordinator>,
+    parked: VecDeque<Parked>,
+    /// The high watermark at the last run. `None`: a request or a message has come since.
+    seen_end: Option<Offset>,
+}
+
+#[derive(Debug)]
+struct Parked {
+    caller: Caller,
+    request: Coordination,
+    until: Monotonic,
+}
+
+impl Coordinators {
+    /// Learns the homes when the internal topic has been created.
+    pub fn on_view(&mut self, view: &View, now: Monotonic) {
+        if self.partitions.is_empty()
+            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC).filter(|_| view.has_transactions())
+        {
+            self.partitions = topic.partitions().map(|(id, _)| id).collect();
+            self.tick_at = now;
+        }
+    }
+
+    /// The partition of the home with this number. `None` until the internal topic exists.
+    pub fn home(&self, number: u32) -> Option<PartitionId> {
+        self.partitions.get(number as usize).copied()
+    }
+
+    /// When the coordinators need their next step. `None` as long as the cluster has never had a transactional id.
+    pub fn next_tick(&self) -> Option<Monotonic> {
+        (!self.partitions.is_empty()).then_some(self.tick_at)
+    }
+
+    #[inline]
+    pub fn has_work(&self, now: Monotonic) -> bool {
+        self.is_busy || self.next_tick().is_some_and(|at| at <= now)
+    }
+
+    /// Heap bytes that count against the shard's budget.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
+        let sum = |count: fn(&Coordinator) -> usize| {
+            self.homes.values().map(|home| count(home.host.machine()) as u64).sum()
+        };
+        visit("transactional_ids", sum(Coordinator::id_count));
+        visit("transactions_unfinished", sum(Coordinator::unfinished_count));
+        visit("transactions_committed", self.counts.committed);
+        visit("transactions_aborted", self.counts.aborted);
+        visit("transactions_timed_out", self.counts.timed_out);
+    }
+
+    /// A read from the disk for a loading home is complete.
+    pub fn on_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &Lane,
+        partition: PartitionId,
+        id: ReadId,
+        read: Read,
+        pieces: Vec<Piece>,
+    ) {
+        if let Some(home) = self.homes.get_mut(&partition) {
+            home.host.on_read(cx, lane, id, read, &pieces);
+        }
+        pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+    }
+
+    /// Returns a lane in which a loading home has met a corrupt entry since the last call.
+    pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
+        self.homes
+            .values_mut()
+            .find_map(|Home { host, .. }| host.take_damage(now).then(|| host.leadership().lane))
+    }
+}
+
+/// Borrows what requests to a coordinator may change.
+pub(crate) struct CoordinatorsHandler<'a> {
+    pub coordinators: &'a mut Coordinators,
+    pub connections: &'a mut Connections,
+    pub lanes: &'a mut Lanes,
+    pub partitions: &'a Partitions,
+}
+
+impl CoordinatorsHandler<'_> {
+    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Coordination) {
+        match self.admit(cx, transaction_home(&request.id)) {
+            Ok(partition) => self.execute(
+                cx,
+                partition,
+                Parked { caller, request, until: cx.now.monotonic + PARKED_MAX },
+            ),
+            Err(refusal) => self.connections.refuse(cx, caller, refusal),
+        }
+    }
+
+    /// The caller has confirmed the leadership. The list may show changes that are not committed yet.
+    pub fn on_list(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: &TransactionList,
+    ) {
+        let result = self.load(cx, request.home).map(|partition| {
+            let coordinator = self.coordinators.homes[&partition].host.machine();
+            TransactionReply::List(coordinator.list(Rights::new(subject, cx.view.state()), request))
+                .into()
+        });
+        self.connections.reply(cx, caller, result);
+    }
+
+    /// Handles a message of a lane. It is dropped unless this shard can serve it, and the lane repeats it.
+    pub fn on_message(&mut self, cx: &mut Cx<'_>, producer: ProducerId, message: CommitMessage) {
+        let partition = match message {
+            CommitMessage::Confirm { .. } => self.load(cx, producer_home(producer)),
+            _ => self.admit(cx, producer_home(producer)),
+        };
+        if let Ok(partition) = partition {
+            self.change(cx, partition, |coordinator, context| {
+                coordinator.on_message(context, message)
+            });
+        }
+    }
+
+    /// Returns the partition of a home that this shard leads and has replayed.
+    fn load(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
+        let partition = self.coordinators.home(number).ok_or(NOT_LEADER)?;
+        self.follow_leadership(cx, partition);
+        let home = self.coordinators.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        // A short state is replayed at once, so that the first request need not be repeated.
+        home.continue_load(cx, self.lanes);
+        home.seen_end = None;
+        self.coordinators.is_busy = true;
+        if home.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
+    }
+
+    /// As [`Self::load`], for a request that adds to the journal.
+    fn admit(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
+        let partition = self.load(cx, number)?;
+        let serving =
+            self.coordinators.homes.get_mut(&partition).and_then(|home| home.host.serving());
+        let Serving { journal, appender, .. } = serving.ok_or(LOADING)?;
+        appender
+            .refusal(journal)
+            .or((!cx.can_hold(0)).then_some(OVERLOADED))
+            .map_or(Ok(partition), Err)
+    }
+
+    /// Answers a request, holds its answer, or parks it.
+    fn execute(&mut self, cx: &mut Cx<'_>, partition: PartitionId, parked: Parked) {
+        let caller = parked.caller;
+        let result = self.change(cx, partition, |coordinator, context| {
+            coordinator.handle(context, &parked.request)
+        });
+        let home = self.coordinators.homes.get_mut(&partition);
+        let (Some(result), Some(home)) = (result, home) else {
+            return self.connections.refuse(cx, caller, NOT_LEADER);
+        };
+        let result = match result {
+            Ok(Answer::Later) if cx.now.monotonic < parked.until => {
+                return home.parked.push_back(parked);
+            }
+            Ok(Answer::Later) => return self.connections.refuse(cx, caller, STILL_ENDING),
+            Ok(Answer::Now(changed)) => {
+                return self.connections.reply(
+                    cx,
+                    caller,
+                    Ok(TransactionReply::Changed(changed).into()),
+                );
+            }
+            Ok(Answer::AfterCommit(changed)) => Ok(TransactionReply::Changed(changed)),
+            Err(refusal) => Err(refusal),
+        };
+        let Serving { journal, replies, .. } =
+            home.host.serving().expect("it has just handled the request");
+        replies.hold(
+            cx,
+            journal.end(),
+            Recipient { caller, if_uncommitted: &NOT_COMMITTED },
+            result,
+            0,
+        );
+    }
+
+    /// Calls the coordinator of a home. `None` during its replay.
+    fn change<R>(
+        &mut self,
+        cx: &mut Cx<'_>,
+        partition: PartitionId,
+        change: impl FnOnce(&mut Coordinator, &mut Context<'_>) -> R,
+    ) -> Option<R> {
+        let Coordinators { homes, counts, held_bytes, .. } = &mut *self.coordinators;
+        let host = &mut homes.get_mut(&partition)?.host;
+        let committed_end = host.committed_end(&self.lanes[host.leadership().lane]);
+        let Serving { machine, journal, .. } = host.serving()?;
+        let mut context = Context {
+            now: cx.now,
+            metadata: cx.view.state(),
+            journal,
+            committed_end,
+            random: cx.random,
+            counts,
+            epoch_max: cx.config.transactions.epoch_max,
+            has_room: *held_bytes < cx.config.memory_bytes / 8,
+        };
+        Some(change(machine, &mut context))
+    }
+
+    /// Loads homes, appends journals, sends the replies that are committed, and adds the messages for lanes to `out`.
+    pub fn advance(&mut self, cx: &mut Cx<'_>, out: &mut Vec<CommitMessage>) {
+        let now = cx.now.monotonic;
+        let is_tick = self.coordinators.tick_at <= now;
+        if is_tick {
+            self.coordinators.wall.observe(cx.now, &cx.config.groups);
+            self.coordinators.tick_at = now + IDLE_TICK;
+        }
+        for number in 0..self.coordinators.partitions.len() {
+            let partition = self.coordinators.partitions[number];
+            let is_due = |home: &Home| {
+                home.seen_end.is_none() || home.host.is_busy() || home.awaits_commit(self.lanes)
+            };
+            if is_tick || self.coordinators.homes.get(&partition).is_some_and(is_due) {
+                self.advance_home(cx, partition, is_tick, out);
+            }
+        }
+        let Coordinators { homes, is_busy, tick_at, held_bytes, .. } = &mut *self.coordinators;
+        *is_busy = homes.values().any(|home| home.host.is_busy() || home.awaits_commit(self.lanes));
+        if *is_busy || homes.values().any(|home| home.host.machine().is_active()) {
+            *tick_at = (*tick_at).min(now + TICK);
+        }
+        *tick_at = homes
+            .values()
+            .filter_map(|home| home.host.next_deadline(now))
+            .fold(*tick_at, Monotonic::min);
+        let bytes = homes
+            .values()
+            .map(|home| home.host.machine().bytes() + home.parked.len() * PARKED_BYTES)
+            .sum();
+        cx.hold(bytes);
+        cx.release(std::mem::replace(held_bytes, bytes));
+    }
+
+    fn advance_home(
+        &mut self,
+        cx: &mut Cx<'_>,
+        partition: PartitionId,
+        is_tick: bool,
+        out: &mut Vec<CommitMessage>,
+    ) {
+        self.follow_leadership(cx, partition);
+        let is_wall_trusted = self.coordinators.wall.is_trusted(cx.now);
+        let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
+        home.continue_load(cx, self.lanes);
+        let lane = home.host.leadership().lane;
+        let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
+        if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
+            // Timeouts and expiry wait while the log refuses appends.
+            let is_writable =
+                home.host.serving().is_some_and(|it| it.appender.refusal(it.journal).is_none());
+            for parked in std::mem::take(&mut home.parked) {
+                self.execute(cx, partition, parked);
+            }
+            self.change(cx, partition, |coordinator, context| {
+                if is_tick && is_writable {
+                    coordinator.on_tick(context, is_wall_trusted);
+                }
+                coordinator.take_messages(context, out);
+            });
+        }
+        if let Some(home) = self.coordinators.homes.get_mut(&partition) {
+            home.host.advance(cx, self.connections, &mut self.lanes[lane]);
+        }
+    }
+
+    /// Ends the waiting requests of these callers. Their changes stay in the journal.
+    pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        for home in self.coordinators.homes.values_mut() {
+            home.host.cancel(cx, self.connections, callers);
+            home.parked.retain(|parked| {
+                if callers.contains(parked.caller) {
+                    self.connections.refuse(cx, parked.caller, CANCELED);
+                }
+                !callers.contains(parked.caller)
+            });
+        }
+    }
+
+    /// The shard stops: ends all homes, and fails their waiting requests.
+    pub fn close_all(&mut self, cx: &mut Cx<'_>) {
+        for home in std::mem::take(&mut self.coordinators.homes).into_values() {
+            home.close(cx, self.connections);
+        }
+    }
+
+    /// Drops the coordinator of a leadership that has ended, and creates the one of a new leadership.
+    fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
+        let leadership = Leadership::of(partition, self.partitions, self.lanes);
+        let homes = &mut self.coordinators.homes;
+        if homes.get(&partition).map(|home| home.host.leadership()) == leadership {
+            return;
+        }
+        if let Some(ended) = homes.remove(&partition) {
+            ended.close(cx, self.connections);
+        }
+        if let Some(leadership) = leadership {
+            let host = Host::new(partition, leadership, ReadOwner::Transactions(partition));
+            homes.insert(partition, Home { host, parked: VecDeque::new(), seen_end: None });
+        }
+    }
+}
+
+impl Home {
+    fn continue_load(&mut self, cx: &mut Cx<'_>, lanes: &mut Lanes) {
+        let lane = &mut lanes[self.host.leadership().lane];
+        if self.host.continue_replay(cx, lane).is_some()
+            && let Some(serving) = self.host.serving()
+        {
+            serving.machine.start(cx.now);
+            self.seen_end = None;
+        }
+    }
+
+    /// Whether the home has appended records whose commit it has not seen yet.
+    fn awaits_commit(&self, lanes: &Lanes) -> bool {
+        self.seen_end < Some(self.host.appended_end(&lanes[self.host.leadership().lane]))
+    }
+
+    fn close(self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        self.parked
+            .into_iter()
+            .for_each(|parked| connections.refuse(cx, parked.caller, NOT_LEADER));
+        self.host.close(cx, connections);
+    }
+}

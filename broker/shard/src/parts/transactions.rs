@@ -1,0 +1,171 @@
+//! Connects the coordinators of transactions with the lanes: passes requests on, and carries the messages between both.
+//!
+//! A message goes to the leader of a lane, on this shard, on another one, or on another broker. Any message may be lost.
+
+use corelog_api::refusal::{NOT_LEADER, UPGRADE_REQUIRED};
+use corelog_api::transaction::{Addressee, CommitMessage, TransactionRequest};
+use corelog_api::{Caller, Refusal, Subject};
+use corelog_controller::view::lane_shard;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{group_home, producer_home, transaction_home};
+
+use super::Parts;
+use crate::Cx;
+use crate::data::transactions::ParticipantHandler;
+use crate::hosted::transactions::CoordinatorsHandler;
+use crate::step::message::ShardMessage;
+
+/// Rounds of messages within this shard that one step handles. Each message between two commits needs at most one answer.
+const ROUNDS_MAX: usize = 4;
+
+impl Parts {
+    pub(super) fn coordinators(&mut self) -> CoordinatorsHandler<'_> {
+        let Self { coordinators, connections, lanes, partitions, .. } = self;
+        CoordinatorsHandler { coordinators, connections, lanes, partitions }
+    }
+
+    fn participants(&mut self) -> ParticipantHandler<'_> {
+        let Self {
+            participants,
+            groups,
+            queues,
+            connections,
+            lanes,
+            partitions,
+            fetches,
+            inspector,
+            recorder,
+            commit_messages: out,
+            ..
+        } = self;
+        ParticipantHandler {
+            participants,
+            groups,
+            queues,
+            connections,
+            lanes,
+            partitions,
+            fetches,
+            inspector,
+            recorder,
+            out,
+        }
+    }
+
+    /// The partition whose leader answers a request.
+    pub(super) fn transaction_subject(
+        &self,
+        cx: &Cx<'_>,
+        request: &TransactionRequest,
+    ) -> Result<PartitionId, Refusal> {
+        let partition = match request {
+            TransactionRequest::Producers(producers) => Some(producers.partition),
+            // A broker that has not caught up cannot know the cluster's version.
+            _ if !cx.view.has_transactions() && cx.is_view_caught_up() => {
+                return Err(UPGRADE_REQUIRED);
+            }
+            _ if !cx.view.has_transactions() => None,
+            TransactionRequest::Coordinate(request) => {
+                self.coordinators.home(transaction_home(&request.id))
+            }
+            TransactionRequest::List(list) => self.coordinators.home(list.home),
+            TransactionRequest::Write(write) => write
+                .partitions()
+                .next()
+                .or_else(|| self.groups.home(group_home(&write.offsets.as_ref()?.group))),
+        };
+        partition.ok_or(NOT_LEADER)
+    }
+
+    #[inline(never)]
+    pub(super) fn execute_transaction(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: Subject,
+        request: TransactionRequest,
+    ) {
+        match request {
+            TransactionRequest::Coordinate(request) => {
+                self.coordinators().on_request(cx, caller, request)
+            }
+            TransactionRequest::List(list) => {
+                self.coordinators().on_list(cx, caller, &subject, &list)
+            }
+            TransactionRequest::Write(write) => {
+                self.participants().on_write(cx, caller, subject, write)
+            }
+            TransactionRequest::Producers(producers) => {
+                self.participants().on_producers(cx, caller, &producers)
+            }
+        }
+    }
+
+    pub(super) fn on_commit_message(&mut self, cx: &mut Cx<'_>, message: CommitMessage) {
+        match message.addressee() {
+            _ if !cx.view.has_transactions() => {}
+            Addressee::Coordinator(producer) => {
+                self.coordinators().on_message(cx, producer, message)
+            }
+            Addressee::Lane(lane) => self.participants().on_message(cx, lane, message),
+        }
+    }
+
+    #[inline]
+    pub(super) fn have_transactions_work(&self, cx: &Cx<'_>) -> bool {
+        let now = cx.now.monotonic;
+        self.coordinators.has_work(now)
+            || self.participants.has_work(now, &self.lanes)
+            || !self.commit_messages.is_empty()
+    }
+
+    /// At the end of a step: lets coordinators and lanes do what has become possible, and sends their messages.
+    #[inline(never)]
+    pub(super) fn run_transactions(&mut self, cx: &mut Cx<'_>) {
+        for _ in 0..ROUNDS_MAX {
+            if self.coordinators.has_work(cx.now.monotonic) {
+                let mut messages = std::mem::take(&mut self.commit_messages);
+                self.coordinators().advance(cx, &mut messages);
+                self.commit_messages = messages;
+            }
+            if self.participants.has_work(cx.now.monotonic, &self.lanes) {
+                self.participants().advance(cx);
+            }
+            if self.commit_messages.is_empty() {
+                break;
+            }
+            for message in std::mem::take(&mut self.commit_messages) {
+                self.send_commit_message(cx, message);
+            }
+        }
+        while let Some(lane) = self.coordinators.take_damaged_lane(cx.now.monotonic) {
+            self.steps_down_for_damage(cx, lane);
+        }
+    }
+
+    fn send_commit_message(&mut self, cx: &mut Cx<'_>, message: CommitMessage) {
+        let lane = match message.addressee() {
+            Addressee::Lane(lane) => Some(lane),
+            Addressee::Coordinator(producer) => {
+                let home = self.coordinators.home(producer_home(producer));
+                home.and_then(|home| cx.view.locate(home, cx.config.shards))
+                    .map(|location| location.assignment.lane)
+            }
+        };
+        let Some(lane) = lane else { return };
+        match cx.view.lane(lane).and_then(|record| record.leader_id()) {
+            Some(leader) if leader == cx.view.me() => match lane_shard(lane, cx.config.shards) {
+                shard if shard == cx.config.shard => self.on_commit_message(cx, message),
+                shard => cx.send_to_shard(shard, ShardMessage::Commit(message)),
+            },
+            Some(leader) => {
+                if let Some(shard) =
+                    cx.view.broker(leader).map(|broker| lane_shard(lane, broker.shards))
+                {
+                    self.connections.send_commit_message(cx, (leader, shard), &message);
+                }
+            }
+            None => {}
+        }
+    }
+}

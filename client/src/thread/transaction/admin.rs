@@ -1,0 +1,155 @@
+//! Admin requests about transactions.
+
+use super::producer::check_id;
+use super::requests::{Requests, Route};
+use crate::engine::AdminReply;
+use crate::thread::AsyncAdmin;
+use crate::thread::async_admin::WRONG_KIND;
+use crate::{Error, ErrorCode, Refusal};
+use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::{
+    PartitionProducer, TRANSACTION_HOMES, TRANSACTIONS_TOPIC, TransactionAbort, TransactionList,
+    TransactionListReply, TransactionMessage, TransactionProducers, TransactionReply,
+    TransactionStatus, transaction_home,
+};
+
+impl AsyncAdmin {
+    /// Lists the transactional ids that this client may describe, sorted. `unfinished_only`: only those whose transaction
+    /// is open, committing or aborting.
+    ///
+    /// # Errors
+    /// The reason for which one of the coordinators could not be asked.
+    pub async fn list_transactions(
+        &self,
+        unfinished_only: bool,
+    ) -> Result<Vec<TransactionStatus>, Error> {
+        let mut all = Vec::new();
+        for home in 0..TRANSACTION_HOMES {
+            let mut next = Some(String::new());
+            while let Some(after) = next {
+                let list = TransactionList {
+                    home,
+                    after: after.clone(),
+                    id: String::new(),
+                    unfinished_only,
+                };
+                let page = self.transaction_page(list).await?;
+                let last = page.transactions.last().map(|status| status.id.clone());
+                next = last.filter(|last| page.more && *last > after);
+                all.extend(page.transactions);
+            }
+        }
+        all.sort_unstable_by(|left, right| left.id.cmp(&right.id));
+        Ok(all)
+    }
+
+    /// Returns the state of a transactional id.
+    ///
+    /// # Errors
+    /// A refusal with `UnknownTransactionalId`, or the reason for which the coordinator could not be asked.
+    pub async fn describe_transaction(&self, id: &str) -> Result<TransactionStatus, Error> {
+        check_id(id)?;
+        let list = TransactionList {
+            home: transaction_home(id),
+            id: id.into(),
+            ..TransactionList::default()
+        };
+        self.transaction_page(list).await?.transactions.pop().ok_or_else(|| {
+            let message = "the coordinator does not know this transactional id".into();
+            Error::Refused(Refusal { message, ..Refusal::new(ErrorCode::UnknownTransactionalId) })
+        })
+    }
+
+    /// Aborts the open transaction of an id, as its timeout would. Returns whether one was open. The producer is not fenced.
+    ///
+    /// # Errors
+    /// As for [`describe_transaction`](Self::describe_transaction).
+    pub async fn abort_transaction(&self, id: &str) -> Result<bool, Error> {
+        check_id(id)?;
+        let abort = TransactionMessage::Abort(TransactionAbort { id: id.into() });
+        match self.ask_transaction(&Route::to_coordinator(id), abort).await? {
+            TransactionReply::Changed(changed) => Ok(changed.aborted),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns up to 1,024 producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which the partition's leader could not be asked.
+    pub async fn partition_producers(
+        &self,
+        topic: &str,
+        partition: u32,
+    ) -> Result<Vec<PartitionProducer>, Error> {
+        self.ask_producers(topic, partition, ProducerId::NONE).await
+    }
+
+    /// Ends the transaction that a producer has open in a partition, and waits until the partition has its marker.
+    /// Returns whether one was open. The transaction is aborted in all lanes, unless its commit is decided already.
+    ///
+    /// # Errors
+    /// [`Error::DeadlineExceeded`] if the transaction is still open after the timeout. Otherwise as for
+    /// [`partition_producers`](Self::partition_producers).
+    pub async fn abort_producer(
+        &self,
+        topic: &str,
+        partition: u32,
+        producer: ProducerId,
+    ) -> Result<bool, Error> {
+        let first_offset = |producers: Vec<PartitionProducer>| {
+            let open =
+                producers.iter().find(|listed| listed.producer == producer && listed.is_open);
+            open.map(|open| open.first_offset)
+        };
+        let Some(first) = first_offset(self.partition_producers(topic, partition).await?) else {
+            return Ok(false);
+        };
+        let (requests, mut attempts) = (Requests::within(&self.inner, self.timeout), 0);
+        loop {
+            self.ask_producers(topic, partition, producer).await?;
+            if !requests.pause(attempts).await {
+                return Err(Error::DeadlineExceeded { sent: true });
+            }
+            // Looks before it asks again, so that the producer's next transaction is left alone.
+            if first_offset(self.partition_producers(topic, partition).await?) != Some(first) {
+                return Ok(true);
+            }
+            attempts += 1;
+        }
+    }
+
+    async fn ask_producers(
+        &self,
+        topic: &str,
+        partition: u32,
+        abort: ProducerId,
+    ) -> Result<Vec<PartitionProducer>, Error> {
+        let layout = Requests::within(&self.inner, self.timeout).layout(topic, partition).await?;
+        let request = TransactionProducers { partition: layout[partition as usize].0, abort };
+        let route = Route { topic: topic.into(), partition };
+        match self.ask_transaction(&route, TransactionMessage::Producers(request)).await? {
+            TransactionReply::Producers(reply) => Ok(reply.producers),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    async fn transaction_page(&self, list: TransactionList) -> Result<TransactionListReply, Error> {
+        let route = Route { topic: TRANSACTIONS_TOPIC.into(), partition: list.home };
+        match self.ask_transaction(&route, TransactionMessage::List(list)).await? {
+            TransactionReply::List(page) => Ok(page),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    async fn ask_transaction(
+        &self,
+        route: &Route,
+        message: TransactionMessage,
+    ) -> Result<TransactionReply, Error> {
+        match self.ask(route.request(message)).await? {
+            AdminReply::Transaction(reply) => Ok(reply),
+            _ => Err(WRONG_KIND),
+        }
+    }
+}

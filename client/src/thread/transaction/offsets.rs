@@ -1,0 +1,78 @@
+//! The offsets of a group in a transaction. `engine/group/claims.rs` has the member's rules.
+
+use super::parts::Lanes;
+use super::requests::Requests;
+use crate::Error;
+use crate::engine::{Claim, ClaimEnd};
+use crate::thread::Membership;
+use corelog_protocol::message::{GROUPS_TOPIC, TransactionWrite, group_home};
+
+const LEFT: Error = Error::InvalidArgument("the consumer has left its group");
+
+/// A claim and its member. Dropping it counts as an abort, unless the commit may have been sent.
+#[derive(Debug)]
+pub(super) struct GroupOffsets {
+    membership: Membership,
+    claim: Claim,
+    is_committing: bool,
+}
+
+impl GroupOffsets {
+    pub fn claim(membership: &Membership) -> Result<Self, Error> {
+        let claim = membership.act(|member| member.claim(None)).ok_or(LEFT)??;
+        Ok(Self { membership: membership.share(), claim, is_committing: false })
+    }
+
+    /// Moves the claim to the member's present positions.
+    pub fn renew(&mut self, membership: &Membership) -> Result<(), Error> {
+        if !self.membership.is_same(membership) {
+            return Err(Error::InvalidArgument(
+                "a transaction commits the offsets of one consumer",
+            ));
+        }
+        self.claim = membership.act(|member| member.claim(Some(&self.claim))).ok_or(LEFT)??;
+        Ok(())
+    }
+
+    /// Adds the offsets to the lane of the group's home.
+    pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests) -> Result<(), Error> {
+        let home = group_home(self.claim.group());
+        let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?[home as usize];
+        let check = self.membership.act(|member| {
+            member.prune_claim(&mut self.claim);
+            member.check_claim(&self.claim)
+        });
+        check.ok_or(LEFT)??;
+        for offset in self.claim.offsets() {
+            lanes.parts_in(lane, GROUPS_TOPIC, home).offsets.push(offset);
+        }
+        Ok(())
+    }
+
+    /// Puts the group, and the member's present id and epoch, into a write.
+    pub fn sign(&self, write: &mut TransactionWrite) -> Result<(), Error> {
+        let checked = self.membership.act(|member| member.check_claim(&self.claim));
+        (write.member, write.member_epoch) = checked.ok_or(LEFT)??;
+        self.claim.group().clone_into(&mut write.group);
+        Ok(())
+    }
+
+    /// Checks the claim for the last time. From now on only [`Self::end`] frees the member.
+    pub fn begin_commit(&mut self) -> Result<(), Error> {
+        self.membership.act(|member| member.begin_commit(&self.claim)).ok_or(LEFT)??;
+        self.is_committing = true;
+        Ok(())
+    }
+
+    pub fn end(&self, end: ClaimEnd) {
+        self.membership.act(|member| member.end_claim(&self.claim, end));
+    }
+}
+
+impl Drop for GroupOffsets {
+    fn drop(&mut self) {
+        if !self.is_committing {
+            self.end(ClaimEnd::Aborted);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The parts of a transaction that are not sent yet, and their lanes.
+
+use super::requests::{Requests, Route};
+use crate::engine::INVALID_DELAY;
+use crate::thread::Job;
+use crate::{Error, Header, Record, partition_of_key};
+use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Records by topic, and jobs.
+#[derive(Debug, Default)]
+pub(super) struct Parts {
+    records: BTreeMap<String, Vec<OwnedRecord>>,
+    /// Memory of the records.
+    bytes: usize,
+    /// Held until the transaction ends, which keeps their leases. Dropping them releases them.
+    jobs: Vec<Job>,
+    /// Number of jobs whose acceptance has been taken for sending.
+    jobs_taken: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct OwnedRecord {
+    partition: Option<u32>,
+    timestamp: i64,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
+/// The parts that lie in one lane.
+#[derive(Debug)]
+pub(super) struct LaneParts {
+    pub route: Route,
+    pub records: BTreeMap<PartitionId, VecDeque<OwnedRecord>>,
+    pub acceptances: Vec<TransactionAcceptance>,
+    pub offsets: Vec<TransactionOffset>,
+}
+
+/// Parts by their lane.
+#[derive(Debug, Default)]
+pub(super) struct Lanes(BTreeMap<LaneId, LaneParts>);
+
+/// Choice of the partition for records without key and partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Keyless {
+    AnyLane,
+    /// In a lane that has other parts, if the topic has a partition there.
+    SameLane,
+}
+
+impl Parts {
+    /// Copies a record. One record is always accepted, whatever `bytes_max` is.
+    pub fn add_record(&mut self, record: &Record<'_>, bytes_max: usize) -> Result<(), Error> {
+        let mut delays = Delays::default();
+        delays.add(record.headers.iter().copied());
+        if delays.has_invalid {
+            return Err(Error::InvalidRecord(INVALID_DELAY));
+        }
+        let (key, value, headers) = (record.key, record.value, record.headers);
+        let bytes = size_of::<OwnedRecord>()
+            + record_bytes_max(&NewRecord { timestamp: 0, key, value, headers });
+        if self.bytes > 0 && self.bytes + bytes > bytes_max {
+            return Err(Error::Full);
+        }
+        self.bytes += bytes;
+        self.records.entry(record.topic.to_owned()).or_default().push(OwnedRecord::new(record));
+        Ok(())
+    }
+
+    pub fn add_job(&mut self, mut job: Job) {
+        job.take_from_runner();
+        self.jobs.push(job);
+    }
+
+    /// Takes the jobs, for the end of the transaction.
+    pub fn take_jobs(&mut self) -> Vec<Job> {
+        self.jobs_taken = 0;
+        std::mem::take(&mut self.jobs)
+    }
+
+    /// Takes the unsent parts, and finds their partitions and lanes.
+    pub async fn take_by_lane(
+        &mut self,
+        requests: &Requests,
+        keyless: Keyless,
+    ) -> Result<Lanes, Error> {
+        let mut lanes = Lanes::default();
+        for job in &self.jobs[self.jobs_taken..] {
+            let ((topic, queue), receipt) = (job.topic_and_queue(), job.receipt());
+            let layout = requests.layout(topic, receipt.partition).await?;
+            let (partition, lane) = layout[receipt.partition as usize];
+            let (queue, lease, offset) = (queue.to_owned(), receipt.lease, receipt.offset);
+            let acceptance = TransactionAcceptance { partition, queue, lease, offset };
+            lanes.parts_in(lane, topic, receipt.partition).acceptances.push(acceptance);
+        }
+        (self.jobs_taken, self.bytes) = (self.jobs.len(), 0);
+        let mut topics = Vec::new();
+        for (topic, records) in std::mem::take(&mut self.records) {
+            let highest = records.iter().filter_map(|record| record.partition).max();
+            let layout = requests.layout(&topic, highest.unwrap_or(0)).await?;
+            // The records with a fixed partition choose the lanes first. Keyless records follow below.
+            for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
+                lanes.parts_in(layout[number as usize].1, &topic, number);
+            }
+            topics.push((topic, layout, records));
+        }
+        for (topic, layout, records) in topics {
+            let free_choice = lanes.choose_partition(&layout, keyless);
+            for record in records {
+                let number = record.fixed_partition(layout.len()).unwrap_or(free_choice);
+                let (partition, lane) = layout[number as usize];
+                let parts = lanes.parts_in(lane, &topic, number);
+                parts.records.entry(partition).or_default().push_back(record);
+            }
+        }
+        Ok(lanes)
+    }
+}
+
+impl OwnedRecord {
+    pub fn new(record: &Record<'_>) -> Self {
+        let own = |header: &Header<'_>| (header.name.to_owned(), header.value.map(Vec::from));
+        let mut headers: Vec<_> = record.headers.iter().map(own).collect();
+        if let Some((name, value)) = record.due.map(|due| due.header()) {
+            headers.push(own(&Header { name, value: Some(value.as_bytes()) }));
+        }
+        let now_ms =
+            || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+        Self {
+            partition: record.partition,
+            timestamp: record.timestamp_ms.unwrap_or_else(now_ms),
+            key: record.key.map(Vec::from),
+            value: record.value.map(Vec::from),
+            headers,
+        }
+    }
+
+    /// The partition that the application or the key has chosen.
+    fn fixed_partition(&self, partitions: usize) -> Option<u32> {
+        self.partition.or_else(|| Some(partition_of_key(self.key.as_ref()?, partitions as u32)))
+    }
+
+    pub fn push_to(&self, batch: &mut BatchBuilder) -> Result<(), PushError> {
+        let headers = self.headers.iter();
+        let headers: Vec<_> =
+            headers.map(|(name, value)| Header { name, value: value.as_deref() }).collect();
+        let (key, value) = (self.key.as_deref(), self.value.as_deref());
+        batch.push(&NewRecord { timestamp: self.timestamp, key, value, headers: &headers })
+    }
+}
+
+impl Lanes {
+    /// The parts of a lane, to which this partition belongs.
+    pub fn parts_in(&mut self, lane: LaneId, topic: &str, partition: u32) -> &mut LaneParts {
+        self.0.entry(lane).or_insert_with(|| LaneParts {
+            route: Route { topic: topic.into(), partition },
+            records: BTreeMap::new(),
+            acceptances: Vec::new(),
+            offsets: Vec::new(),
+        })
+    }
+
+    /// Chooses a partition at random, in a layout that is not empty.
+    fn choose_partition(&self, layout: &[(PartitionId, LaneId)], keyless: Keyless) -> u32 {
+        let first = crate::seed::fresh() as usize % layout.len();
+        let is_suitable =
+            |number: &usize| keyless == Keyless::AnyLane || self.0.contains_key(&layout[*number].1);
+        (first..layout.len()).chain(0..first).find(is_suitable).unwrap_or(first) as u32
+    }
+
+    pub fn into_parts(self) -> Vec<LaneParts> {
+        self.0.into_values().collect()
+    }
+}
+
+impl LaneParts {
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.acceptances.is_empty() && self.offsets.is_empty()
+    }
+}

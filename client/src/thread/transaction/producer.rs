@@ -1,0 +1,349 @@
+//! The holder of a transactional id. Every transaction has its own epoch, which the end of the previous one returns.
+
+use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of};
+use super::{Identity, Transaction};
+use crate::thread::{AsyncClient, Client, Inner};
+use crate::{Error, ErrorCode, Refusal};
+use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::{
+    TRANSACTION_TIMEOUT_MS_MAX, TransactionEnd, TransactionInit, TransactionMessage,
+    is_transactional_id,
+};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// A transactional id, and the timeout of its transactions.
+///
+/// ```
+/// # use corelog::transaction::TransactionalConfig;
+/// let config = TransactionalConfig::new("billing-3").timeout(std::time::Duration::from_secs(10));
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TransactionalConfig {
+    id: String,
+    timeout: Duration,
+}
+
+/// Runs transactions under a transactional id, one after the other.
+///
+/// This loop turns each order into exactly one invoice, through crashes and rebalances:
+///
+/// ```no_run
+/// use corelog::group::{Commits, GroupConfig};
+/// use corelog::transaction::TransactionError;
+/// use corelog::{Builder, Record};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Builder::from_env().connect_async().await?;
+/// let mut producer = client.transactional("billing-3").await?;
+/// let config = GroupConfig { commits: Commits::Manual, ..GroupConfig::new("billing", ["orders"]) };
+/// let mut consumer = client.join(config)?;
+/// loop {
+///     let orders = consumer.recv_batch().await?;
+///     let mut transaction = producer.begin();
+///     for order in orders.records() {
+///         transaction.send(&Record::to("invoices").value(order.value.unwrap_or_default()))?;
+///     }
+///     transaction.commit_offsets(&consumer);
+///     let mut outcome = transaction.commit().await;
+///     while let Err(TransactionError::Unknown(pending)) = outcome {
+///         outcome = pending.resolve().await;
+///     }
+///     match outcome {
+///         Err(TransactionError::Aborted(_)) => consumer.rewind_to_committed(),
+///         outcome => outcome?,
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct TransactionalProducer {
+    coordinator: Coordinator,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// Nothing has been written in this epoch.
+    Ready(Identity),
+    /// A write of this epoch may have arrived, and no commit can.
+    Written(Identity),
+    /// The commit may have been sent.
+    Committing(Arc<Decision>),
+    Fenced,
+}
+
+/// The way to the coordinator of one id.
+#[derive(Clone, Debug)]
+struct Coordinator {
+    inner: Arc<Inner>,
+    config: TransactionalConfig,
+}
+
+/// The commit of one epoch. The producer and a pending commit share it, since the coordinator remembers only the last outcome.
+#[derive(Debug)]
+pub(super) struct Decision {
+    coordinator: Coordinator,
+    identity: Identity,
+    verdict: OnceLock<Verdict>,
+}
+
+/// The final answer to a commit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    /// Has the identity of the next transaction.
+    Committed(Identity),
+    Aborted(Error),
+    Indeterminate(Error),
+}
+
+impl TransactionalConfig {
+    /// An id of 1 to 1,024 bytes. It must stay the same when its process restarts, and differ from that of every other process.
+    #[must_use]
+    pub fn new(id: &str) -> Self {
+        Self { id: id.into(), timeout: Duration::from_secs(60) }
+    }
+
+    /// Sets the time from a transaction's first write until the coordinator aborts it: 1 ms to one hour. Default: 60 s.
+    /// Consumers of its partitions wait for so long if the producer dies without a successor.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        check_id(&self.id)?;
+        if !(1..=TRANSACTION_TIMEOUT_MS_MAX.into()).contains(&self.timeout.as_millis()) {
+            return Err(Error::InvalidArgument("the timeout of a transaction is 1 ms to one hour"));
+        }
+        Ok(())
+    }
+}
+
+/// This id, with the default timeout.
+impl From<&str> for TransactionalConfig {
+    fn from(id: &str) -> Self {
+        Self::new(id)
+    }
+}
+
+pub(super) fn check_id(id: &str) -> Result<(), Error> {
+    let invalid = Error::InvalidArgument("a transactional id has 1 to 1,024 bytes");
+    is_transactional_id(id).then_some(()).ok_or(invalid)
+}
+
+impl Client {
+    /// Blocks for [`AsyncClient::transactional`].
+    ///
+    /// # Errors
+    /// As for [`AsyncClient::transactional`].
+    pub fn transactional(
+        &self,
+        config: impl Into<TransactionalConfig>,
+    ) -> Result<TransactionalProducer, Error> {
+        self.inner.block_on(TransactionalProducer::new(&self.inner, config.into()))
+    }
+}
+
+impl AsyncClient {
+    /// Takes over a transactional id, and fences its earlier producer. Returns when the last transaction of that producer
+    /// has ended in all lanes; an open one is aborted.
+    ///
+    /// # Errors
+    /// - [`Error::InvalidArgument`] if the id or the timeout is out of bounds.
+    /// - A refusal with `UpgradeRequired` before `corelog cluster upgrade`, or with `AccessDenied` without Write on the id.
+    /// - The reason for which the coordinator did not answer within the client's delivery timeout.
+    pub async fn transactional(
+        &self,
+        config: impl Into<TransactionalConfig>,
+    ) -> Result<TransactionalProducer, Error> {
+        TransactionalProducer::new(&self.client.inner, config.into()).await
+    }
+}
+
+impl TransactionalProducer {
+    async fn new(inner: &Arc<Inner>, config: TransactionalConfig) -> Result<Self, Error> {
+        config.check()?;
+        let coordinator = Coordinator { inner: Arc::clone(inner), config };
+        let none = Identity { producer: ProducerId::NONE, epoch: 0 };
+        let identity = coordinator.init(&Requests::new(inner), none).await?;
+        Ok(Self { coordinator, state: State::Ready(identity) })
+    }
+
+    /// The transactional id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.coordinator.config.id
+    }
+
+    /// Begins a transaction. Sends no request.
+    pub fn begin(&mut self) -> Transaction<'_> {
+        Transaction::new(self)
+    }
+
+    pub(super) fn inner(&self) -> &Arc<Inner> {
+        &self.coordinator.inner
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        matches!(self.state, State::Fenced)
+    }
+
+    /// Ends the previous transaction if that is still necessary, and returns the identity for the writes of a new one.
+    pub(super) async fn open(&mut self, requests: &Requests) -> Result<Identity, Error> {
+        let identity = self.settle(requests).await?;
+        self.state = State::Written(identity);
+        Ok(identity)
+    }
+
+    /// Takes the producer to an epoch without writes.
+    async fn settle(&mut self, requests: &Requests) -> Result<Identity, Error> {
+        loop {
+            self.state = match &self.state {
+                State::Ready(identity) => return Ok(*identity),
+                State::Fenced => {
+                    let message = "another producer has taken over the transactional id".into();
+                    let refusal = Refusal { message, ..Refusal::new(ErrorCode::ProducerFenced) };
+                    return Err(Error::Refused(refusal));
+                }
+                State::Written(identity) => self.coordinator.abort(requests, *identity).await?,
+                State::Committing(decision) => {
+                    decision.state_after(&decision.ask(requests, true).await?)
+                }
+            };
+        }
+    }
+
+    /// Aborts the open transaction. If the coordinator does not answer soon, the next transaction asks again.
+    pub(super) async fn abort(&mut self) -> Result<(), Error> {
+        if let State::Committing(decision) = &self.state
+            && let Some(verdict) = decision.verdict.get()
+        {
+            self.state = decision.state_after(verdict);
+        }
+        if let State::Written(identity) = self.state {
+            let requests =
+                Requests::within(self.inner(), ATTEMPT_MAX.min(self.inner().delivery_max));
+            self.state = self.coordinator.abort(&requests, identity).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one abort, and does not wait. The next transaction repeats it, which returns the next epoch.
+    pub(super) fn abort_in_background(&self) {
+        if let State::Written(identity) = self.state {
+            let request = self.coordinator.route().request(self.coordinator.end(identity, false));
+            drop(Requests::new(self.inner()).attempt(request));
+        }
+    }
+
+    /// Notes that the commit may be sent. From now on the producer aborts this epoch only after a verdict.
+    pub(super) fn begin_commit(&mut self, identity: Identity) -> Arc<Decision> {
+        let coordinator = self.coordinator.clone();
+        let decision = Arc::new(Decision { coordinator, identity, verdict: OnceLock::new() });
+        self.state = State::Committing(Arc::clone(&decision));
+        decision
+    }
+}
+
+impl Coordinator {
+    fn route(&self) -> Route {
+        Route::to_coordinator(&self.config.id)
+    }
+
+    fn end(&self, Identity { producer, epoch }: Identity, commit: bool) -> TransactionMessage {
+        TransactionMessage::End(TransactionEnd {
+            id: self.config.id.clone(),
+            producer,
+            epoch,
+            commit,
+        })
+    }
+
+    async fn init(&self, requests: &Requests, current: Identity) -> Result<Identity, Error> {
+        let (id, timeout_ms) = (self.config.id.clone(), self.config.timeout.as_millis() as u32);
+        let Identity { producer, epoch } = current;
+        let init = TransactionMessage::Init(TransactionInit { id, timeout_ms, producer, epoch });
+        requests.change(&self.route(), &init, false).await.map_err(|failure| failure.error)
+    }
+
+    /// Aborts an epoch, and returns the producer's next state.
+    async fn abort(&self, requests: &Requests, identity: Identity) -> Result<State, Error> {
+        let ended = requests.change(&self.route(), &self.end(identity, false), false).await;
+        let mut next = ended.map_err(|failure| failure.error);
+        // The id has expired, or the epoch has ended with a commit whose answer was lost. Unless the id has another producer,
+        // this request returns the next epoch.
+        let code = next.as_ref().err().and_then(code_of);
+        if matches!(
+            code,
+            Some(ErrorCode::UnknownTransactionalId | ErrorCode::InvalidTransactionState)
+        ) {
+            next = self.init(requests, identity).await;
+        }
+        next.map(State::Ready).or_else(|error| match code_of(&error) {
+            Some(ErrorCode::ProducerFenced) => Ok(State::Fenced),
+            _ => Err(error),
+        })
+    }
+}
+
+impl Decision {
+    pub fn inner(&self) -> &Arc<Inner> {
+        &self.coordinator.inner
+    }
+
+    /// Sends the commit, unless its verdict is known. An error leaves the outcome open.
+    pub async fn ask(&self, requests: &Requests, sent_before: bool) -> Result<Verdict, Error> {
+        if let Some(verdict) = self.verdict.get() {
+            return Ok(verdict.clone());
+        }
+        let (route, commit) = (self.coordinator.route(), self.coordinator.end(self.identity, true));
+        let verdict = match requests.change(&route, &commit, sent_before).await {
+            Ok(next) => Verdict::Committed(next),
+            Err(failure) => Verdict::of_failure(failure)?,
+        };
+        Ok(self.verdict.get_or_init(|| verdict).clone())
+    }
+
+    fn state_after(&self, verdict: &Verdict) -> State {
+        match verdict {
+            Verdict::Committed(next) => State::Ready(*next),
+            // The abort returns the next epoch, or shows that the producer is fenced.
+            Verdict::Aborted(_) | Verdict::Indeterminate(_) => State::Written(self.identity),
+        }
+    }
+}
+
+impl Verdict {
+    /// Judges a failed commit, also that of an atomic write. Returns the error if a repetition may still learn the outcome.
+    pub fn of_failure(Failure { error, is_in_doubt }: Failure) -> Result<Self, Error> {
+        match code_of(&error) {
+            _ if !is_in_doubt => Ok(Self::Aborted(error)),
+            Some(ErrorCode::TransactionAborted) => Ok(Self::Aborted(error)),
+            Some(ErrorCode::DuplicateForgotten) => Ok(Self::Indeterminate(error)),
+            // A final error, such as `ProducerFenced`, says nothing about the earlier attempt, and would come again.
+            _ if error.is_definite() && !error.may_retry() => Ok(Self::Indeterminate(error)),
+            _ => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judge(code: ErrorCode, is_in_doubt: bool) -> Result<Verdict, Error> {
+        Verdict::of_failure(Failure { error: Error::Refused(Refusal::new(code)), is_in_doubt })
+    }
+
+    #[test]
+    fn after_a_lost_answer_only_transaction_aborted_proves_an_abort() {
+        assert!(matches!(judge(ErrorCode::TransactionAborted, true), Ok(Verdict::Aborted(_))));
+        for code in [ErrorCode::ProducerFenced, ErrorCode::LeaseEnded, ErrorCode::AccessDenied] {
+            assert!(matches!(judge(code, true), Ok(Verdict::Indeterminate(_))));
+            assert!(matches!(judge(code, false), Ok(Verdict::Aborted(_))));
+        }
+        assert!(judge(ErrorCode::NotLeader, true).is_err());
+        assert!(judge(ErrorCode::OutcomeUnknown, true).is_err());
+    }
+}

@@ -1,0 +1,180 @@
+//! Sends the requests of transactions, and repeats them. A repetition takes effect at most once.
+
+use super::Identity;
+use crate::engine::{AdminReply, AdminRequest};
+use crate::thread::async_admin::WRONG_KIND;
+use crate::thread::{AsyncAdmin, Inner};
+use crate::{Error, ErrorCode};
+use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
+use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    TRANSACTIONS_TOPIC, TransactionMessage, TransactionReply, transaction_home,
+};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+/// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
+pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+/// First and longest pause between two attempts.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// A partition whose leader gets a request.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub topic: String,
+    pub partition: u32,
+}
+
+/// The last error of a request that was given up.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub error: Error,
+    /// Some attempt may have been executed, or may still be.
+    pub is_in_doubt: bool,
+}
+
+/// Sends requests until a common deadline.
+#[derive(Clone, Debug)]
+pub(super) struct Requests {
+    inner: Arc<Inner>,
+    /// None: too far away for the clock.
+    deadline: Option<Instant>,
+}
+
+impl Route {
+    pub fn to_coordinator(id: &str) -> Self {
+        Self { topic: TRANSACTIONS_TOPIC.into(), partition: transaction_home(id) }
+    }
+
+    pub fn request(&self, message: TransactionMessage) -> AdminRequest {
+        let Self { topic, partition } = self.clone();
+        AdminRequest::Transaction { topic, partition, request: Box::new(message) }
+    }
+}
+
+impl Requests {
+    /// Requests that end within the client's delivery timeout.
+    pub fn new(inner: &Arc<Inner>) -> Self {
+        Self::within(inner, inner.delivery_max)
+    }
+
+    pub fn within(inner: &Arc<Inner>, patience: Duration) -> Self {
+        Self { inner: Arc::clone(inner), deadline: Instant::now().checked_add(patience) }
+    }
+
+    pub fn inner(&self) -> &Arc<Inner> {
+        &self.inner
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
+    }
+
+    /// Sends one attempt now. It goes on if its future is dropped.
+    pub fn attempt(
+        &self,
+        request: AdminRequest,
+    ) -> impl Future<Output = Result<AdminReply, Error>> + use<> {
+        AsyncAdmin::new(Arc::clone(&self.inner))
+            .timeout(self.time_left().min(ATTEMPT_MAX))
+            .ask(request)
+    }
+
+    /// Waits before another attempt. Returns false if the deadline or the end of the client allows none.
+    pub async fn pause(&self, attempts: u32) -> bool {
+        let pause = (PAUSE_MIN * (1 << attempts.min(8))).min(PAUSE_MAX);
+        let timer = AsyncAdmin::new(Arc::clone(&self.inner)).timeout(pause);
+        2 * pause < self.time_left() && timer.ask(AdminRequest::Sleep).await.is_ok()
+    }
+
+    /// Repeats a request while its error is temporary or indefinite. `build` is told whether an attempt is in doubt.
+    async fn repeat(
+        &self,
+        mut is_in_doubt: bool,
+        build: impl Fn(bool) -> AdminRequest,
+    ) -> Result<AdminReply, Failure> {
+        let mut attempts = 0;
+        loop {
+            let error = match self.attempt(build(is_in_doubt)).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            is_in_doubt |= !error.is_definite();
+            let may_pass = error.may_retry() || !error.is_definite();
+            let is_forgotten = code_of(&error) == Some(ErrorCode::DuplicateForgotten);
+            if !may_pass || is_forgotten || !self.pause(attempts).await {
+                return Err(Failure { error, is_in_doubt });
+            }
+            attempts += 1;
+        }
+    }
+
+    /// Sends a request that changes a transaction, and returns the identity for further writes.
+    pub async fn change(
+        &self,
+        route: &Route,
+        message: &TransactionMessage,
+        sent_before: bool,
+    ) -> Result<Identity, Failure> {
+        let is_repeated = AtomicBool::new(false);
+        let build = |is_in_doubt| {
+            let mut message = message.clone();
+            if let TransactionMessage::Write(write) = &mut message {
+                write.sent_before = is_in_doubt;
+            }
+            let mut request = route.request(message);
+            if is_repeated.swap(true, Ordering::Relaxed) {
+                request.on_refused();
+            }
+            request
+        };
+        match self.repeat(sent_before, build).await? {
+            // Batches cannot be built with an identity that is out of range.
+            AdminReply::Transaction(TransactionReply::Changed(changed))
+                if changed.producer <= ProducerId::MAX && changed.epoch <= PRODUCER_EPOCH_MAX =>
+            {
+                Ok(Identity { producer: changed.producer, epoch: changed.epoch })
+            }
+            _ => Err(Failure { error: WRONG_KIND, is_in_doubt: true }),
+        }
+    }
+
+    /// Returns id and lane of all partitions of a topic. The list includes this partition.
+    pub async fn layout(
+        &self,
+        topic: &str,
+        partition: u32,
+    ) -> Result<Vec<(PartitionId, LaneId)>, Error> {
+        let build = |_| AdminRequest::Layout { topic: topic.into(), partition };
+        match self.repeat(false, build).await.map_err(|failure| failure.error)? {
+            AdminReply::Layout(layout) if layout.len() > partition as usize => Ok(layout),
+            _ => Err(WRONG_KIND),
+        }
+    }
+}
+
+pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
+    if let Error::Refused(refusal) = error { Some(refusal.code) } else { None }
+}
+
+/// Runs futures concurrently, until all have succeeded or one has failed.
+pub(super) async fn run_all<F: Future<Output = Result<(), Error>>>(
+    futures: Vec<F>,
+) -> Result<(), Error> {
+    let mut running: Vec<_> = futures.into_iter().map(Box::pin).collect();
+    poll_fn(|context| {
+        let mut index = 0;
+        while let Some(future) = running.get_mut(index) {
+            match future.as_mut().poll(context)? {
+                Poll::Ready(()) => drop(running.swap_remove(index)),
+                Poll::Pending => index += 1,
+            }
+        }
+        if running.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    })
+    .await
+}

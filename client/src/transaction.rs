@@ -1,0 +1,37 @@
+//! Transactions: records, offsets of a group and acceptances of jobs that take effect together, or not at all.
+//!
+//! | | start with | reaches | flushes in a row |
+//! | --- | --- | --- | --- |
+//! | [`Transaction`] | [`Client::transactional`](crate::Client::transactional) | any partitions, queues, and one group | 3 |
+//! | [`AtomicWrite`] | [`Client::atomic`](crate::Client::atomic) | partitions and queues in one lane: see [`beside`] | 1 |
+//!
+//! On a busy lane, each of these flushes may wait for one that is in flight.
+//!
+//! Consumers skip aborted records, and wait for open transactions, unless their [`Isolation`](crate::Isolation) says
+//! otherwise. A commit becomes visible in different lanes at different moments, shortly after it has returned.
+
+pub use crate::thread::transaction::{
+    AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalConfig,
+    TransactionalProducer,
+};
+pub use corelog_protocol::ids::ProducerId;
+pub use corelog_protocol::message::{
+    PartitionProducer, TRANSACTIONS_TOPIC, TransactionState, TransactionStatus,
+};
+
+use crate::TopicConfig;
+use corelog_protocol::message::BESIDE_CONFIG;
+
+/// Returns the config that creates a topic in the lanes of another one. Partitions with the same number then share a
+/// lane, so one [`AtomicWrite`] can reach both.
+///
+/// ```no_run
+/// # use corelog::{Builder, TopicSettings, transaction::beside};
+/// # let admin = Builder::from_env().connect()?.admin();
+/// admin.create_topic_with_configs("invoices", TopicSettings::new(4), &[beside("orders")])?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use]
+pub fn beside(topic: &str) -> TopicConfig {
+    TopicConfig { name: BESIDE_CONFIG.into(), value: topic.into() }
+}

@@ -1,0 +1,299 @@
+//! Messages of transactions.
+//!
+//! A transactional id lives in one partition of [`TRANSACTIONS_TOPIC`], its *home*. The leader of that partition is its
+//! *coordinator*, and gets [`TransactionInit`] and [`TransactionEnd`]. A [`TransactionWrite`] goes to the leader of a lane.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Field, Mirror, messages, tables};
+use super::{
+    GROUP_NAME_BYTES_MAX, GROUP_PAGE_MAX, QUEUE_RECORDS_MAX, TABLES_MAX, check, message,
+    read_root_within, sealed,
+};
+use crate::batch::PRODUCER_EPOCH_MAX;
+use crate::checksum::crc32c;
+use crate::frame::FrameKind;
+use crate::generated::transactions as wire;
+use crate::ids::{Epoch, Offset, PartitionId, ProducerId};
+use crate::malformed::MalformedError;
+
+/// The internal topic with the state of all transactional ids. Brokers create it when a client first describes it.
+pub const TRANSACTIONS_TOPIC: &str = "__transactions";
+/// Partitions of [`TRANSACTIONS_TOPIC`]. The low bits of a transactional producer id name one of them.
+pub const TRANSACTION_HOMES: u32 = 16;
+/// Maximum length of a transactional id.
+pub const TRANSACTIONAL_ID_BYTES_MAX: usize = 1_024;
+/// Longest timeout of a transaction: one hour.
+pub const TRANSACTION_TIMEOUT_MS_MAX: u32 = 3_600_000;
+/// Maximum number of batches in one write, and of items in one answer.
+pub const TRANSACTION_PAGE_MAX: usize = 1_024;
+
+/// A config that only the creation of a topic takes, and that is not stored. Its value names another topic. Each new partition
+/// goes into the lane of that topic's partition with the same number, modulo their count, so that one atomic write can reach both.
+pub const BESIDE_CONFIG: &str = "beside";
+
+/// Returns the number of the partition of [`TRANSACTIONS_TOPIC`] that holds a transactional id.
+#[must_use]
+pub fn transaction_home(id: &str) -> u32 {
+    crc32c(id.as_bytes()) % TRANSACTION_HOMES
+}
+
+/// Returns the home of the transactional id to which a coordinator has given this producer id.
+#[must_use]
+pub const fn producer_home(producer: ProducerId) -> u32 {
+    (producer.0 % TRANSACTION_HOMES as u64) as u32
+}
+
+/// Whether a transactional id may have this name.
+#[must_use]
+pub fn is_transactional_id(id: &str) -> bool {
+    (1..=TRANSACTIONAL_ID_BYTES_MAX).contains(&id.len())
+}
+
+fn is_producer(producer: ProducerId, epoch: u16) -> bool {
+    producer <= ProducerId::MAX && epoch <= PRODUCER_EPOCH_MAX
+}
+
+/// The state of the latest transaction of an id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum TransactionState {
+    /// The id's present producer has had no transaction.
+    #[default]
+    Empty,
+    /// The producer is writing.
+    Open,
+    /// The commit is decided, and some lane has not confirmed it.
+    Committing,
+    /// The abort is decided, and some lane has not confirmed it.
+    Aborting,
+    /// All lanes have committed.
+    Committed,
+    /// All lanes have aborted.
+    Aborted,
+}
+
+impl TransactionState {
+    /// All states, ordered by number.
+    pub const ALL: [Self; 6] =
+        [Self::Empty, Self::Open, Self::Committing, Self::Aborting, Self::Committed, Self::Aborted];
+
+    /// Name of the state in reports.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "empty",
+            Self::Open => "open",
+            Self::Committing => "committing",
+            Self::Aborting => "aborting",
+            Self::Committed => "committed",
+            Self::Aborted => "aborted",
+        }
+    }
+}
+
+tables! {
+    /// Request to take over a transactional id. Aborts its open transaction, and fences its earlier producer.
+    TransactionInit, TransactionInitArgs {
+        /// The transactional id.
+        id: String,
+        /// A transaction is aborted this long after its first write: 1 to [`TRANSACTION_TIMEOUT_MS_MAX`].
+        timeout_ms: u32,
+        /// The sender's own producer id, if it has one. The request then fails if another producer has the id by now.
+        producer: ProducerId = ProducerId::NONE,
+        /// The epoch of that producer id.
+        epoch: u16,
+    } where it {
+        is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
+    };
+
+    /// Request to commit or abort the open transaction. A repetition gets the first answer.
+    TransactionEnd, TransactionEndArgs {
+        /// The transactional id.
+        id: String,
+        /// The transaction's producer id.
+        producer: ProducerId = ProducerId::NONE,
+        /// The transaction's epoch.
+        epoch: u16,
+        /// False: abort.
+        commit: bool,
+    } where it {
+        is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
+    };
+
+    /// An operator's request to abort the open transaction of an id, as its timeout would.
+    TransactionAbort, TransactionAbortArgs {
+        /// The transactional id.
+        id: String,
+    } where it {
+        is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
+    };
+
+    /// The answer to a request that changes a transaction. It is sent when the change is committed.
+    TransactionChanged, TransactionChangedArgs {
+        /// The producer id for further writes.
+        producer: ProducerId = ProducerId::NONE,
+        /// The epoch for further writes.
+        epoch: u16,
+        /// After [`TransactionAbort`]: a transaction was open.
+        aborted: bool,
+    };
+
+    /// A transactional batch.
+    TransactionBatch, TransactionBatchArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// The batch, with the producer id and epoch of its write.
+        bytes: Option<Vec<u8>>,
+    };
+
+    /// The acceptance of one job, which takes effect if the transaction commits.
+    TransactionAcceptance, TransactionAcceptanceArgs {
+        /// The job's partition.
+        partition: PartitionId,
+        /// Name of the queue.
+        queue: String,
+        /// The lease id of the reply that delivered the job.
+        lease: u64,
+        /// The job's offset.
+        offset: Offset,
+    } where it {
+        (1..=GROUP_NAME_BYTES_MAX).contains(&it.queue.len()) => "a queue's name has 1 to 249 bytes",
+    };
+
+    /// An offset of a group, which is committed if the transaction commits.
+    TransactionOffset, TransactionOffsetArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Offset of the next record to process.
+        offset: Offset,
+        /// Leader epoch of the last processed record. 0: unknown.
+        leader_epoch: Epoch,
+        /// Records that were deleted before the group read them.
+        lost: u64,
+    };
+
+    /// Request to add parts to a transaction. All must lie in one lane; offsets lie in the lane of their group's home.
+    TransactionWrite, TransactionWriteArgs {
+        /// The transaction's producer id.
+        producer: ProducerId = ProducerId::NONE,
+        /// The transaction's epoch.
+        epoch: u16,
+        /// Not 0: this write is a whole transaction, which the lane commits by itself. Each next one of the producer id has a
+        /// higher number, and a repetition gets the first outcome.
+        atomic_number: u64,
+        /// An earlier copy of this request may have arrived.
+        sent_before: bool,
+        /// At most [`TRANSACTION_PAGE_MAX`].
+        batches: Vec<TransactionBatch>,
+        /// At most [`QUEUE_RECORDS_MAX`].
+        acceptances: Vec<TransactionAcceptance>,
+        /// The group of the offsets. Empty if there are none.
+        group: String,
+        /// The member that owns their partitions. Empty: none, which only a group without members accepts.
+        member: String,
+        /// The member's current epoch.
+        member_epoch: i32,
+        /// At most [`GROUP_PAGE_MAX`].
+        offsets: Vec<TransactionOffset>,
+    } where it {
+        is_producer(it.producer, it.epoch) => "transaction: producer id or epoch out of range",
+        it.batches.len() <= TRANSACTION_PAGE_MAX => "transaction: too many batches",
+        it.acceptances.len() <= QUEUE_RECORDS_MAX as usize => "transaction: too many acceptances",
+        it.offsets.len() <= GROUP_PAGE_MAX => "transaction: too many offsets",
+        it.group.len() <= GROUP_NAME_BYTES_MAX => "a group name has 1 to 249 bytes",
+        it.group.is_empty() == it.offsets.is_empty() => "transaction: offsets need a group",
+        it.batches.len() + it.acceptances.len() + it.offsets.len() > 0 => "transaction: an empty write",
+    };
+
+    /// Request for one page of the transactional ids of a home, ordered by name.
+    TransactionList, TransactionListArgs {
+        /// Number of the home.
+        home: u32,
+        /// The page begins behind this id.
+        after: String,
+        /// Not empty: only this id is listed.
+        id: String,
+        /// Lists only the ids with a transaction that is open, committing or aborting.
+        unfinished_only: bool,
+    } where it {
+        it.home < TRANSACTION_HOMES => "transaction list: no such home",
+        it.after.len().max(it.id.len()) <= TRANSACTIONAL_ID_BYTES_MAX => "a transactional id has 1 to 1,024 bytes",
+    };
+
+    /// A transactional id as its coordinator sees it.
+    TransactionStatus, TransactionStatusArgs {
+        /// The transactional id.
+        id: String,
+        /// Its present producer id.
+        producer: ProducerId = ProducerId::NONE,
+        /// Its present epoch.
+        epoch: u16,
+        /// The state of its latest transaction.
+        state: TransactionState,
+        /// The timeout of its transactions.
+        timeout_ms: u32,
+        /// When the unfinished transaction began, in ms since 1970. 0: there is none.
+        began_ms: i64,
+        /// For each lane in which that transaction is unfinished, the id of the first partition that it wrote there.
+        partitions: Vec<u32>,
+    };
+
+    /// The answer to a [`TransactionList`]. It has only the ids that the client may describe.
+    TransactionListReply, TransactionListReplyArgs {
+        /// Ordered by id.
+        transactions: Vec<TransactionStatus>,
+        /// Further ids follow.
+        more: bool,
+    };
+
+    /// Request for the producers that a partition's leader remembers.
+    TransactionProducers, TransactionProducersArgs {
+        /// The partition.
+        partition: PartitionId,
+        /// Also asks the coordinator to abort the open transaction of this producer, in all lanes.
+        abort: ProducerId = ProducerId::NONE,
+    };
+
+    /// A producer of a partition.
+    PartitionProducer, PartitionProducerArgs {
+        /// The producer id.
+        producer: ProducerId = ProducerId::NONE,
+        /// The epoch of its last batch.
+        epoch: u16,
+        /// The sequence of its last record.
+        last_sequence: u32,
+        /// Append time of its last batch, in ms since 1970.
+        last_append_ms: i64,
+        /// Whether it has records of an unfinished transaction in the partition.
+        is_open: bool,
+        /// The first of those records.
+        first_offset: Offset,
+    };
+
+    /// The answer to a [`TransactionProducers`].
+    TransactionProducersReply, TransactionProducersReplyArgs {
+        /// At most [`TRANSACTION_PAGE_MAX`]. Those with an unfinished transaction come first, the oldest one first.
+        producers: Vec<PartitionProducer>,
+    };
+}
+
+messages! {
+    /// Any request about a transaction.
+    TransactionMessage {
+        Init(TransactionInit, 0),
+        End(TransactionEnd, 0),
+        Abort(TransactionAbort, 0),
+        Write(TransactionWrite, TRANSACTION_PAGE_MAX + QUEUE_RECORDS_MAX as usize + GROUP_PAGE_MAX),
+        List(TransactionList, 0),
+        Producers(TransactionProducers, 0),
+    }
+}
+
+messages! {
+    /// Any answer about a transaction, except an error.
+    TransactionReply {
+        Changed(TransactionChanged, 0),
+        List(TransactionListReply, TRANSACTION_PAGE_MAX),
+        Producers(TransactionProducersReply, TRANSACTION_PAGE_MAX),
+    }
+}
