@@ -37,7 +37,7 @@ impl<'a> BatchView<'a> {
     }
 
     /// Checks the header, and that `bytes` can hold its records. Accepts a compacted batch. Takes a few nanoseconds.
-    #[inline]
+    #[inline(always)]
     pub fn check_header(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::check(bytes, bytes.len())?;
         // The header was checked just now, so its first bytes exist.
