@@ -12,7 +12,6 @@ use corelog_protocol::message::{
 };
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -99,7 +98,11 @@ impl Requests {
     ) -> Result<AdminReply, Failure> {
         let mut attempts = 0;
         loop {
-            let error = match self.attempt(build(is_in_doubt)).await {
+            let mut request = build(is_in_doubt);
+            if attempts > 0 {
+                request.on_refused();
+            }
+            let error = match self.attempt(request).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -120,17 +123,12 @@ impl Requests {
         message: &TransactionMessage,
         sent_before: bool,
     ) -> Result<Identity, Failure> {
-        let is_repeated = AtomicBool::new(false);
         let build = |is_in_doubt| {
             let mut message = message.clone();
             if let TransactionMessage::Write(write) = &mut message {
                 write.sent_before = is_in_doubt;
             }
-            let mut request = route.request(message);
-            if is_repeated.swap(true, Ordering::Relaxed) {
-                request.on_refused();
-            }
-            request
+            route.request(message)
         };
         match self.repeat(sent_before, build).await? {
             // Batches cannot be built with an identity that is out of range.
