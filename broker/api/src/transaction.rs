@@ -18,13 +18,13 @@ const FORMAT: u8 = 1;
 
 #[derive(Debug)]
 pub enum TransactionRequest {
-    /// For the coordinator of a transactional id.
+    /// A change of a transactional id. Its coordinator answers.
     Coordinate(Coordination),
-    /// For the coordinator of one home.
+    /// A list of the transactional ids in one home. The coordinator of that home answers.
     List(TransactionList),
-    /// For the leader of one lane.
+    /// Records, offsets and acceptances within one lane. The leader of that lane answers.
     Write(Write),
-    /// For the leader of a partition.
+    /// A list of the producers of a partition. The leader of that partition answers.
     Producers(TransactionProducers),
 }
 
@@ -85,8 +85,8 @@ pub struct StagedOffsets {
 /// A message between a coordinator and a lane. It may be lost, and its sender repeats it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitMessage {
-    /// From a lane, which has a write to `partition` by `subject`. A refusal repeats `token`. `decided_end` is that of
-    /// the latest decision that the lane has seen from this home.
+    /// A lane asks to join, because `subject` writes to `partition`. A refusal repeats `token`. `decided_end` is the
+    /// journal offset behind the latest decision that the lane has seen from this home.
     Join {
         producer: ProducerEpoch,
         lane: LaneId,
@@ -118,7 +118,7 @@ pub enum CommitMessage {
         outcome: TransactionOutcome,
         decided_end: Offset,
     },
-    /// From a lane, which has committed the end of this transaction.
+    /// A lane confirms that it has committed the end of this transaction.
     Confirm {
         producer: ProducerId,
         lane: LaneId,

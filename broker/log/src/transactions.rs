@@ -53,7 +53,7 @@ pub struct Transactions {
     state_count: usize,
 }
 
-/// What a lane knows about an atomic write.
+/// The outcome of an atomic write, as far as the lane remembers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AtomicHistory {
     New,

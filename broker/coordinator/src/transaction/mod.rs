@@ -75,7 +75,7 @@ pub struct Context<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub committed: u64,
-    /// With those that timed out.
+    /// Includes the transactions that timed out.
     pub aborted: u64,
     pub timed_out: u64,
 }
@@ -96,8 +96,9 @@ pub struct Coordinator {
     ids: BTreeMap<Arc<str>, Id>,
     /// Has the present producer id of each id, and those of its latest decisions.
     by_producer: BTreeMap<ProducerId, Arc<str>>,
-    /// The ids with an open or ending transaction, and all others by their last use.
+    /// The ids with an open or ending transaction.
     unfinished: BTreeSet<Arc<str>>,
+    /// The ids without such a transaction, sorted by their last use.
     idle: BTreeSet<(Wall, Arc<str>)>,
     /// The ids whose ending transaction is complete in memory, and not yet in the journal. No answer waits for that record, and
     /// the id's next change mostly saves it a flush.

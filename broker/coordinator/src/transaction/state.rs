@@ -69,9 +69,9 @@ pub struct LastEnd {
 /// Why a transaction has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// Its producer has asked for it.
+    /// The producer has asked for the commit or the abort.
     Request,
-    /// Its time was over, an operator has aborted it, or its own producer has asked for a new epoch.
+    /// The timeout has passed, an operator has aborted the transaction, or its producer has asked for a new epoch.
     Timeout,
     /// Another producer has taken over the id.
     Successor,

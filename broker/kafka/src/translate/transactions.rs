@@ -79,7 +79,7 @@ pub(super) async fn add_partitions(
         Ok(()) => view_that(broker, |view| find_all(view).is_ok()).await,
         Err(denial) => Err(denial.into()),
     };
-    // As in Kafka, one partition with an error keeps all others out.
+    // As in Kafka, no partition is added if one of them has an error.
     let error = match view.as_ref().map(|view| find_all(view)) {
         Ok(Ok(partitions)) => {
             let action = Action::Add {
