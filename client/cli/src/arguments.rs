@@ -9,9 +9,9 @@ use clap_complete::Shell;
 use corelog::{
     CleanupPolicy, Compression, Durability, Isolation, PARTITIONS_PER_TOPIC_MAX, TopicConfig,
 };
+use corelog_tools::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
 
 use crate::place::Place;
-use crate::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
 
 fn topic_config(text: &str) -> Result<TopicConfig, &'static str> {
     let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;

@@ -15,13 +15,13 @@ use corelog::cluster::{
 };
 use corelog::{Admin, BrokerId, LaneId};
 use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
+use corelog_tools::units::{bytes, count, rate};
 use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::{Column, Output};
-use crate::units::{bytes, count, rate};
 
 /// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list them.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);

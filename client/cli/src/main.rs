@@ -21,7 +21,6 @@ mod status;
 mod top;
 mod topic;
 mod transaction;
-mod units;
 mod why_slow;
 
 use std::process::ExitCode;

@@ -4,11 +4,10 @@ use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::{Offset, Position};
+use corelog_tools::units::span;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-
-use crate::units::span;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::{Builder, Error, Header, ObjectiveState, Record};
+use corelog_tools::units::count;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
@@ -18,7 +19,6 @@ use crate::arguments::{Format, Produce};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
-use crate::units::count;
 use input::{Input, split};
 use json::JsonRecord;
 use results::{Place, SendResults, State};

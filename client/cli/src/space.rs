@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply, TopicId};
+use corelog_tools::units::{bytes, count};
 use serde_json::{Value, json};
 
 use crate::arguments::CleanerAction;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Column, Output};
-use crate::units::{bytes, count};
 
 /// The answers of the brokers, and the failures of those that gave none.
 type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);

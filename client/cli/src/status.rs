@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog::{Admin, Brokers, StatusReply};
+use corelog_tools::units::{bytes, count};
 use serde_json::{Map, Value, json};
 
 use crate::arguments::Status;
@@ -11,7 +12,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
 use crate::space::{print_space, space_json};
 use crate::topic::{brokers_json, brokers_text};
-use crate::units::{bytes, count};
 
 pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(), Failure> {
     let client = context.connect()?;

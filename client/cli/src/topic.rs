@@ -7,6 +7,7 @@ use corelog::{
     BrokerId, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, Position,
     TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSummary,
 };
+use corelog_tools::units::{age, bytes, count};
 use serde_json::{Value, json};
 
 use crate::arguments::{Retention, TopicCommand};
@@ -15,7 +16,6 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
 use crate::space::topic_bytes;
-use crate::units::{age, bytes, count};
 
 /// Time for a leader to report its offsets. An election takes less.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
@@ -66,27 +66,15 @@ fn changes_of(retention: &Retention) -> TopicChanges {
 }
 
 fn new_settings(partitions: u32, retention: &Retention) -> Result<TopicSettings, Failure> {
-    let given = changes_of(retention);
-    let cleanup = Cleanup::default().with(given.cleanup);
-    let defaults = match cleanup.policy {
-        policy if !policy.compacts() && cleanup != Cleanup { policy, ..Cleanup::default() } => {
-            return Err(Failure::new(
-                Exit::Input,
-                "times of compaction are given, but the topic is not compacted",
-            )
-            .fix("add --policy compact or --policy compact,delete"));
-        }
-        CleanupPolicy::Delete | CleanupPolicy::CompactDelete => TopicSettings::new(partitions),
-        CleanupPolicy::Compact => TopicSettings::compacted(partitions),
-        CleanupPolicy::Queue => TopicSettings::queue(partitions),
-    };
-    // In the protocol, unlimited retention is an absent value.
-    Ok(TopicSettings {
-        retention_ms: given.retention_ms.or(defaults.retention_ms).filter(|&ms| ms > 0),
-        retention_bytes: given.retention_bytes.filter(|&bytes| bytes > 0),
-        cleanup,
-        ..defaults
-    })
+    let settings = corelog_tools::topic::new_settings(partitions, changes_of(retention));
+    let policy = settings.cleanup.policy;
+    if !policy.compacts() && settings.cleanup != (Cleanup { policy, ..Cleanup::default() }) {
+        let what = "times of compaction are given, but the topic is not compacted";
+        return Err(
+            Failure::new(Exit::Input, what).fix("add --policy compact or --policy compact,delete")
+        );
+    }
+    Ok(settings)
 }
 
 fn create(

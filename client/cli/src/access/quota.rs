@@ -5,6 +5,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use corelog::Admin;
 use corelog::access::{AccessChangeReply, Principal, Quota, QuotaKind};
+use corelog_tools::units;
 use serde_json::{Value, json};
 
 use super::report_brokers_behind;
@@ -12,7 +13,6 @@ use super::rules::warn_of_missing_users;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
-use crate::units;
 
 #[derive(Subcommand, Debug)]
 pub enum QuotaCommand {

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Subcommand;
 use corelog::access::{AccessChangeReply, Principal};
 use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
+use corelog_tools::units::span;
 use serde_json::{Value, json};
 
 use super::client_file::{ClientFile, FileOptions};
@@ -17,7 +18,6 @@ use super::rules::Entries;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
-use crate::units::span;
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
 

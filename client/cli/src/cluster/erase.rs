@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use corelog::cluster::{ClusterStatusReply, Operation, Standing};
 use corelog::{Admin, BrokerId, LaneId};
+use corelog_tools::units::bytes;
 use serde_json::json;
 
 use super::progress::Meter;
@@ -13,7 +14,6 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
 use crate::topic::confirm;
-use crate::units::bytes;
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -8,6 +8,7 @@ use corelog::cluster::{
     plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
 use corelog::{Admin, BrokerId, LaneId};
+use corelog_tools::units::bytes;
 use serde_json::{Value, json};
 
 use super::progress::Meter;
@@ -16,7 +17,6 @@ use crate::arguments::{OperationOptions, PlanOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
-use crate::units::bytes;
 
 /// Brokers report their disks and loads within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(12);

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, Operation, Standing, bytes_left};
+use corelog_tools::units::bytes;
 
 use super::{brokers_text, listed};
 use crate::output::{Output, Progress};
-use crate::units::bytes;
 
 /// A line that differs from the last one only in its figures is printed this often.
 const FIGURES_EVERY: Duration = Duration::from_secs(2);

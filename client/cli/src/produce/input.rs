@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
+use corelog_tools::units::Text;
+
 use crate::arguments::{Format, Produce};
 use crate::failure::{Exit, Failure};
-use crate::units::Text;
 
 /// Maximum bytes of a line: the hard limit of a frame, so a longer line cannot be a record.
 const LINE_BYTES_MAX: u64 = 16 << 20;

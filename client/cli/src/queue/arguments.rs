@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use corelog::Offset;
 use corelog::queue::{DeadLetters, QueueConfig, QueueSettings, Receipt};
+use corelog_tools::units::{Bytes, span};
 
 use crate::arguments::Produce;
 use crate::place::time_of;
-use crate::units::{Bytes, span};
 
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {

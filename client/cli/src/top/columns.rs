@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use clap::ValueEnum;
+use corelog_tools::figures::{ShardFigures, percent};
+use corelog_tools::units::{bytes, count};
 
-use super::figures::{ShardFigures, percent};
 use super::readings::Snapshot;
 use crate::status::micros;
-use crate::units::{bytes, count};
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Column {

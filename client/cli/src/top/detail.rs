@@ -2,14 +2,14 @@
 
 use corelog::BrokerId;
 use corelog::cluster::LaneStatus;
+use corelog_tools::figures::{CommitTimes, ShardFigures, percent};
+use corelog_tools::units::{bytes, count};
 
 use super::columns::bar;
-use super::figures::{CommitTimes, ShardFigures, percent};
 use super::readings::{Reading, Snapshot};
 use super::terminal::{Line, Style};
 use crate::output::{Column, table_lines};
 use crate::status::micros;
-use crate::units::{bytes, count};
 use crate::why_slow::request_table;
 
 const SLOWEST_SHOWN: usize = 5;

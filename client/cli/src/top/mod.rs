@@ -3,7 +3,6 @@
 
 mod columns;
 mod detail;
-mod figures;
 mod readings;
 mod terminal;
 mod view;
@@ -14,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
+use corelog_tools::units::span;
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -21,7 +21,6 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
-use crate::units::span;
 use columns::Column;
 use readings::Readings;
 use terminal::Terminal;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use corelog::cluster::{ClusterStatusReply, LaneStatus};
 use corelog::{BrokerId, SlowRequest};
+use corelog_tools::figures::ShardFigures;
 
-use super::figures::ShardFigures;
 use crate::context::Context;
 use crate::failure::Failure;
 

@@ -1,13 +1,13 @@
 //! The state that keys change, and the lines of the screen. No I/O.
 
+use corelog_tools::figures::Rates;
+use corelog_tools::units::{count, rate};
 use crossterm::event::KeyCode;
 
 use super::columns::{Column, headings, row};
 use super::detail;
-use super::figures::Rates;
 use super::readings::Snapshot;
 use super::terminal::{Line, Style};
-use crate::units::{count, rate};
 
 pub struct View {
     snapshot: Snapshot,

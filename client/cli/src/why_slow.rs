@@ -1,13 +1,12 @@
 //! `corelog why-slow`: ranks the causes of the slowest produce requests of all brokers.
 
-mod cause;
-
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
 use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
+use corelog_tools::causes::{Advice, Ranked, SHARE_MIN, causes_of, rank, slow_from_us};
+use corelog_tools::units::span;
 use serde_json::{Map, Value, json};
 
 use crate::context::Context;
@@ -15,13 +14,7 @@ use crate::failure::{Exit, Failure, warn};
 use crate::output::{Column, Output, table_lines};
 use crate::space::ask_each;
 use crate::status::micros;
-use crate::units::span;
-use cause::{Advice, Cause, causes_of};
 
-/// Lowest default of `--over`.
-const SLOW_US_MIN: u64 = 2_000;
-/// The text leaves out causes with a smaller share.
-const SHARE_MIN: f64 = 0.05;
 const TEXT_WIDTH: usize = 80;
 
 /// Rank the causes of the slowest produce requests, and name their cures.
@@ -40,21 +33,12 @@ pub struct WhySlow {
     requests: usize,
 }
 
-/// One cause over all slow requests.
-struct Ranked {
-    advice: Advice,
-    /// Share of the time of all slow requests, 0 to 1.
-    share: f64,
-    /// The most that the cause has cost one request, and that request's broker and shard.
-    worst: (u64, BrokerId, u16),
-}
-
 pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<(), Failure> {
     let mut requests = collect(context, output, command.last)?;
     let slowest_us = requests.first().map(|(_, request)| u64::from(request.total_us));
     let over_us = match command.over {
         Some(over) => over.as_micros() as u64,
-        None => (slowest_us.unwrap_or(0) / 4).max(SLOW_US_MIN),
+        None => slow_from_us(slowest_us.unwrap_or(0)),
     };
     requests.retain(|(_, request)| u64::from(request.total_us) >= over_us);
     let ranking = rank(&requests);
@@ -122,26 +106,6 @@ fn collect(
     }
     requests.sort_by_key(|(_, request)| Reverse(request.total_us));
     Ok(requests)
-}
-
-fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<Ranked> {
-    let total_us: f64 = requests.iter().map(|(_, request)| f64::from(request.total_us)).sum();
-    let mut by_cause = BTreeMap::<Cause, Ranked>::new();
-    for (broker, request) in requests {
-        for (cause, us) in causes_of(request) {
-            let worst = (us, *broker, request.shard.0);
-            let ranked = by_cause.entry(cause).or_insert(Ranked {
-                advice: cause.advice(),
-                share: 0.0,
-                worst,
-            });
-            ranked.share += us as f64 / total_us;
-            ranked.worst = ranked.worst.max(worst);
-        }
-    }
-    let mut ranking: Vec<_> = by_cause.into_values().collect();
-    ranking.sort_by(|a, b| b.share.total_cmp(&a.share));
-    ranking
 }
 
 /// One line per request, with its longest stage and its main cause.

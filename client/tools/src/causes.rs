@@ -4,7 +4,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use corelog::{Disturbance, SlowRequest};
+use corelog::{BrokerId, Disturbance, SlowRequest};
+
+/// A request that takes less is never slow.
+const SLOW_US_MIN: u64 = 2_000;
+/// Causes with a smaller share are not worth the operator's attention.
+pub const SHARE_MIN: f64 = 0.05;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
@@ -131,6 +136,41 @@ pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
     let mut times: Vec<_> = times.into_iter().filter(|(_, time)| *time > 0).collect();
     times.sort_by_key(|(_, time)| Reverse(*time));
     times
+}
+
+/// One cause over all slow requests.
+pub struct Ranked {
+    pub advice: Advice,
+    /// Share of the time of all slow requests, 0 to 1.
+    pub share: f64,
+    /// The most that the cause has cost one request, and that request's broker and shard.
+    pub worst: (u64, BrokerId, u16),
+}
+
+/// The duration from which on a request counts as slow: a quarter of the slowest one, and at least 2 ms.
+pub fn slow_from_us(slowest_us: u64) -> u64 {
+    (slowest_us / 4).max(SLOW_US_MIN)
+}
+
+/// The causes of these requests, largest share first.
+pub fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<Ranked> {
+    let total_us: f64 = requests.iter().map(|(_, request)| f64::from(request.total_us)).sum();
+    let mut by_cause = BTreeMap::<Cause, Ranked>::new();
+    for (broker, request) in requests {
+        for (cause, us) in causes_of(request) {
+            let worst = (us, *broker, request.shard.0);
+            let ranked = by_cause.entry(cause).or_insert(Ranked {
+                advice: cause.advice(),
+                share: 0.0,
+                worst,
+            });
+            ranked.share += us as f64 / total_us;
+            ranked.worst = ranked.worst.max(worst);
+        }
+    }
+    let mut ranking: Vec<_> = by_cause.into_values().collect();
+    ranking.sort_by(|a, b| b.share.total_cmp(&a.share));
+    ranking
 }
 
 #[cfg(test)]

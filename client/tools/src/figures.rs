@@ -141,7 +141,7 @@ impl<'a> Counters<'a> {
 }
 
 /// Interpolates within a bucket, as Prometheus does. `buckets`: upper bounds with cumulative counts.
-fn time_of_rank(buckets: &BTreeMap<u64, u64>, rank: f64) -> u64 {
+pub fn time_of_rank(buckets: &BTreeMap<u64, u64>, rank: f64) -> u64 {
     let (mut low, mut below) = (0.0, 0.0);
     for (high, count) in buckets.iter().map(|(high, count)| (*high as f64, *count as f64)) {
         if count >= rank && count > below {

@@ -1,0 +1,8 @@
+//! Code that the command line and the web console share, so that both accept the same input and give the same answers.
+
+#![forbid(unsafe_code)]
+
+pub mod causes;
+pub mod figures;
+pub mod topic;
+pub mod units;
