@@ -43,6 +43,7 @@ pub use corelog_protocol::message::{
     SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSpace,
     TopicSummary,
 };
+pub use corelog_protocol::message::{ClientConnection, ClientListReply};
 pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowRequestsReply};
 pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};

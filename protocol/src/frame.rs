@@ -168,6 +168,10 @@ frame_kinds! {
     GroupListReply = 75,
     /// Request to remove a member from its group.
     GroupRemoveMember = 76,
+    /// Request for the connections of the broker's clients.
+    ClientList = 88,
+    /// The busiest connections, with their principals and names.
+    ClientListReply = 89,
     /// Acknowledges and leases records of a queue.
     QueueFetch = 96,
     /// Refused acknowledgments, and leased records.

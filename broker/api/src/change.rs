@@ -193,6 +193,7 @@ fn describe_admin_change(view: &View, request: &AdminRequest) -> Option<String> 
         | AdminRequest::Health
         | AdminRequest::Status(_)
         | AdminRequest::SlowRequests(_)
+        | AdminRequest::ClientList(_)
         | AdminRequest::SpacePage(_)
         | AdminRequest::Directories(_) => None,
         AdminRequest::TopicCreate(create) => {

@@ -7,9 +7,9 @@ use corelog_controller::View;
 use corelog_controller::nodes::Node;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
-    AccessChangeReply, AccessDescribeReply, ClusterStatusReply, FailedPrecondition,
-    FetchedPartition, GroupReply, HealthReply, OffsetsAnswer, QueueReply, SlowRequestsReply,
-    SpaceReply, StatusReply, TopicInfo, TopicListReply,
+    AccessChangeReply, AccessDescribeReply, ClientListReply, ClusterStatusReply,
+    FailedPrecondition, FetchedPartition, GroupReply, HealthReply, OffsetsAnswer, QueueReply,
+    SlowRequestsReply, SpaceReply, StatusReply, TopicInfo, TopicListReply,
 };
 use corelog_protocol::produce::ProduceAck;
 
@@ -57,6 +57,7 @@ pub enum Reply {
     Health(Box<HealthReply>),
     Status(Box<StatusReply>),
     SlowRequests(SlowRequestsReply),
+    ClientList(ClientListReply),
     Space(Box<SpaceReply>),
     /// In the order of the configuration.
     Directories(Vec<DirectoryReport>),

@@ -8,9 +8,9 @@ use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
-    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, ClusterStatus, DeleteRecords, Fetch,
-    GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, ClientList, ClusterStatus, DeleteRecords,
+    Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status,
+    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
 };
 use corelog_protocol::produce::Produce;
 
@@ -116,6 +116,7 @@ pub enum AdminRequest {
     Health,
     Status(Status),
     SlowRequests(SlowRequests),
+    ClientList(ClientList),
     Space(Space),
     /// One shard's part of `Space`. No client sends this.
     SpacePage(SpacePage),
@@ -197,6 +198,7 @@ impl AdminRequest {
             self,
             Self::Status(_)
                 | Self::SlowRequests(_)
+                | Self::ClientList(_)
                 | Self::Space(_)
                 | Self::SpacePage(_)
                 | Self::Directories(_)

@@ -256,6 +256,7 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
         | AdminRequest::Health
         | AdminRequest::Status(_)
         | AdminRequest::SlowRequests(_)
+        | AdminRequest::ClientList(_)
         | AdminRequest::Space(_)
         | AdminRequest::SpacePage(_) => return Ok(()),
     };

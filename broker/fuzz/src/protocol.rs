@@ -12,17 +12,18 @@ use corelog_protocol::ids::{
 };
 use corelog_protocol::message::{
     AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, AccessSubject,
-    AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DeleteRecords,
-    DeleteRecordsReply, DiskStatus, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition,
-    FetchReply, FetchedPartition, GroupChanged, GroupCommit, GroupDelete, GroupDescribe,
-    GroupDescribeReply, GroupHeartbeat, GroupHeartbeatReply, GroupList, GroupListReply,
-    GroupOffsets, GroupOffsetsReply, GroupRemoveMember, GroupReset, Health, HealthReply, Hello,
-    HelloReply, LaneLoad, LaneStatus, Message, Offsets, OffsetsReply, Operate, OperateReply,
-    Operation, QueueConfigure, QueueDelete, QueueDescribe, QueueDescribeReply, QueueEdit,
-    QueueFetch, QueueFetchReply, QueueWatch, Reauthenticate, ReplicaFiles, ReplicaStatus,
-    SlowRequests, SlowRequestsReply, Space, SpaceReply, Status, StatusReply, TopicAlter,
-    TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
-    TopicDescribeReply, TopicList, TopicListReply, TopicSettings,
+    AuthChallenge, AuthResponse, BrokerStatus, ClientList, ClientListReply, ClusterStatus,
+    ClusterStatusReply, DeleteRecords, DeleteRecordsReply, DiskStatus, Encoder, ErrorReply,
+    FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition, GroupChanged,
+    GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
+    GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply,
+    GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply, LaneLoad, LaneStatus,
+    Message, Offsets, OffsetsReply, Operate, OperateReply, Operation, QueueConfigure, QueueDelete,
+    QueueDescribe, QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueWatch,
+    Reauthenticate, ReplicaFiles, ReplicaStatus, SlowRequests, SlowRequestsReply, Space,
+    SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
+    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply,
+    TopicSettings,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -119,6 +120,8 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply, control),
         Some(FrameKind::DeleteRecords) => decode!(DeleteRecords, control),
         Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply, control),
+        Some(FrameKind::ClientList) => decode!(ClientList, control),
+        Some(FrameKind::ClientListReply) => decode!(ClientListReply, control),
         Some(FrameKind::SlowRequests) => decode!(SlowRequests, control),
         Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply, control),
         Some(FrameKind::AccessChange) => decode!(AccessChange, control),

@@ -227,6 +227,11 @@ impl Exchange {
         !self.broker.mailbox().calls.is_empty()
     }
 
+    /// The `client.id` in the header of the request.
+    pub fn client_id(&self) -> &str {
+        self.broker.client_id()
+    }
+
     /// Stores the result of a call for the next poll.
     pub fn on_result(
         &mut self,

@@ -74,6 +74,7 @@ pub enum Command {
     Status(Status),
     Top(crate::top::Top),
     WhySlow(crate::why_slow::WhySlow),
+    Clients(crate::clients::Clients),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]

@@ -6,6 +6,7 @@
 mod access;
 mod arguments;
 mod audit;
+mod clients;
 mod cluster;
 mod consume;
 mod context;
@@ -82,6 +83,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Transaction { command } => transaction::run(&context, &mut output, command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
         Command::Top(command) => top::run(&context, &mut output, &command)?,
+        Command::Clients(command) => clients::run(&context, &mut output, &command)?,
         Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,

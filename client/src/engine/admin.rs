@@ -296,6 +296,7 @@ impl Context {
                 let Some(partition) = id_of(*partition) else { return false };
                 DeleteRecords { partition, before: *before, timeout_ms }.encode(correlation, out);
             }
+            AdminRequest::ClientList(request) => request.encode(correlation, out),
             AdminRequest::SlowRequests(request) => request.encode(correlation, out),
             AdminRequest::Space(space) => space.encode(correlation, out),
             AdminRequest::Status { prefix } => {

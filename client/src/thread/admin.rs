@@ -91,6 +91,7 @@ impl Admin {
         pause_cleaner(is_paused: bool) -> SpaceReply;
         status(prefix: &str) -> StatusReply;
         slow_requests(within: Duration) -> SlowRequestsReply;
+        list_clients(filter: &str) -> crate::ClientListReply;
         cluster() -> ClusterStatusReply;
         health() -> HealthReply;
         check(operation: &Operation) -> ();

@@ -10,6 +10,7 @@ use crate::{
     ConfigChange, Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicConfig,
     TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
+use corelog_protocol::message::{CLIENT_LABEL_BYTES_MAX, ClientList, ClientListReply};
 use corelog_protocol::message::{SlowRequests, SlowRequestsReply, Space};
 use std::sync::Arc;
 use std::time::Duration;
@@ -282,6 +283,21 @@ impl AsyncAdmin {
         let within_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
         match self.ask(AdminRequest::SlowRequests(SlowRequests { within_ms })).await? {
             AdminReply::SlowRequests(reply) => Ok(reply),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Returns the 500 busiest client connections of the broker that answers, of those whose address, principal, name or
+    /// software contains `filter`.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for a filter of more than 128 bytes. Otherwise as [`Self::status`].
+    pub async fn list_clients(&self, filter: &str) -> Result<ClientListReply, Error> {
+        if filter.len() > CLIENT_LABEL_BYTES_MAX {
+            return Err(Error::InvalidArgument("the filter has more than 128 bytes"));
+        }
+        match self.ask(AdminRequest::ClientList(ClientList { filter: filter.into() })).await? {
+            AdminReply::ClientList(reply) => Ok(reply),
             _ => Err(WRONG_KIND),
         }
     }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod causes;
+pub mod clients;
 pub mod figures;
 pub mod topic;
 pub mod units;

@@ -342,3 +342,444 @@ impl ::core::fmt::Debug for StatusReply<'_> {
       ds.finish()
   }
 }
+pub enum ClientListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct ClientList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ClientList<'a> {
+  type Inner = ClientList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ClientList<'a> {
+  pub const VT_FILTER: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ClientList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ClientListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ClientList<'bldr>> {
+    let mut builder = ClientListBuilder::new(_fbb);
+    if let Some(x) = args.filter { builder.add_filter(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn filter(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientList::VT_FILTER, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ClientList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("filter", Self::VT_FILTER, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ClientListArgs<'a> {
+    pub filter: Option<::flatbuffers::WIPOffset<&'a str>>,
+}
+impl<'a> Default for ClientListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ClientListArgs {
+      filter: None,
+    }
+  }
+}
+
+pub struct ClientListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_filter(&mut self, filter: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientList::VT_FILTER, filter);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ClientListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ClientList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ClientList");
+      ds.field("filter", &self.filter());
+      ds.finish()
+  }
+}
+pub enum ClientConnectionOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct ClientConnection<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ClientConnection<'a> {
+  type Inner = ClientConnection<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ClientConnection<'a> {
+  pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
+  pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 8;
+  pub const VT_IS_KAFKA: ::flatbuffers::VOffsetT = 10;
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 12;
+  pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 14;
+  pub const VT_AGE_MS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 18;
+  pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 20;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ClientConnection { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ClientConnectionArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ClientConnection<'bldr>> {
+    let mut builder = ClientConnectionBuilder::new(_fbb);
+    builder.add_bytes_out(args.bytes_out);
+    builder.add_bytes_in(args.bytes_in);
+    builder.add_age_ms(args.age_ms);
+    if let Some(x) = args.software { builder.add_software(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    if let Some(x) = args.principal { builder.add_principal(x); }
+    if let Some(x) = args.address { builder.add_address(x); }
+    builder.add_shard(args.shard);
+    builder.add_is_kafka(args.is_kafka);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn shard(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(ClientConnection::VT_SHARD, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn address(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_ADDRESS, None)}
+  }
+  #[inline]
+  pub fn principal(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_PRINCIPAL, None)}
+  }
+  #[inline]
+  pub fn is_kafka(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ClientConnection::VT_IS_KAFKA, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_NAME, None)}
+  }
+  #[inline]
+  pub fn software(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_SOFTWARE, None)}
+  }
+  #[inline]
+  pub fn age_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ClientConnection::VT_AGE_MS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_in(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_IN, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_out(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_OUT, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ClientConnection<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+     .visit_field::<bool>("is_kafka", Self::VT_IS_KAFKA, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
+     .visit_field::<u64>("age_ms", Self::VT_AGE_MS, false)?
+     .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
+     .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ClientConnectionArgs<'a> {
+    pub shard: u16,
+    pub address: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub is_kafka: bool,
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub software: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub age_ms: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+impl<'a> Default for ClientConnectionArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ClientConnectionArgs {
+      shard: 0,
+      address: None,
+      principal: None,
+      is_kafka: false,
+      name: None,
+      software: None,
+      age_ms: 0,
+      bytes_in: 0,
+      bytes_out: 0,
+    }
+  }
+}
+
+pub struct ClientConnectionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientConnectionBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_shard(&mut self, shard: u16) {
+    self.fbb_.push_slot::<u16>(ClientConnection::VT_SHARD, shard, 0);
+  }
+  #[inline]
+  pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_ADDRESS, address);
+  }
+  #[inline]
+  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_PRINCIPAL, principal);
+  }
+  #[inline]
+  pub fn add_is_kafka(&mut self, is_kafka: bool) {
+    self.fbb_.push_slot::<bool>(ClientConnection::VT_IS_KAFKA, is_kafka, false);
+  }
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_software(&mut self, software: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_SOFTWARE, software);
+  }
+  #[inline]
+  pub fn add_age_ms(&mut self, age_ms: u64) {
+    self.fbb_.push_slot::<u64>(ClientConnection::VT_AGE_MS, age_ms, 0);
+  }
+  #[inline]
+  pub fn add_bytes_in(&mut self, bytes_in: u64) {
+    self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_IN, bytes_in, 0);
+  }
+  #[inline]
+  pub fn add_bytes_out(&mut self, bytes_out: u64) {
+    self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_OUT, bytes_out, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientConnectionBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ClientConnectionBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientConnection<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ClientConnection<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ClientConnection");
+      ds.field("shard", &self.shard());
+      ds.field("address", &self.address());
+      ds.field("principal", &self.principal());
+      ds.field("is_kafka", &self.is_kafka());
+      ds.field("name", &self.name());
+      ds.field("software", &self.software());
+      ds.field("age_ms", &self.age_ms());
+      ds.field("bytes_in", &self.bytes_in());
+      ds.field("bytes_out", &self.bytes_out());
+      ds.finish()
+  }
+}
+pub enum ClientListReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct ClientListReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ClientListReply<'a> {
+  type Inner = ClientListReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ClientListReply<'a> {
+  pub const VT_TOTAL: ::flatbuffers::VOffsetT = 4;
+  pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ClientListReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ClientListReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ClientListReply<'bldr>> {
+    let mut builder = ClientListReplyBuilder::new(_fbb);
+    if let Some(x) = args.connections { builder.add_connections(x); }
+    builder.add_total(args.total);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn total(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ClientListReply::VT_TOTAL, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn connections(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>(ClientListReply::VT_CONNECTIONS, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ClientListReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("total", Self::VT_TOTAL, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>("connections", Self::VT_CONNECTIONS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ClientListReplyArgs<'a> {
+    pub total: u32,
+    pub connections: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>>>,
+}
+impl<'a> Default for ClientListReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ClientListReplyArgs {
+      total: 0,
+      connections: None,
+    }
+  }
+}
+
+pub struct ClientListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientListReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_total(&mut self, total: u32) {
+    self.fbb_.push_slot::<u32>(ClientListReply::VT_TOTAL, total, 0);
+  }
+  #[inline]
+  pub fn add_connections(&mut self, connections: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ClientConnection<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_CONNECTIONS, connections);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ClientListReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientListReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ClientListReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ClientListReply");
+      ds.field("total", &self.total());
+      ds.field("connections", &self.connections());
+      ds.finish()
+  }
+}

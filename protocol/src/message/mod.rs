@@ -11,6 +11,7 @@
 mod access;
 mod brokers;
 mod cleanup;
+mod clients;
 mod cluster;
 mod configs;
 mod data;
@@ -38,6 +39,7 @@ pub use brokers::{
     BROKERS_MAX, BrokerPlace, Brokers, RACK_BYTES_MAX, REPLICA_PLACES_MAX, ReplicaPlace,
 };
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
+pub use clients::*;
 pub use cluster::{
     BrokerStatus, COPY_BYTES_PER_SECOND_MIN, ClusterStatus, ClusterStatusReply, DISKS_MAX,
     DiskStatus, LANE_REPLICAS_MAX, LANES_MAX, LaneLoad, LaneStatus, ReplicaFiles, ReplicaStatus,

@@ -480,6 +480,25 @@ pub fn health_reply() -> HealthReply {
     HealthReply { broker: BrokerId(2), findings: vec![finding], peers: vec![peer] }
 }
 
+pub fn client_list() -> ClientList {
+    ClientList { filter: "shop".into() }
+}
+
+pub fn client_list_reply() -> ClientListReply {
+    let connection = ClientConnection {
+        shard: ShardId(2),
+        address: "10.0.0.7:50312".into(),
+        principal: "User:shop".into(),
+        is_kafka: true,
+        name: "checkout".into(),
+        software: "corelog 0.2.0".into(),
+        age_ms: 61_000,
+        bytes_in: 4_096,
+        bytes_out: 512,
+    };
+    ClientListReply { total: 3, connections: vec![connection, ClientConnection::default()] }
+}
+
 pub fn slow_requests() -> SlowRequests {
     SlowRequests { within_ms: 300_000 }
 }
@@ -581,6 +600,8 @@ macro_rules! for_each_message {
         $call!(HealthReply: health_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
+        $call!(ClientList: client_list);
+        $call!(ClientListReply: client_list_reply);
         $call!(SlowRequests: slow_requests);
         $call!(SlowRequestsReply: slow_requests_reply);
         $call!(AccessChange: access_change, quota_change);

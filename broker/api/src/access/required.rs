@@ -242,9 +242,9 @@ impl Check<'_> {
             AdminRequest::GroupAlter { group, edits, .. } => group_alteration(rights, group, edits),
             AdminRequest::Relay(request) => return self.request(&request.to_request()),
             AdminRequest::Operate(_) => rights.require_cluster(AlterConfigs),
-            AdminRequest::ClusterStatus(_) | AdminRequest::Status(_) => {
-                rights.require_cluster(Describe)
-            }
+            AdminRequest::ClusterStatus(_)
+            | AdminRequest::Status(_)
+            | AdminRequest::ClientList(_) => rights.require_cluster(Describe),
             AdminRequest::Health | AdminRequest::SlowRequests(_) => report(rights),
             AdminRequest::Space(space) => space_report(rights, space.pause_cleaner),
             AdminRequest::SpacePage(page) => space_report(rights, page.pause_cleaner),

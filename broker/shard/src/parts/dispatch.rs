@@ -195,6 +195,7 @@ impl Parts {
                 }
                 AdminRequest::Status(_)
                 | AdminRequest::SlowRequests(_)
+                | AdminRequest::ClientList(_)
                 | AdminRequest::Space(_)
                 | AdminRequest::SpacePage(_)
                 | AdminRequest::Directories(_) => Route::Split,
@@ -327,6 +328,9 @@ impl Parts {
             AdminRequest::Health => self.health.latest(cx.now.monotonic),
             AdminRequest::Status(status) => {
                 Ok(Reply::Status(Box::new(self.counters().status(cx, &status.prefix))))
+            }
+            AdminRequest::ClientList(query) => {
+                Ok(Reply::ClientList(self.connections.list_clients(cx, &query.filter)))
             }
             AdminRequest::SlowRequests(query) => {
                 Ok(Reply::SlowRequests(self.recorder.slowest(cx, &query)))

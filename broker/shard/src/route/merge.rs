@@ -154,6 +154,7 @@ fn add_report(sum: &mut Result<Reply, Refusal>, part: Result<Reply, Refusal>) {
             sum.requests.sort_by_key(|request| Reverse(request.total_us));
             sum.requests.truncate(SLOW_REQUESTS_MAX);
         }
+        (Ok(Reply::ClientList(sum)), Ok(Reply::ClientList(part))) => sum.add(part),
         (Ok(Reply::Space(sum)), Ok(Reply::Space(part))) => add_space(sum, *part),
         (Ok(Reply::Directories(sum)), Ok(Reply::Directories(part))) => {
             for (sum, part) in sum.iter_mut().zip(part) {

@@ -93,7 +93,12 @@ impl Connections {
         };
         // A few connections above the limit stay until their hello, whose answer tells the client the reason.
         let spare = spare_connections(cx);
-        self.open(cx, Session::new(conn, peer, transport), reserved + spare, is_stopping);
+        self.open(
+            cx,
+            Session::new(conn, peer, transport, cx.now.monotonic),
+            reserved + spare,
+            is_stopping,
+        );
     }
 
     /// Accepts the new connection of a Kafka client, or closes it at once.
@@ -372,6 +377,7 @@ impl Connections {
             session.is_dirty = false;
             let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
             if bytes > 0 {
+                session.usage.bytes_out += bytes as u64;
                 cx.counters.bytes_out += bytes as u64;
                 cx.counters.sends += 1;
                 self.watch(conn);

@@ -15,7 +15,7 @@ use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 use super::connections::Connections;
 use crate::Cx;
 use crate::step::config::ShardConfig;
-use crate::wire::session::{Greeting, Phase, Role, Session, Wait};
+use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
@@ -76,6 +76,8 @@ impl Connections {
         }
         let Some(session) = self.sessions.answerable(conn) else { return };
         session.greeting = Greeting { version, replaces: hello.replaces };
+        session.usage.name = label(&hello.client_name);
+        session.usage.software = label(&hello.client_software);
         match cx.config.security {
             Some(_) => self.log_in_with_hello(cx, conn, ticket, hello),
             None => self.complete_hello(cx, conn, ticket, Vec::new()),

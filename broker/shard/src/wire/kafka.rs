@@ -56,14 +56,6 @@ pub struct KafkaSession {
     is_runnable: bool,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
-    /// When the broker accepted the connection.
-    opened_at: Monotonic,
-}
-
-impl KafkaSession {
-    pub fn new(opened_at: Monotonic) -> Self {
-        Self { opened_at, ..Self::default() }
-    }
 }
 
 /// The exchanges that need a poll: now, or at a certain time.
@@ -299,12 +291,13 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
-    let Session { conn, peer, kafka: Some(kafka), incoming, phase, login, grants, .. } = session
+    let Session { conn, peer, kafka: Some(kafka), incoming, phase, login, grants, usage, .. } =
+        session
     else {
         unreachable!("the connection is a Kafka client's")
     };
     let random = Random::new(cx.random.next_u64());
-    let opened_at = kafka.opened_at;
+    let opened_at = usage.opened_at;
     let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
     let mut read = if !kafka.produces.is_arriving() {
         let new_exchange = |request: &[u8]| {
@@ -334,7 +327,10 @@ fn read_next(
                 login.count_early_request();
             }
             cx.counters.kafka_requests += 1;
-            if kafka.exchange.is_some() {
+            if let Some(exchange) = &kafka.exchange {
+                if usage.name.is_empty() {
+                    usage.name = super::session::label(exchange.client_id());
+                }
                 exchanges.make_runnable(*conn, kafka);
             }
         }

@@ -20,10 +20,12 @@
 //! | `quotas/` | limits on the load of each principal |
 //! | `change_log` | a log line for each administrative change |
 //! | `audit` | the events of sessions for the audit log |
+//! | `client_list` | the connections of clients, for the operator |
 //! | `links/` | connections to other brokers |
 
 mod audit;
 mod change_log;
+mod client_list;
 mod connections;
 mod hello;
 mod kafka;

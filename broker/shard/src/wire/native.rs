@@ -11,12 +11,12 @@ use corelog_base::io::memory::Piece;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    AccessChange, AccessDescribe, AuthResponse, ClusterStatus, DeleteRecords, DeleteRecordsReply,
-    ErrorReply, Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello, Message, Offsets,
-    OffsetsReply, Operate, OperateReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, QueueReply,
-    QueueRequest, Reauthenticate, SlowRequests, Space, Status, TopicAlter, TopicAlterReply,
-    TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply, TopicDescribe,
-    TopicDescribeReply, TopicList,
+    AccessChange, AccessDescribe, AuthResponse, ClientList, ClusterStatus, DeleteRecords,
+    DeleteRecordsReply, ErrorReply, Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello,
+    Message, Offsets, OffsetsReply, Operate, OperateReply, PROTOCOL_VERSION_MAX,
+    PROTOCOL_VERSION_MIN, QueueReply, QueueRequest, Reauthenticate, SlowRequests, Space, Status,
+    TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
+    TopicDescribe, TopicDescribeReply, TopicList,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -231,6 +231,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         FrameKind::ClusterStatus => Admin::ClusterStatus(ClusterStatus::decode(control)?).into(),
         FrameKind::Health => Health::decode(control).map(|_| Admin::Health)?.into(),
         FrameKind::Status => Admin::Status(Status::decode(control)?).into(),
+        FrameKind::ClientList => Admin::ClientList(ClientList::decode(control)?).into(),
         FrameKind::SlowRequests => Admin::SlowRequests(SlowRequests::decode(control)?).into(),
         FrameKind::Space => Admin::Space(Space::decode(control)?).into(),
         FrameKind::AccessChange => Admin::AccessChange(AccessChange::decode(control)?).into(),
@@ -252,6 +253,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         | FrameKind::SpaceReply
         | FrameKind::StatusReply
         | FrameKind::SlowRequestsReply
+        | FrameKind::ClientListReply
         | FrameKind::ClusterStatusReply
         | FrameKind::OperateReply
         | FrameKind::AccessChangeReply
@@ -370,6 +372,7 @@ impl Connections {
             Reply::LiveView(_) => unreachable!("no native frame asks for it"),
             Reply::Health(reply) => send!(*reply),
             Reply::Status(reply) => send!(*reply),
+            Reply::ClientList(reply) => send!(reply),
             Reply::SlowRequests(reply) => send!(reply),
             Reply::Space(reply) => send!(*reply),
             Reply::Directories(_) => unreachable!("no native frame asks for directories"),

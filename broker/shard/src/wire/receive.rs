@@ -185,6 +185,7 @@ impl Connections {
         let session = self.sessions.get_mut(conn)?;
         self.last_receiver = Some(conn);
         cx.counters.bytes_in += u64::from(piece.len);
+        session.usage.bytes_in += u64::from(piece.len);
         let now = cx.now.monotonic;
         let incoming = &mut session.incoming;
         if incoming.held_bytes() == 0 && incoming.skip == 0 {

@@ -8,12 +8,12 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
-    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClusterStatus,
-    ClusterStatusReply, ConfigChange, DeleteRecordsReply, FailedPrecondition, GROUPS_TOPIC,
-    GroupReply, GroupRequest, HealthReply, OperateReply, Operation, QueueReply, QueueRequest,
-    SlowRequests, SlowRequestsReply, Space, SpaceReply, StatusReply, TopicAlterReply, TopicChanges,
-    TopicConfig, TopicCreateReply, TopicDeleteReply, TopicInfo, TopicListReply, TopicSettings,
-    TopicSummary,
+    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClientList,
+    ClientListReply, ClusterStatus, ClusterStatusReply, ConfigChange, DeleteRecordsReply,
+    FailedPrecondition, GROUPS_TOPIC, GroupReply, GroupRequest, HealthReply, OperateReply,
+    Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space, SpaceReply,
+    StatusReply, TopicAlterReply, TopicChanges, TopicConfig, TopicCreateReply, TopicDeleteReply,
+    TopicInfo, TopicListReply, TopicSettings, TopicSummary,
 };
 use corelog_protocol::message::{TransactionMessage, TransactionReply};
 use std::time::Duration;
@@ -44,6 +44,8 @@ pub enum AdminRequest {
     Status { prefix: String },
     /// The slowest produce requests of the answering broker.
     SlowRequests(SlowRequests),
+    /// The connections of the answering broker's clients.
+    ClientList(ClientList),
     /// Status of the cluster's brokers, and of a page of its lanes.
     Cluster(ClusterStatus),
     /// Health of the cluster.
@@ -97,6 +99,8 @@ pub enum AdminReply {
     Status(StatusReply),
     /// The slowest produce requests of one broker.
     SlowRequests(SlowRequestsReply),
+    /// The connections of one broker's clients.
+    ClientList(ClientListReply),
     /// Status of the cluster, as known to the broker that answers.
     Cluster(ClusterStatusReply),
     /// Health of the cluster, as the broker that answers sees it.
@@ -251,6 +255,9 @@ pub(super) fn read_answer(
             AdminReply::RecordsDeleted(
                 DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
             )
+        }
+        (AdminRequest::ClientList(_), FrameKind::ClientListReply) => {
+            AdminReply::ClientList(ClientListReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::SlowRequests(_), FrameKind::SlowRequestsReply) => {
             AdminReply::SlowRequests(SlowRequestsReply::decode(control).map_err(|_| MALFORMED)?)

@@ -139,7 +139,8 @@ impl Connections {
         };
         link.state = LinkState::Handshake { conn };
         let (broker, shard) = place;
-        let mut session = Session::new(conn, peer_of(link.address), Transport::Plain);
+        let mut session =
+            Session::new(conn, peer_of(link.address), Transport::Plain, cx.now.monotonic);
         session.role = Role::Dialed { broker, shard };
         self.sessions.insert(session);
         self.send_hello(cx, conn);

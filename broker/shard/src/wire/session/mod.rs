@@ -10,6 +10,7 @@ pub mod table;
 use corelog_api::{Grants, RequestClass};
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::message::CLIENT_LABEL_BYTES_MAX;
 use incoming::Incoming;
 use outgoing::Outgoing;
 
@@ -114,6 +115,7 @@ pub struct Session {
     pub bad_frames: BadFrames,
     pub open_requests: OpenRequests,
     pub timeouts: Timeouts,
+    pub usage: Usage,
     /// Whether the session is in the list of those with frames to send at the end of the step.
     pub is_dirty: bool,
 }
@@ -166,8 +168,24 @@ pub struct Timeouts {
     pub is_watched: bool,
 }
 
+/// The facts about a connection that the operator's list of clients shows.
+#[derive(Debug, Default)]
+pub struct Usage {
+    pub opened_at: Monotonic,
+    /// The client's own words, cut by [`label`].
+    pub name: Box<str>,
+    pub software: Box<str>,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
+/// Cuts a text of a client to the length that a session keeps.
+pub fn label(text: &str) -> Box<str> {
+    text[..text.floor_char_boundary(CLIENT_LABEL_BYTES_MAX)].into()
+}
+
 impl Session {
-    pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
+    pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport, now: Monotonic) -> Self {
         Self {
             conn,
             peer,
@@ -188,6 +206,7 @@ impl Session {
             bad_frames: BadFrames::default(),
             open_requests: OpenRequests::default(),
             timeouts: Timeouts::default(),
+            usage: Usage { opened_at: now, ..Usage::default() },
             is_dirty: false,
         }
     }
@@ -195,9 +214,9 @@ impl Session {
     /// The session of a Kafka client, which sends no hello.
     pub fn for_kafka(conn: Conn, peer: RemoteAddr, transport: Transport, now: Monotonic) -> Self {
         Self {
-            kafka: Some(Box::new(KafkaSession::new(now))),
+            kafka: Some(Box::default()),
             phase: Phase::Open,
-            ..Self::new(conn, peer, transport)
+            ..Self::new(conn, peer, transport, now)
         }
     }
 

@@ -133,6 +133,7 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
             let alter = TopicAlter { name, changes, configs: Vec::new(), timeout_ms: 0 };
             sample!(alter, &[(Alter, Topic, topic), (AlterConfigs, Topic, topic)])
         }
+        FrameKind::ClientList => sample!(ClientList::default(), &[on_cluster(Describe)]),
         FrameKind::Status => sample!(Status::default(), &[on_cluster(Describe)]),
         FrameKind::ClusterStatus => sample!(ClusterStatus::default(), &[on_cluster(Describe)]),
         FrameKind::Operate => sample!(drain(), &[on_cluster(AlterConfigs)]),
