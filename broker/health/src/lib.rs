@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod activity;
 mod broker_rules;
 mod cluster_rules;
 mod condition;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use corelog_base::io::time::{Now, Wall};
 use corelog_controller::view::View;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
-use corelog_protocol::message::{DirectorySpace, GroupSummary};
+use corelog_protocol::message::{DirectorySpace, GroupSummary, SlowRequest};
 use corelog_replica::Traffic;
 
+use super::activity::ShardTotals;
 use super::report::{Fault, Membership};
 
 /// Extent of an observation.
@@ -33,14 +34,15 @@ pub struct Observation {
     /// Traffic since the previous observation, of the partitions that had any.
     pub traffic: Vec<(PartitionId, Traffic)>,
     pub totals: Totals,
+    /// The slowest produce request of the last two seconds.
+    pub slowest: Option<SlowRequest>,
     pub inventory: Option<Inventory>,
 }
 
 /// Counts since the start of the shard.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Totals {
-    pub busy_us: u64,
-    pub sampled_us: u64,
+    pub work: ShardTotals,
     pub connections_refused: u64,
     pub repairs: u64,
 }

@@ -6,6 +6,8 @@ use corelog_protocol::ids::ProducerId;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_replica::Traffic;
 
+use crate::activity::Activity;
+
 const FORMAT: u8 = 1;
 
 /// Longer reports are dropped.
@@ -34,6 +36,7 @@ pub struct BrokerReport {
     pub topic_rates: Vec<(TopicId, Traffic)>,
     /// Topics with queues whose first partition the sender leads.
     pub queue_topics: Vec<TopicId>,
+    pub activity: Activity,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -201,6 +204,7 @@ impl BrokerReport {
         self.busy_percent.truncate(usize::from(SHARDS_MAX));
         self.topic_rates.truncate(TOPICS_MAX);
         self.queue_topics.truncate(TOPICS_MAX);
+        self.activity.truncate();
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -217,9 +221,15 @@ impl BrokerReport {
             && report.disks.len() <= DISKS_MAX
             && report.busy_percent.len() <= usize::from(SHARDS_MAX)
             && report.topic_rates.len() <= TOPICS_MAX
-            && report.queue_topics.len() <= TOPICS_MAX;
+            && report.queue_topics.len() <= TOPICS_MAX
+            && report.activity.is_bounded();
         is_bounded.then_some(report).ok_or(DecodeError)
     }
+}
+
+/// The report of release 0.2.0 ends before this field.
+fn read_activity(reader: &mut Reader<'_>) -> Result<Activity, DecodeError> {
+    if reader.is_at_end() { Ok(Activity::default()) } else { reader.get() }
 }
 
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
@@ -235,7 +245,8 @@ fields!(BrokerReport {
     busy_percent,
     rates,
     topic_rates,
-    queue_topics
+    queue_topics,
+    activity(read_activity, Writer::put)
 });
 fields!(Disk { path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
 values! {

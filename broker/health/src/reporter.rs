@@ -9,6 +9,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId, TopicId};
 use corelog_protocol::message::DirectorySpace;
 use corelog_replica::Traffic;
 
+use super::activity::{Activity, Backlogs};
 use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
 use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
 
@@ -31,6 +32,8 @@ pub struct Reporter {
     disks: Vec<Disk>,
     /// The topics with queues whose first partition this broker leads. A report has only the first ones.
     pub queue_topics: Vec<TopicId>,
+    /// Only a client can find these, so the admin port supplies them.
+    pub backlogs: Backlogs,
     /// Time and totals of the previous report.
     previous: (Monotonic, Vec<Totals>),
     view_version: u64,
@@ -51,7 +54,7 @@ impl Reporter {
         if let Some(all) = shards.iter_mut().map(|it| it.inventory.take()).collect() {
             self.on_inventories(facts, all);
         }
-        let totals = shards.iter().map(|it| it.totals).collect();
+        let totals = shards.iter().map(|it| it.totals.clone()).collect();
         let (then, before) = std::mem::replace(&mut self.previous, (now, totals));
         let mut report = BrokerReport {
             wall_ms: facts.now.wall.0 as u64,
@@ -59,13 +62,19 @@ impl Reporter {
             disks: self.disks.clone(),
             queue_topics: self.queue_topics.iter().copied().take(TOPICS_MAX).collect(),
             faults: self.follower_faults(now, shards.iter().flat_map(|it| &it.followers)),
+            activity: Activity {
+                version: env!("CARGO_PKG_VERSION").into(),
+                backlogs: self.backlogs.clone(),
+                ..Activity::default()
+            },
             ..BrokerReport::default()
         };
         self.followers = shards.iter().flat_map(|it| &it.followers).copied().collect();
         self.count_traffic(facts, &shards, now - then, &mut report);
         for (at, shard) in shards.into_iter().enumerate() {
-            let (is, was) = (shard.totals, before.get(at).copied().unwrap_or_default());
-            let busy = (is.busy_us - was.busy_us) * 100 / (is.sampled_us - was.sampled_us).max(1);
+            let (is, was) = (shard.totals, before.get(at).cloned().unwrap_or_default());
+            let busy = (is.work.busy_us - was.work.busy_us) * 100
+                / (is.work.sampled_us - was.work.sampled_us).max(1);
             report.busy_percent.push(busy.min(100) as u8);
             if is.connections_refused > was.connections_refused {
                 self.recent.insert(Fault::RecentlyRefusedConnections, now + RECENT);
@@ -73,9 +82,12 @@ impl Reporter {
             if is.repairs > was.repairs {
                 self.recent.insert(Fault::RecentlyRepaired, now + RECENT);
             }
+            report.activity.shards.push(is.work);
+            report.activity.slowest.extend(shard.slowest);
             report.served.extend(shard.served);
             report.faults.extend(shard.faults);
         }
+        report.activity.slowest.sort_by_key(|request| Reverse(request.total_us));
         self.recent.retain(|_, until| now < *until);
         report.faults.extend(self.recent.keys().cloned());
         report.faults.extend(self.inventories.iter().flat_map(|it| &it.consumer_faults).cloned());

@@ -1,5 +1,6 @@
 //! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
 
+use crate::activity::{Activity, Backlog, ShardTotals};
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -232,6 +233,9 @@ fn extreme_or_damaged_reports_cause_no_panic() {
     }];
     report.faults =
         vec![Fault::FollowerBehind { lane: LaneId(99), broker: BrokerId(99), entries: max }; 2];
+    report.activity.shards = vec![ShardTotals { produce_buckets: vec![max], ..Default::default() }];
+    report.activity.slowest = vec![Default::default()];
+    report.activity.backlogs.groups = vec![("\n".into(), Backlog { records: max, seconds: max })];
     assert_eq!(BrokerReport::decode(&report.encode()).as_ref(), Ok(&*report));
     corelog_testkit::assert_rejects_damage(&report.encode(), BrokerReport::decode);
     assert_eq!(rig.after(6), "replica_behind clock_off");
@@ -302,4 +306,18 @@ fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
     );
     rig.reports[1].faults = vec![Fault::AuditDropped { dropped: 7, unstored: 0 }];
     assert_eq!(rig.after(1), "audit_dropped");
+}
+
+#[test]
+fn report_of_the_previous_release_decodes_without_activity() {
+    let report = BrokerReport { wall_ms: 7, busy_percent: vec![3], ..BrokerReport::default() };
+    let mut activity = corelog_base::codec::Writer::new(1, 0);
+    let header_bytes = activity.written_bytes();
+    activity.put(&Activity::default());
+    let encoded = report.encode();
+    let end = encoded.len() - (activity.written_bytes() - header_bytes);
+
+    let mut older = corelog_base::codec::Writer::new(1, 0);
+    older.items(&encoded[header_bytes..end]);
+    assert_eq!(BrokerReport::decode(&older.finish()), Ok(report));
 }

@@ -51,8 +51,8 @@ pub enum SlowOutcome {
 }
 
 impl SlowOutcome {
-    pub(super) const ALL: [Self; 4] =
-        [Self::Acknowledged, Self::Failed, Self::Refused, Self::Unread];
+    /// All outcomes, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Acknowledged, Self::Failed, Self::Refused, Self::Unread];
 }
 
 tables! {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    Cleanup, CleanupChanges, CleanupPolicy, Operation, QueueSettings, TopicChanges,
+    Cleanup, CleanupChanges, CleanupPolicy, Operation, QueueSettings, SlowOutcome, SlowRequest,
+    TopicChanges,
 };
 
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
@@ -55,6 +56,7 @@ values! {
     TransactionOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
         Ok(if reader.get()? { Self::Commit } else { Self::Abort })
     };
+    SlowOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
@@ -92,3 +94,15 @@ pub fn read_optional<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, Dec
 pub fn read_offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
     reader.get_if(|offset: &Offset| offset.0 <= OFFSET_MAX)
 }
+
+fields!(SlowRequest {
+    age_ms,
+    shard,
+    topic,
+    partition,
+    bytes,
+    outcome,
+    total_us,
+    stages_us,
+    coincided_us
+});

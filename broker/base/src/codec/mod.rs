@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use bytes::Bytes;
 use corelog_protocol::ids::{
-    BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, TopicId,
+    BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, Position, ShardId, TopicId,
 };
 pub use foreign::{OFFSET_MAX, read_offset, read_optional, write_optional};
 
@@ -180,6 +180,10 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<T>, DecodeError> {
         (0..self.u32()?).map(|_| element(self)).collect()
     }
+    /// Whether all bytes were read. A body of an older release ends before the fields that were added since.
+    pub fn is_at_end(&self) -> bool {
+        self.rest.is_empty()
+    }
     /// Returns an error if bytes are left.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError) }
@@ -309,6 +313,7 @@ values! {
     Lsn: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
     Offset: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
     PartitionId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
+    ShardId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
     TopicId: |writer, id| writer.put(&id.0), |reader| reader.get().map(Self);
 }
 

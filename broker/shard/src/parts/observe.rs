@@ -7,9 +7,11 @@ use std::sync::Arc;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
+use corelog_health::activity::ShardTotals;
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Inventory, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
 use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::SlowRequests;
 
 use super::Parts;
 use crate::data::transactions;
@@ -17,6 +19,8 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
 
+/// Covers two observations, since another broker may miss a report.
+const SLOWEST_OF_LATE: SlowRequests = SlowRequests { within_ms: 2_000 };
 /// A follower answers several heartbeats in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
@@ -33,11 +37,18 @@ impl Shard {
             cluster: parts.cluster_facts(cx),
             traffic: parts.partitions.take_traffic(),
             totals: Totals {
-                busy_us: core.busy.0 / 1_000,
-                sampled_us: core.elapsed.0 / 1_000,
+                work: ShardTotals {
+                    busy_us: core.busy.0 / 1_000,
+                    sampled_us: core.elapsed.0 / 1_000,
+                    records_in: cx.counters.records_in,
+                    bytes_in: cx.counters.batch_bytes_in,
+                    bytes_out: cx.counters.fetch_bytes_out,
+                    produce_buckets: parts.recorder.produce_buckets(),
+                },
                 connections_refused: cx.counters.connections_refused,
                 repairs: cx.counters.repairs,
             },
+            slowest: parts.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
             ..Observation::default()
         };
         let mut partitions = Vec::new();

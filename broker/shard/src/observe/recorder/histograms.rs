@@ -4,11 +4,8 @@
 use std::sync::LazyLock;
 
 use corelog_base::io::time::Nanos;
+use corelog_health::activity::{BOUNDS, FIRST_BOUND_US};
 use corelog_protocol::produce::StageTimes;
-
-/// Upper bound of the first bucket. Each further bound is twice the one before, up to 4.2 s.
-const FIRST_BOUND_US: u64 = 8;
-const BOUNDS: usize = 20;
 
 /// Counter names, in the order of [`StageHistograms::each_counter`].
 static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -41,6 +38,10 @@ impl StageHistograms {
             histogram.record(ns.into());
         }
         self.total.record(total.0);
+    }
+
+    pub fn total_buckets(&self) -> Vec<u64> {
+        self.total.buckets.into()
     }
 
     /// Visits `stage_flush_le_8` and the like. Each bucket includes those below it, as in Prometheus.

@@ -55,6 +55,11 @@ impl Recorder {
         self.core.total
     }
 
+    /// Acknowledged requests since the start, by their time in the broker.
+    pub fn produce_buckets(&self) -> Vec<u64> {
+        self.histograms.total_buckets()
+    }
+
     /// Notes the background work that a step leaves in flight.
     pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes) {
         if !cx.config.records_requests {

@@ -1,0 +1,76 @@
+//! The part of a report that no finding depends on. Every broker builds the console's history of the cluster from it.
+
+use corelog_base::codec::fields;
+use corelog_base::limits::SHARDS_MAX;
+use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::{SLOW_REQUESTS_MAX, SlowRequest};
+
+/// Maximum number of groups in a report, and of queues.
+pub const BACKLOGS_MAX: usize = 100;
+/// Upper bound of the first bucket of produce times. Each further bound is twice the one before.
+pub const FIRST_BOUND_US: u64 = 8;
+/// Number of bounds: the last one is 4.2 s. One more bucket has no upper bound.
+pub const BOUNDS: usize = 20;
+
+/// Empty in the report of release 0.2.0.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Activity {
+    /// Version of the broker's program.
+    pub version: Box<str>,
+    /// In the order of the shards.
+    pub shards: Vec<ShardTotals>,
+    /// Each shard's slowest produce request of the last two seconds, slowest first.
+    pub slowest: Vec<SlowRequest>,
+    pub backlogs: Backlogs,
+}
+
+/// Counts since the start of a shard. A reader subtracts two of them, so a report that it misses loses nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ShardTotals {
+    pub busy_us: u64,
+    /// The time of which `busy_us` is a part.
+    pub sampled_us: u64,
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    /// Acknowledged produce requests by their time in the broker. See [`BOUNDS`].
+    pub produce_buckets: Vec<u64>,
+}
+
+/// The groups that a broker coordinates, and the queues whose first partition it leads. Those furthest behind come first.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Backlogs {
+    pub groups: Vec<(Box<str>, Backlog)>,
+    /// By topic and name of the queue.
+    pub queues: Vec<((TopicId, Box<str>), Backlog)>,
+}
+
+/// The lag of a group, or the due jobs of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Backlog {
+    pub records: u64,
+    /// Time for which the oldest of these records has waited.
+    pub seconds: u64,
+}
+
+impl Activity {
+    pub(crate) fn truncate(&mut self) {
+        self.shards.truncate(usize::from(SHARDS_MAX));
+        self.slowest.truncate(SLOW_REQUESTS_MAX);
+        self.backlogs.groups.truncate(BACKLOGS_MAX);
+        self.backlogs.queues.truncate(BACKLOGS_MAX);
+    }
+
+    pub(crate) fn is_bounded(&self) -> bool {
+        self.shards.len() <= usize::from(SHARDS_MAX)
+            && self.shards.iter().all(|shard| shard.produce_buckets.len() <= BOUNDS + 1)
+            && self.slowest.len() <= SLOW_REQUESTS_MAX
+            && self.backlogs.groups.len() <= BACKLOGS_MAX
+            && self.backlogs.queues.len() <= BACKLOGS_MAX
+    }
+}
+
+fields!(Activity { version, shards, slowest, backlogs });
+fields!(ShardTotals { busy_us, sampled_us, records_in, bytes_in, bytes_out, produce_buckets });
+fields!(Backlogs { groups, queues });
+fields!(Backlog { records, seconds });
