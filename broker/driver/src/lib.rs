@@ -79,6 +79,7 @@ pub use identity::cluster_of;
 pub use inspect::{ExportedRecord, Inspection, export};
 pub use name_resolution::find_own_number;
 pub use open_files::SHORTAGE_PAUSE;
+pub use periodic_thread::PeriodicThread;
 pub use recover::Recovery;
 pub use security::open_keyring;
 pub use signal::{StopRequest, StopSignal};

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::lock;
 use super::server::spawn;
 
 /// Time for which a request waits for the load that it has started.
@@ -31,10 +32,18 @@ enum Load {
 }
 
 impl<T: Send + Sync + 'static> Cached<T> {
+    /// Makes the next request load the value again, because it has changed.
+    pub fn expire(&self) {
+        let mut slot = lock(&self.0.0);
+        if slot.load != Load::Running {
+            slot.load = Load::Due;
+        }
+    }
+
     /// Returns the result of the latest complete load. `None`: there is none, or it has failed.
     pub fn get(&self, load: impl FnOnce() -> Option<T> + Send + 'static) -> Option<Arc<T>> {
         let (slot, loaded) = &*self.0;
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = lock(slot);
         let begun = Instant::now();
         match slot.load {
             Load::Due => {}
@@ -47,7 +56,7 @@ impl<T: Send + Sync + 'static> Cached<T> {
             let cost = if value.is_some() { begun.elapsed() } else { Duration::ZERO };
             let load =
                 Load::NotBefore(Instant::now() + (cost * KEEP_FACTOR).clamp(KEEP_MIN, KEEP_MAX));
-            *shared.0.lock().unwrap_or_else(PoisonError::into_inner) = Slot { value, load };
+            *lock(&shared.0) = Slot { value, load };
             shared.1.notify_all();
         });
         slot.load = if thread.is_ok() { Load::Running } else { Load::Due };

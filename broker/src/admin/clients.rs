@@ -1,6 +1,6 @@
 //! Ordinary clients, through which the admin port reads records, offsets and sizes of the whole cluster.
 //!
-//! A client lives for one request, so an unwatched broker has none. Their number is bounded, so slow requests cannot
+//! Most clients live for one request. Their number is bounded, so slow requests cannot
 //! use up the broker's memory, or the threads that probes need.
 //!
 //! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the clients
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog::{Admin, Builder, Client, Login};
+use corelog::{Admin, Builder, Client, Compression, Login};
 use corelog_api::Subject;
 use corelog_driver::keys::{KeyHolder, Keyring};
 
@@ -20,13 +20,14 @@ use crate::own_client;
 
 /// Time limit for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
-const CLIENTS_MAX: usize = 8;
+const CLIENTS_MAX: usize = 16;
 
 pub struct Clients {
     own_address: SocketAddr,
     keyring: Option<Arc<Keyring>>,
     /// Each open client holds a clone.
     permits: Arc<()>,
+    count_max: usize,
 }
 
 pub struct OpenClient {
@@ -37,19 +38,41 @@ pub struct OpenClient {
 
 impl Clients {
     pub fn new(own_address: SocketAddr, keyring: Option<Arc<Keyring>>) -> Self {
-        Self { own_address, keyring, permits: Arc::default() }
+        Self { own_address, keyring, permits: Arc::default(), count_max: CLIENTS_MAX }
+    }
+
+    /// Returns a source of clients that do not count against this one's limit.
+    pub fn with_own_limit(&self, count_max: usize) -> Self {
+        Self { count_max, ..Self::new(self.own_address, self.keyring.clone()) }
+    }
+
+    /// The address at which a program on this host reaches this broker.
+    pub fn own_address(&self) -> SocketAddr {
+        own_client::dialable(self.own_address)
     }
 
     /// Starts a client at this broker, with the rights of the viewer.
     pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient, HttpError> {
+        self.start(self.own_address, self.builder_for(viewer)?)
+    }
+
+    /// Like [`Self::open_for`], with a time limit for the records that it sends.
+    pub fn open_for_action(
+        &self,
+        viewer: &Viewer,
+        patience: Duration,
+    ) -> Result<OpenClient, HttpError> {
+        // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
+        let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
+        self.start(self.own_address, builder.delivery_timeout(patience))
+    }
+
+    fn builder_for(&self, viewer: &Viewer) -> Result<Builder, HttpError> {
         let builder = self.builder(KeyHolder::AdminPort, viewer.login.clone())?;
-        self.start(
-            self.own_address,
-            match viewer.subject {
-                Subject::User { address, .. } => builder.on_behalf_of(address),
-                _ => builder,
-            },
-        )
+        Ok(match viewer.subject {
+            Subject::User { address, .. } => builder.on_behalf_of(address),
+            _ => builder,
+        })
     }
 
     /// Starts a client at this broker, with all rights. Its results must be filtered before a viewer gets them.
@@ -74,7 +97,7 @@ impl Clients {
 
     fn start(&self, address: SocketAddr, builder: Builder) -> Result<OpenClient, HttpError> {
         let permit = Arc::clone(&self.permits);
-        if Arc::strong_count(&permit) > 1 + CLIENTS_MAX {
+        if Arc::strong_count(&permit) > 1 + self.count_max {
             return Err(HttpError::Busy);
         }
         let address = own_client::dialable(address);

@@ -1,34 +1,72 @@
 //! Exports the groups that this broker coordinates, and the queues whose first partition it leads. Those that are
 //! furthest behind come first, and the rest is counted.
 
+use std::sync::Arc;
+
 use corelog::group::RankedGroup;
 use corelog_driver::monitor::Results;
 use corelog_protocol::message::GROUPS_TOPIC;
 
-use super::Site;
-use super::consumers::{self, LIST_TIME_MAX, QueueList};
 use super::exposition::Exposition;
+use super::groups::{LIST_TIME_MAX, worst_topics};
 use super::http::HttpError;
+use super::queues::{QueueList, topic_names};
+use super::{Site, lock};
 
-/// Asks the cluster, and returns the metrics as text.
-pub fn load(site: &Site) -> Result<String, HttpError> {
-    let count_max = site.settings.series_max as usize;
-    let results = site.monitor.results()?;
-    let homes = homes_with_groups(&results);
-    let topics = consumers::topic_names(&results, &results.reporter.queue_topics);
-    drop(results);
-    let mut page = Exposition::default();
-    if homes.is_empty() && topics.is_empty() {
-        return Ok(page.text);
+/// This broker's groups and queues. The metrics and the history of the console both need them.
+#[derive(Default)]
+pub struct OwnConsumers {
+    pub groups: Vec<RankedGroup>,
+    pub queues: QueueList,
+}
+
+impl OwnConsumers {
+    /// `None`: the cluster has not answered.
+    pub fn cached(site: &Arc<Site>) -> Option<Arc<Self>> {
+        let shared = Arc::clone(site);
+        site.own_consumers.get(move || Self::load(&shared).ok())
     }
-    let session = site.clients.open_as_broker()?;
-    let admin = &session.admin;
-    // A home that does not answer has lost its leader, and the next leader exports its groups.
-    let groups: Vec<_> =
-        homes.into_iter().flat_map(|home| admin.list_groups_of_home(home)).flatten().collect();
-    write_groups(&mut page, &admin.rank_groups(&groups, LIST_TIME_MAX)?, count_max);
-    write_queues(&mut page, &QueueList::load(admin, &topics), count_max);
-    Ok(page.text)
+
+    fn load(site: &Site) -> Result<Self, HttpError> {
+        let results = site.monitor.results()?;
+        let homes = homes_with_groups(&results);
+        let topics = topic_names(&results, &results.reporter.queue_topics);
+        drop(results);
+        // The client stays for the next load, since each login is a line of the audit log. It is replaced after a
+        // failure, whose reason may be a certificate from before a rotation of the key.
+        let kept = lock(&site.consumers_client).take();
+        if homes.is_empty() && topics.is_empty() {
+            return Ok(Self::default());
+        }
+        let session = kept.map_or_else(|| site.clients.open_as_broker(), Ok)?;
+        let admin = &session.admin;
+        // A home that does not answer has lost its leader, and the next leader exports its groups.
+        let by_home: Vec<_> =
+            homes.into_iter().map(|home| admin.list_groups_of_home(home)).collect();
+        let has_all_homes = by_home.iter().all(Result::is_ok);
+        let groups: Vec<_> = by_home.into_iter().flatten().flatten().collect();
+        let own = Self {
+            groups: admin.rank_groups(&groups, LIST_TIME_MAX)?,
+            queues: QueueList::load(admin, &topics),
+        };
+        if has_all_homes
+            && own.queues.unknown_topics.is_empty()
+            && own.groups.iter().all(|group| group.topics.is_some())
+        {
+            *lock(&site.consumers_client) = Some(session);
+        }
+        Ok(own)
+    }
+
+    pub fn write(&self, page: &mut Exposition, count_max: usize) {
+        if !self.groups.is_empty()
+            || !self.queues.queues.is_empty()
+            || !self.queues.unknown_topics.is_empty()
+        {
+            write_groups(page, &self.groups, count_max);
+            write_queues(page, &self.queues, count_max);
+        }
+    }
 }
 
 /// The partitions of the topic `__groups` that this broker leads. None if it coordinates no group.
@@ -50,7 +88,7 @@ fn write_groups(page: &mut Exposition, all: &[RankedGroup], count_max: usize) {
     for ranked in all.iter().take(count_max) {
         let group = &ranked.group;
         page.sample(&[("group", &group.name)], group.members);
-        for (topic, lag) in consumers::worst_topics(ranked) {
+        for (topic, lag) in worst_topics(ranked) {
             lags.push((&group.name, topic, lag));
         }
     }

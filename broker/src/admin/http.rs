@@ -50,6 +50,23 @@ pub enum HttpError {
     /// The text names the principal and the missing right.
     #[error("{0}")]
     Denied(String),
+    /// A field of an action's form is wrong. The text names it.
+    #[error("{0}")]
+    Input(String),
+    #[error("this console changes nothing, because `admin.read_only` is set")]
+    ReadOnly,
+    #[error(
+        "this broker has no contact with a quorum, so it cannot know this, and can change nothing"
+    )]
+    NoQuorum,
+    #[error(
+        "this broker has no history of that moment: it keeps the last hour, and only since its start"
+    )]
+    NotInHistory,
+    #[error(
+        "the search or tail has ended, because it was idle or too many are open: start it again"
+    )]
+    ScanEnded,
     #[error("too many requests at once: try again")]
     Busy,
     #[error("the cluster has not answered yet")]
@@ -225,18 +242,26 @@ impl From<HttpError> for Response {
         use corelog::Error::{Refused, UnknownPartition, UnknownTopic};
         use corelog::ErrorCode;
         let status = match error {
-            HttpError::Malformed | HttpError::Parameter(_) | HttpError::TlsRequired => 400,
+            HttpError::Malformed
+            | HttpError::Parameter(_)
+            | HttpError::Input(_)
+            | HttpError::TlsRequired => 400,
             HttpError::LoginRequired | HttpError::LoginFailed => 401,
-            HttpError::UnknownHost | HttpError::Forged(_) | HttpError::Denied(_) => 403,
-            HttpError::NotFound | HttpError::Cluster(UnknownTopic(_) | UnknownPartition { .. }) => {
-                404
-            }
+            HttpError::UnknownHost
+            | HttpError::Forged(_)
+            | HttpError::ReadOnly
+            | HttpError::Denied(_) => 403,
+            HttpError::NotInHistory
+            | HttpError::NotFound
+            | HttpError::Cluster(UnknownTopic(_) | UnknownPartition { .. }) => 404,
             HttpError::Method => {
                 return Self::text(405, &error.to_string()).with_header("Allow", "GET, HEAD");
             }
             HttpError::Cluster(Refused(ref refusal)) if refusal.code == ErrorCode::AccessDenied => {
                 403
             }
+            HttpError::ScanEnded => 410,
+            HttpError::Cluster(ref error) if error.is_definite() && !error.may_retry() => 409,
             HttpError::BodyTooLarge => 413,
             HttpError::LoginPaused => 429,
             _ => 503,

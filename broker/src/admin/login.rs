@@ -4,12 +4,12 @@
 //! request is checked against the current metadata, so a revocation ends a session at once.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{Instant, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use corelog::access::{Mechanism, Principal};
-use corelog::{Login, SecretString};
+use corelog::{ExposeSecret, Login, SecretString};
 use corelog_api::Subject;
 use corelog_api::address::{FailedLogins, Slowdown};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
@@ -20,10 +20,12 @@ use corelog_driver::keys::{Keyring, random_bytes};
 use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
 use serde::Deserialize;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 
-use super::http::{HttpError, Request, Response};
+use super::http::{HttpError, Method, Request, Response};
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
+use super::{lock, unix_ms};
 
 /// Rate of logins for an address that has failed often.
 /// An early attempt is refused, since a delay would hold one of the port's few threads.
@@ -91,7 +93,7 @@ impl Logins {
     pub fn log_out(&self, request: &Request, view: &View) -> Result<Response, HttpError> {
         let key = cookie_key(request).ok_or(HttpError::LoginRequired)?;
         let session = self.session(key, view).ok_or(HttpError::LoginRequired)?;
-        let is_https = check_action(request, &session)
+        let is_https = check_action(request, Some(&session.token))
             .inspect_err(|error| self.audit_forgery(request, Some(&session.principal), error))?;
         lock(&self.sessions).remove(key);
         let actor = actor(request.peer, Some(&session.principal), PASSWORD);
@@ -129,12 +131,16 @@ impl Logins {
         Ok(Viewer { subject, view, login: Some(login), token: session.map(|it| it.token.clone()) })
     }
 
-    /// Audits a request for which its sender lacks a right. Only a path that exists can be denied.
+    /// Audits a request that is forged, or for which its sender lacks a right. Only a path that exists can be denied.
     pub fn audit_denial(&self, request: &Request, viewer: &Viewer, reason: &str) {
         let mechanism =
             if matches!(viewer.login, Some(Login::Token(_))) { BEARER } else { PASSWORD };
         let actor = actor(request.peer, viewer.principal(), mechanism);
-        let operation = format!("GET {}", request.path);
+        let operation = format!(
+            "{} {}",
+            if request.method == Method::Post { "POST" } else { "GET" },
+            request.path
+        );
         self.audit.record(AuditEvent::new(actor, &operation, AuditResult::Denied, reason));
     }
 
@@ -227,10 +233,12 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
     Actor { port: "admin", address, principal, mechanism }
 }
 
-/// Like [`check_origin`], for a POST within a session, which must also have the session's token.
-fn check_action(request: &Request, session: &Session) -> Result<bool, HttpError> {
+/// Like [`check_origin`]. A POST with the cookie of a session must also have that session's token.
+pub fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool, HttpError> {
     let is_https = check_origin(request)?;
-    match request.header("x-corelog-token").is_some_and(|token| session.has_token(token)) {
+    // Compares hashes, so that the time says nothing about the token.
+    let given = request.header("x-corelog-token").map(Sha256::digest);
+    match token.is_none_or(|token| given == Some(Sha256::digest(token.expose_secret()))) {
         true => Ok(is_https),
         false => Err(HttpError::Forged("`X-Corelog-Token` is missing or wrong")),
     }
@@ -294,9 +302,5 @@ fn random_text() -> String {
 }
 
 fn wall_now() -> Wall {
-    Wall(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    Wall(unix_ms() as i64)
 }

@@ -10,10 +10,11 @@ use corelog_driver::monitor::{Results, shard_status};
 use corelog_health::Condition;
 use corelog_health::report::{BrokerReport, Disk};
 
+use super::consumer_metrics::OwnConsumers;
 use super::exposition::Exposition;
 use super::http::HttpError;
 use super::usage_metrics::Usage;
-use super::{Site, consumer_metrics, shard_metrics};
+use super::{Site, shard_metrics};
 
 /// Name and help of a family, and how to read its value from a row.
 type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
@@ -32,9 +33,10 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     drop(results);
     usage.write(&mut page, site.settings.series_max as usize);
     shard_metrics::write(&mut page, &shard_status(&shards)?);
-    let shared = Arc::clone(site);
-    let consumers = site.consumer_metrics.get(move || consumer_metrics::load(&shared).ok());
-    Ok(page.text + consumers.as_deref().map_or("", String::as_str))
+    if let Some(consumers) = OwnConsumers::cached(site) {
+        consumers.write(&mut page, site.settings.series_max as usize);
+    }
+    Ok(page.text)
 }
 
 fn own_report(results: &Results) -> Option<&BrokerReport> {

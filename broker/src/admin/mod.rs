@@ -1,6 +1,5 @@
-//! The admin port: probes, Prometheus metrics and the web console, over HTTP. It has threads of its own, which sleep
-//! until a request arrives. No request changes the cluster. With a cluster key, only the probes and the login page answer
-//! without a login.
+//! The admin port: probes, Prometheus metrics and the web console, over HTTP. It has threads of its own.
+//! With a cluster key, only the probes and the login page answer without a login.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -8,46 +7,55 @@
 //! | logins, with a cluster key | `login`, `sessions`; `viewer` for the rights of a request's sender |
 //! | the fuzz target of the parsers | `fuzz` |
 //! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `exposition` |
-//! | the console's data | `overview` (from the monitor), `topics`, `records`, `consumers` (through `clients`) |
+//! | the sources of all answers | `site`, `clients`, `cached` |
+//! | the console's lists | `overview`, `topics`, `groups`, `queues`, `access` |
+//! | browsing, search and tail | `records/` |
+//! | the last hour | `sampler`, `history`, `graphs` |
+//! | changes to the cluster | `actions/` |
 //! | the console's pages | `console/`: plain files without a build step |
 
+mod access;
+mod actions;
 mod cached;
 mod clients;
 mod consumer_metrics;
-mod consumers;
 mod exposition;
 pub mod fuzz;
+mod graphs;
+mod groups;
+mod history;
 mod host;
 mod http;
 mod login;
 mod metrics;
 mod overview;
+mod queues;
 mod records;
+mod sampler;
 mod server;
 mod sessions;
 mod shard_metrics;
+mod site;
 mod stream;
 mod topics;
 mod usage_metrics;
 mod viewer;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use cached::Cached;
-use clients::Clients;
 use corelog::ExposeSecret;
 use corelog_api::Subject;
 use corelog_controller::View;
-use corelog_driver::config::AdminSettings;
-use corelog_driver::monitor::{Monitor, NoResult};
-use corelog_protocol::ids::TopicId;
+use corelog_driver::monitor::NoResult;
 use http::{HttpError, Method, Request, Response};
-use login::Logins;
 use serde_json::{Value, json};
 pub use server::AdminPort;
+use site::Site;
 use viewer::Viewer;
+
+/// The only path that changes the cluster.
+const ACTION_PATH: &str = "/api/action";
 
 const PAGE: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -66,29 +74,21 @@ const LOGIN_FILES: &[File] = &[
 /// The other files of the console.
 const FILES: &[File] = &[
     ("/", PAGE, include_str!("console/index.html")),
-    ("/main.js", SCRIPT, include_str!("console/main.js")),
-    ("/dom.js", SCRIPT, include_str!("console/dom.js")),
-    ("/units.js", SCRIPT, include_str!("console/units.js")),
+    ("/access.js", SCRIPT, include_str!("console/access.js")),
+    ("/actions.js", SCRIPT, include_str!("console/actions.js")),
+    ("/api.js", SCRIPT, include_str!("console/api.js")),
+    ("/chart.js", SCRIPT, include_str!("console/chart.js")),
     ("/cluster.js", SCRIPT, include_str!("console/cluster.js")),
+    ("/consumers.js", SCRIPT, include_str!("console/consumers.js")),
+    ("/dom.js", SCRIPT, include_str!("console/dom.js")),
+    ("/graphs.js", SCRIPT, include_str!("console/graphs.js")),
     ("/lists.js", SCRIPT, include_str!("console/lists.js")),
+    ("/main.js", SCRIPT, include_str!("console/main.js")),
+    ("/record.js", SCRIPT, include_str!("console/record.js")),
     ("/records.js", SCRIPT, include_str!("console/records.js")),
+    ("/topics.js", SCRIPT, include_str!("console/topics.js")),
+    ("/units.js", SCRIPT, include_str!("console/units.js")),
 ];
-
-/// The sources of all answers.
-struct Site {
-    address: SocketAddr,
-    settings: AdminSettings,
-    monitor: Arc<Monitor>,
-    /// None: the cluster has no key.
-    logins: Option<Logins>,
-    clients: Clients,
-    // All viewers share the caches. So the broker loads them in its own name, and each answer is filtered.
-    topic_bytes: Cached<BTreeMap<TopicId, u64>>,
-    group_list: Cached<Vec<corelog::group::RankedGroup>>,
-    queue_list: Cached<consumers::QueueList>,
-    /// The metrics about groups and queues, as text.
-    consumer_metrics: Cached<String>,
-}
 
 impl Site {
     fn answer(self: &Arc<Self>, request: &Request) -> Result<Response, HttpError> {
@@ -106,6 +106,7 @@ impl Site {
             (Method::Post, "/logout", Some(logins)) => {
                 logins.log_out(request, &*self.login_view()?)
             }
+            (Method::Post, ACTION_PATH, _) => self.answer_after_login(request),
             (Method::Post, ..) => Err(HttpError::Method),
             (_, "/livez", _) => Ok(Response::text(200, "alive")),
             (_, "/readyz", _) => Ok(self.probe_response(self.readiness(), "unready")),
@@ -169,8 +170,10 @@ impl Site {
             (viewer, _) => viewer?,
         };
         let response = self.answer_viewer(request, &viewer);
-        if let (Err(HttpError::Denied(reason)), Some(logins)) = (&response, &self.logins) {
-            logins.audit_denial(request, &viewer, reason);
+        if let (Err(error @ (HttpError::Denied(_) | HttpError::Forged(_))), Some(logins)) =
+            (&response, &self.logins)
+        {
+            logins.audit_denial(request, &viewer, &error.to_string());
         }
         response
     }
@@ -217,32 +220,38 @@ impl Site {
     fn data(self: &Arc<Self>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
         match request.path.as_str() {
             "/api/session" => self.session(viewer),
-            "/api/health" => {
-                viewer.require_reports()?;
-                Ok(overview::health(&*self.monitor.results()?))
-            }
-            "/api/brokers" => {
-                viewer.require_cluster()?;
-                Ok(overview::brokers(&*self.monitor.results()?))
-            }
+            "/api/health" => viewer.require_reports().and_then(|()| overview::health(self)),
+            "/api/graphs" => viewer.require_reports().and_then(|()| graphs::graphs(self, request)),
+            "/api/moment" => viewer.require_reports().and_then(|()| graphs::moment(self, request)),
+            "/api/brokers" => viewer.require_cluster().and_then(|()| overview::brokers(self)),
+            "/api/lanes" => overview::lanes(self, request, viewer),
             "/api/topics" => topics::list(self, request, viewer),
-            "/api/records" => records::page(self, request, viewer),
-            "/api/groups" => consumers::groups(self, request, viewer),
-            "/api/group" => consumers::group(self, request, viewer),
-            "/api/queues" => consumers::queues(self, request, viewer),
+            "/api/topic" => topics::topic(self, request, viewer),
+            "/api/partitions" => topics::partitions(self, request, viewer),
+            "/api/records" => records::step(self, request, viewer),
+            "/api/groups" => groups::groups(self, request, viewer),
+            "/api/group" => groups::group(self, request, viewer),
+            "/api/queues" => queues::queues(self, request, viewer),
+            "/api/queue" => queues::queue(self, request, viewer),
+            "/api/transactions" => access::transactions(self, request, viewer),
+            "/api/clients" => access::clients(self, request, viewer),
+            "/api/users" => access::users(self, request, viewer),
+            "/api/rules" => access::rules(self, request, viewer),
+            ACTION_PATH if request.method == Method::Post => {
+                login::check_action(request, viewer.token.as_ref())?;
+                actions::answer(self, request, viewer)
+            }
             _ => Err(HttpError::NotFound),
         }
     }
 
     /// Tells the console who is logged in, and which of its pages to hide.
     fn session(&self, viewer: &Viewer) -> Result<Value, HttpError> {
-        let pages = [("health", viewer.require_reports()), ("brokers", viewer.require_cluster())];
-        let denied = pages.iter().filter(|(_, right)| right.is_err()).map(|(page, _)| *page);
         Ok(json!({
             "broker": self.monitor.results()?.health.broker.0,
             "principal": viewer.principal().map(|principal| principal.as_str()),
             "token": viewer.token.as_ref().map(|token| token.expose_secret()),
-            "denied": denied.collect::<Value>(),
+            "rights": { "reports": viewer.require_reports().is_ok(), "cluster": viewer.require_cluster().is_ok() },
         }))
     }
 }
@@ -257,4 +266,12 @@ struct Probe {
 fn file(files: &[File], path: &str) -> Option<Response> {
     let &(_, content_type, content) = files.iter().find(|(known, ..)| *known == path)?;
     Some(Response::ok(content_type, content.into()))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

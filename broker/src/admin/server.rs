@@ -10,15 +10,14 @@ use corelog_driver::config::{Config, Listen};
 use corelog_driver::fatal::FatalReason;
 use corelog_driver::keys::{Keyring, Port};
 use corelog_driver::monitor::Monitor;
-use corelog_driver::{SHORTAGE_PAUSE, StartError};
+use corelog_driver::{PeriodicThread, SHORTAGE_PAUSE, StartError};
 use socket2::SockRef;
 
-use super::Site;
-use super::cached::Cached;
 use super::clients::Clients;
 use super::http::{HttpError, Method, Request, Response};
 use super::login::Logins;
 use super::stream::Stream;
+use super::{Site, sampler};
 
 /// A further connection closes an old one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
@@ -33,6 +32,8 @@ const AUTO_PORT_DISTANCE: u16 = 2_000;
 pub struct AdminPort {
     pub address: SocketAddr,
     listener: Arc<TcpListener>,
+    /// `None` without the console.
+    _sampler: Option<PeriodicThread>,
 }
 
 impl AdminPort {
@@ -52,20 +53,13 @@ impl AdminPort {
             })?,
         });
         let address = listener.local_addr().map_err(StartError::thread)?;
-        let site = Arc::new(Site {
-            address,
-            settings: config.admin.clone(),
-            logins: keyring
-                .clone()
-                .map(|keyring| Logins::new(keyring, Arc::clone(monitor.audit()))),
-            monitor,
-            clients: Clients::new(broker, keyring.clone()),
-            topic_bytes: Cached::default(),
-            group_list: Cached::default(),
-            queue_list: Cached::default(),
-            consumer_metrics: Cached::default(),
-        });
-        let port = Self { address, listener: Arc::clone(&listener) };
+        let clients = Clients::new(broker, keyring.clone());
+        let logins =
+            keyring.clone().map(|keyring| Logins::new(keyring, Arc::clone(monitor.audit())));
+        let site = Arc::new(Site::new(address, config.admin.clone(), monitor, logins, clients));
+        let sampler = config.admin.console.then(|| sampler::start(Arc::clone(&site)));
+        let _sampler = sampler.transpose().map_err(StartError::thread)?;
+        let port = Self { address, listener: Arc::clone(&listener), _sampler };
         spawn(move || accept_loop(&listener, &site, keyring.as_ref()))
             .map_err(StartError::thread)?;
         Ok(Some(port))

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog::SecretString;
 use corelog::access::Principal;
-use corelog::{ExposeSecret, SecretString};
 use corelog_controller::CredentialId;
 use sha2::{Digest, Sha256};
 
@@ -47,11 +47,6 @@ impl SessionKey {
 }
 
 impl Session {
-    /// Compares hashes, so that the time says nothing about the token.
-    pub fn has_token(&self, token: &str) -> bool {
-        Sha256::digest(token) == Sha256::digest(self.token.expose_secret())
-    }
-
     fn has_expired(&self, now: Instant) -> bool {
         now >= self.opened_at + LIFETIME
     }

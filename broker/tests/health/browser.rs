@@ -2,13 +2,32 @@
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::http::{self, Answer};
-use crate::{Process, free_address, until};
+use crate::{Process, free_address, run, until};
+
+/// WebDriver's codes of keys.
+pub const TAB: char = '\u{e004}';
+pub const ENTER: char = '\u{e007}';
+pub const ESCAPE: char = '\u{e00c}';
+pub const LEFT: char = '\u{e012}';
+
+/// The checker of accessibility, as a script. It is fetched once.
+static AXE_CORE: LazyLock<String> = LazyLock::new(|| {
+    const PACKAGE: &str = "axe-core@4.14.1";
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
+    let script = folder.join("node_modules/axe-core/axe.min.js");
+    if !script.exists() {
+        run(Command::new("npm")
+            .args(["install", "--no-save", "--ignore-scripts", PACKAGE, "--prefix"])
+            .arg(folder));
+    }
+    std::fs::read_to_string(script).unwrap()
+});
 
 pub struct Browser {
     address: SocketAddr,
@@ -70,6 +89,16 @@ impl Browser {
         self.post("/url", &json!({ "url": format!("http://{address}/#health") }));
     }
 
+    /// Goes to a page such as `topics?filter=a`, and returns when the previous page is gone.
+    pub fn visit(&self, address: &str) {
+        until(|| self.text("#source"), |source| !source.is_empty());
+        self.evaluate(&format!(
+            "new Promise(done => {{ addEventListener('hashchange', () => done(), {{ once: true }}); \
+             history.pushState(null, '', '#-'); location.replace({}) }})",
+            json!(format!("#{address}"))
+        ));
+    }
+
     pub fn evaluate(&self, expression: &str) -> Value {
         self.post("/execute/sync", &json!({ "script": format!("return {expression}"), "args": [] }))
     }
@@ -90,18 +119,51 @@ impl Browser {
     /// Clicks the first element with exactly this text.
     #[track_caller]
     pub fn click(&self, text: &str) {
-        self.act(&format!("//body//*[text()='{text}']"), "click", &json!({}));
+        self.act("xpath", &format!("//body//*[text()='{text}']"), "click", &json!({}));
+    }
+
+    #[track_caller]
+    pub fn click_on(&self, selector: &str) {
+        self.act("css selector", selector, "click", &json!({}));
+    }
+
+    /// Replaces the text of a field, or chooses the option with this value.
+    #[track_caller]
+    pub fn fill(&self, selector: &str, value: &str) {
+        if self.evaluate(&format!("document.querySelector({selector:?}).tagName")) == "SELECT" {
+            return self.click_on(&format!("{selector} [value={value}]"));
+        }
+        self.act("css selector", selector, "clear", &json!({}));
+        self.act("css selector", selector, "value", &json!({ "text": value }));
+    }
+
+    /// Sends keys to the element that has the focus.
+    pub fn press(&self, keys: &str) {
+        let strokes = keys
+            .chars()
+            .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key })));
+        self.post("/actions", &json!({ "actions": [{ "type": "key", "id": "keyboard", "actions": strokes.collect::<Value>() }] }));
+    }
+
+    /// Presses Tab until the focused element ends with this text.
+    #[track_caller]
+    pub fn tab_to(&self, text: &str) {
+        let next = || {
+            self.press(&TAB.to_string());
+            self.text(":focus")
+        };
+        until(next, |focused| focused.ends_with(text));
     }
 
     #[track_caller]
     pub fn type_into(&self, name: &str, text: &str) {
-        self.act(&format!("//input[@name='{name}']"), "value", &json!({ "text": text }));
+        self.act("xpath", &format!("//input[@name='{name}']"), "value", &json!({ "text": text }));
     }
 
     #[track_caller]
-    fn act(&self, xpath: &str, action: &str, body: &Value) {
+    fn act(&self, using: &str, locator: &str, action: &str, body: &Value) {
         let attempt = || {
-            let found = self.ask("POST", "/element", &json!({ "using": "xpath", "value": xpath }));
+            let found = self.ask("POST", "/element", &json!({ "using": using, "value": locator }));
             match found.json()["value"]["element-6066-11e4-a52e-4f735466cecf"].as_str() {
                 Some(id) => self.ask("POST", &format!("/element/{id}/{action}"), body),
                 None => found,
@@ -110,15 +172,22 @@ impl Browser {
         until(attempt, |it| it.status == 200);
     }
 
-    /// Checks that the page fits both widths. Saves pictures if `SCREENSHOTS` names a folder.
-    pub fn check_layout(&self, name: &str) {
+    /// Checks the page in both themes and at two widths: it fits, has run no script of a client, and axe-core has no
+    /// serious finding. Saves pictures if `SCREENSHOTS` names a folder.
+    pub fn check_page(&self, name: &str) {
         let devtools = |command: &str, params: Value| {
             self.post("/goog/cdp/execute", &json!({ "cmd": command, "params": params }))
         };
-        for width in [400, 1280] {
+        if self.evaluate("'axe' in window") == false {
+            self.post("/execute/sync", &json!({ "script": *AXE_CORE, "args": [] }));
+        }
+        for (width, theme) in [(420, "dark"), (1400, "light")] {
+            let size =
+                json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
+            devtools("Emulation.setDeviceMetricsOverride", size);
             devtools(
-                "Emulation.setDeviceMetricsOverride",
-                json!({ "width": width, "height": 860, "deviceScaleFactor": 1, "mobile": false }),
+                "Emulation.setEmulatedMedia",
+                json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] }),
             );
             if let Ok(folder) = std::env::var("SCREENSHOTS") {
                 let picture = devtools("Page.captureScreenshot", json!({}));
@@ -126,7 +195,25 @@ impl Browser {
                 std::fs::write(format!("{folder}/{name}-{width}.png"), bytes).unwrap();
             }
             assert_eq!(self.evaluate("document.documentElement.scrollWidth"), width, "{name}");
+            let findings = self.evaluate(
+                "axe.run({ resultTypes: ['violations'] }).then(({ violations }) => violations \
+                 .filter(({ impact }) => impact == 'serious' || impact == 'critical') \
+                 .map(({ id, nodes }) => [id, nodes[0].html, nodes[0].failureSummary]))",
+            );
+            assert_eq!(findings, json!([]), "{name} at {width} pixels");
         }
+        let intrusions = self.evaluate("[window.attacked, document.querySelector('#content img, dialog img'), /\\u202e/.test(document.body.textContent)]");
+        assert_eq!(intrusions, json!([null, null, false]), "{name}");
+    }
+
+    /// Failed requests are left out: the tests cause them on purpose.
+    #[track_caller]
+    pub fn assert_no_script_errors(&self) {
+        let errors = self.post("/se/log", &json!({ "type": "browser" }));
+        assert!(
+            errors.as_array().unwrap().iter().all(|error| error["source"] == "network"),
+            "{errors}"
+        );
     }
 }
 

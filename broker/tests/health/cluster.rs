@@ -23,7 +23,7 @@ pub struct Broker {
     pub folder: TempDir,
 }
 
-fn program(name: &str) -> PathBuf {
+pub fn program(name: &str) -> PathBuf {
     std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
 }
 
@@ -41,7 +41,7 @@ pub fn prepared<const N: usize>() -> [Broker; N] {
         // Ignores the signal, so that a limit on the size of files makes writes fail.
         command
             .args(["-c", "trap '' XFSZ; ulimit -n ${OPEN_FILES:-$(ulimit -Hn)}; exec \"$0\""])
-            .arg(program("corelogd"));
+            .arg(std::env::var_os("CORELOGD").map_or_else(|| program("corelogd"), PathBuf::from));
         command.env("CORELOG_DATA", &data).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut broker =
             Broker { address, admin, data, command, process: None, log: Arc::default(), folder };

@@ -1,6 +1,6 @@
 //! Health, metrics and the console, on real `corelogd` processes.
 //!
-//! Needs the built `corelog`, and Debian's `chromium-driver`, `prometheus` and `libfaketime`. The test of full disks needs root.
+//! Needs the built `corelog`, and Debian's `chromium-driver`, `prometheus` and `libfaketime`, and `npm` to fetch axe-core. The test of full disks needs root.
 //!
 //! ```sh
 //! cargo build && cargo test --test health -- --test-threads 6 --skip healthy_load

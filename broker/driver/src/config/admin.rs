@@ -13,12 +13,20 @@ pub struct AdminSettings {
     pub hosts: Vec<String>,
     /// Serves the web console, which shows records.
     pub console: bool,
+    /// The console offers no actions, whatever rights its user has.
+    pub read_only: bool,
     /// Maximum number of topics with metrics of their own. The same limit applies to groups and to queues.
     pub series_max: u32,
 }
 
 impl Default for AdminSettings {
     fn default() -> Self {
-        Self { listen: Listen::Auto, hosts: Vec::new(), console: true, series_max: 100 }
+        Self {
+            listen: Listen::Auto,
+            hosts: Vec::new(),
+            console: true,
+            read_only: false,
+            series_max: 100,
+        }
     }
 }

@@ -1,60 +1,111 @@
-// The pages about health and brokers.
+// The pages about health, brokers and lanes.
 
-import { badge, figures, h, prose } from "./dom.js";
-import { bytes, count, duration, rate, time } from "./units.js";
+import { session } from "./api.js";
+import { badge, figures, h, link, prose, table } from "./dom.js";
+import { coreName, empty, filter, pager, quorumNotice } from "./lists.js";
+import { bytes, count, duration, percent, rate, time } from "./units.js";
 
 const ROUNDS = 120;
 /** Lowest busy percent of each shade. */
 const LEVELS = [0, 3, 10, 25, 50, 75, 90];
 
-const traffic = (rates) => ({ "Records/s": count(rates?.records_in), Produced: rate(rates?.bytes_in), Fetched: rate(rates?.bytes_out) });
+export const traffic = (rates) => ({ "Records/s": count(rates?.records_in), Produced: rate(rates?.bytes_in), Fetched: rate(rates?.bytes_out) });
 
-const finding = (it) => h(`section.card.finding.${it.severity}`,
-  h("h2", it.summary),
-  h("p", "Next: ", prose(it.advice), "."),
-  h("p.muted", `${it.severity} · ${it.condition} · since ${time(it.since_ms)}`));
+/** Only a user who may see reports can open the graphs of a core. */
+export const coreLink = (text, { broker, shard }) => (session.rights.reports ? link(text, "core", { broker, shard }) : text);
+
+const findingRow = (finding) => h(`div.finding.${finding.severity}`,
+  h("h2", finding.summary),
+  h("p", "Next: ", prose(finding.advice), "."),
+  h("p.muted", `${finding.severity} · ${finding.condition} · since ${time(finding.since_ms)}`));
+
+const noFindings = () => h("div.finding.healthy",
+  h("h2", "No problems"),
+  h("p", "Brokers, quorums, replicas, disks, clocks and groups are in order."));
+
+export const changeList = (title, changes) => changes.length > 0 && [
+  h("h2", title),
+  h("section.card", changes.map((change) => h("div.change", h("span.muted", time(change.time_ms)), badge(change.state), h("p", change.summary)))),
+];
 
 export const health = {
   title: () => "Health",
-  refreshMs: 500,
-  render: (data) => [
-    data.findings.length ? data.findings.map(finding) : h("section.card.finding.healthy",
-      h("h2", "No problems"),
-      h("p", "Brokers, quorums, replicas, disks, clocks and groups are in order.")),
-    h("section.card", figures({ "Brokers in contact": `${data.reachable} of ${data.brokers}`, Topics: count(data.topics), ...traffic(data.rates) })),
-    data.changes.length > 0 && [
-      h("h2", "Recent changes"),
-      h("section.card", data.changes.map((it) => h("div.change", h("span.muted", time(it.time_ms)), badge(it.state), h("p", it.summary)))),
+  right: "reports",
+  panels: () => [{
+    api: "health",
+    name: "the health",
+    refreshMs: 500,
+    render: (data) => [
+      h("section.card", figures({ "Brokers up": `${data.reachable} of ${data.brokers}`, Topics: count(data.topics), ...traffic(data.rates) })),
+      h("section.card", data.findings.length ? data.findings.map(findingRow) : noFindings()),
+      changeList("Recent changes", data.changes),
     ],
-  ],
+  }],
 };
 
-const cell = (percent) =>
-  h("i", percent != null && { "data-level": LEVELS.findLastIndex((it) => it <= percent), title: `${percent} % busy` });
+const cell = (busy) => h("i", busy != null && { "data-level": LEVELS.findLastIndex((level) => level <= busy), title: `${busy} % busy` });
 
-function heatMap({ shards, busy }) {
+function heatMap({ id, shards, busy }) {
   const row = (_, shard) => [
-    h("span", `Shard ${shard}`),
+    h("span", coreLink(`Shard ${shard}`, { broker: id, shard })),
     h("div.cells", { role: "img", "aria-label": `Busy share of shard ${shard} over time` },
-      Array.from({ length: ROUNDS }, (_, at) => cell(busy.at(at - ROUNDS)?.[shard]))),
-    h("span.number", `${count(busy.at(-1)?.[shard])} %`),
+      Array.from({ length: ROUNDS }, (_, round) => cell(busy.at(round - ROUNDS)?.[shard]))),
+    h("span.number", percent(busy.at(-1)?.[shard])),
   ];
   return shards > 0 && h("div.heat.muted",
     Array.from({ length: shards }, row), h("span"), h("div.line", "2 minutes ago", h("span.push", "now")));
 }
 
-const disk = (it) => h("p.line.muted",
-  h("code", it.path),
-  `${bytes(it.used)} used · ${bytes(it.free)} free`,
-  it.free > 0 && it.seconds_until_full && ` · full in ${duration(it.seconds_until_full)}`);
+const diskRow = (disk) => h("p.line.muted",
+  h("code", disk.path),
+  `${bytes(disk.used)} used · ${bytes(disk.free)} free`,
+  disk.free > 0 && disk.seconds_until_full && ` · full in ${duration(disk.seconds_until_full)}`);
+
+const brokerCard = (broker) => h("section.card",
+  h("div.line",
+    h("h2", `Broker ${broker.id}`),
+    badge(broker.state),
+    h("span.muted", broker.address, broker.kafka && ` · Kafka ${broker.kafka}`, broker.rack && ` · rack ${broker.rack}`)),
+  figures({
+    // Release 0.2.0 does not report its version.
+    Version: broker.version === "" ? "0.2.0" : broker.version ?? "–",
+    "Lanes led": broker.leads == null ? "unknown" : `${broker.leads} of ${broker.replicas}`,
+    ...traffic(broker.rates),
+  }),
+  heatMap(broker),
+  broker.disks.map(diskRow));
 
 export const brokers = {
   title: () => "Brokers",
-  refreshMs: 1000,
-  controls: () => h("div.line.legend.muted", "Core idle", h("div.cells", LEVELS.map(cell)), "busy · hatched: no data"),
-  render: (all) => all.map((it) => h("section.card",
-    h("div.line", h("h2", `Broker ${it.id}`), h("span.muted", it.address, it.kafka && ` · Kafka ${it.kafka}`, it.rack && ` · rack ${it.rack}`), h("span.push", badge(it.state))),
-    figures({ "Lanes led": `${it.leads} of ${it.replicas}`, ...traffic(it.rates) }),
-    heatMap(it),
-    it.disks.map(disk))),
+  right: "cluster",
+  panels: () => [
+    { controls: () => h("div.line.legend.muted", "Core idle", h("div.cells", LEVELS.map(cell)), "busy · hatched: no data") },
+    { api: "brokers", name: "the brokers", refreshMs: 1000, render: (all) => all.map(brokerCard) },
+  ],
+};
+
+export const lanes = {
+  title: () => "Lanes",
+  right: "cluster",
+  panels: () => [{ controls: () => filter("Number or state") }, {
+    api: "lanes",
+    name: "the lanes",
+    refreshMs: 3000,
+    render: ({ rows, total, has_quorum }) => [
+      quorumNotice(has_quorum, "the leaders"),
+      table(rows, empty("The cluster has no lanes yet."), {
+        Lane: (lane) => `Lane ${lane.lane}`,
+        State: (lane) => badge(lane.state),
+        Leader: ({ leader, shard }) => (leader ? coreLink(coreName({ broker: leader, shard }), { broker: leader, shard }) : "–"),
+        Replicas: (lane) => lane.replicas.map(({ broker, is_behind }) => (is_behind ? `${broker} (behind)` : broker)).join(", "),
+        "#Epoch": (lane) => count(lane.epoch),
+        "#Partitions": (lane) => count(lane.partitions),
+        "#Files": (lane) => bytes(lane.bytes),
+        "#Records/s": (lane) => count(lane.records_in),
+        "#Produced": (lane) => rate(lane.bytes_in),
+      }),
+      pager(total),
+      h("p.muted", "A lane is a replicated log that many partitions share. One shard of one broker leads it."),
+    ],
+  }],
 };

@@ -1,110 +1,103 @@
 // Shows the page that the address names, and keeps it and the health banner current.
 //
-// A page has `title(query)` and `render(data, query)`, and its data is at `api/NAME`. It may have `controls()`,
-// `parameters(query)` for the request, a `section` of the navigation, and `refreshMs`.
+// A page has `title(query)` and `panels(query)`. It may name its `section` of the navigation, and the `right` that it
+// needs. A panel is one of these:
+//
+// - `{ controls() }`: inputs for parameters of the address. They stay while these parameters change.
+// - `{ api, parameters, refreshMs, render(data, query) }`: shows `api/NAME`. Each panel fails by itself.
+// - `{ mount(element, query, signal) }`: loads its own data until the signal aborts.
 
-import { brokers, health } from "./cluster.js";
-import { h, prose, route, update } from "./dom.js";
-import { group, groups, queues, topics } from "./lists.js";
-import { records } from "./records.js";
+import { clients, transactions, users } from "./access.js";
+import { onActionDone } from "./actions.js";
+import { poll, post, session } from "./api.js";
+import { brokers, health, lanes } from "./cluster.js";
+import { group, groups, queue, queues } from "./consumers.js";
+import { h, notice, route, setValue, update } from "./dom.js";
+import { core, graphs, moment } from "./graphs.js";
+import { topic, topics } from "./topics.js";
 
-const PAGES = { health, brokers, topics, records, groups, group, queues };
-const RETRY_MS = 2000;
-const [banner, source, heading, problem, content, theme, logout] =
-  ["banner", "source", "heading", "problem", "content", "theme", "logout"].map((id) => document.getElementById(id));
+const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, clients, users };
+const [banner, source, result, content, theme, logout, skip] =
+  ["banner", "source", "result", "content", "theme", "logout", "skip"].map((id) => document.getElementById(id));
+const heading = document.querySelector("h1");
 
-/** The login page returns to the page that is shown now. */
-const showLogin = () => location.replace(`login${location.hash}`);
+const isAllowed = ({ right }) => !right || session.rights[right];
 
-/** Loads a path again and again, except in a hidden tab. Returns a function that ends this. */
-function poll(path, { refreshMs, timeoutMs }, onData, onError) {
-  const stop = new AbortController();
-  async function load() {
-    const signal = AbortSignal.any([stop.signal, AbortSignal.timeout(timeoutMs)]);
-    const begun = performance.now();
-    try {
-      const response = await fetch(path, { signal });
-      if (response.status === 401) showLogin();
-      if (!response.ok) throw new Error(await response.text());
-      onData(await response.json());
-      return refreshMs && Math.max(refreshMs, performance.now() - begun);
-    } catch (error) {
-      if (!stop.signal.aborted) onError(error.name === "Error" ? error.message : "this console's broker does not answer");
-      return RETRY_MS;
-    }
-  }
-  async function repeat() {
-    const pause = await load();
-    if (pause && !stop.signal.aborted) setTimeout(() => requestAnimationFrame(repeat), pause);
-  }
-  repeat();
-  return () => stop.abort();
-}
-
+/** The page on the screen: the `key` of its layout, an element for each panel, and the means to `stop` its requests. */
 let shown = {};
 
 function show() {
   const { page: wanted, query } = route();
-  const name = Object.hasOwn(PAGES, wanted) ? wanted : "health";
+  const name = Object.hasOwn(PAGES, wanted) ? wanted : isAllowed(health) ? "health" : "topics";
   const page = PAGES[name];
   const title = page.title(query);
-  if (shown.title !== title) {
-    heading.replaceChildren(h("h1", title), h("div.controls", page.controls?.()));
-    content.replaceChildren(h("p.muted", "Loading…"));
-    showProblem("");
-    document.title = `${title} · Corelog`;
-  }
-  for (const input of heading.querySelectorAll("[name]:not(:focus)")) input.value = query[input.name] ?? "";
-  for (const tab of document.querySelectorAll("nav a")) tab.ariaCurrent = tab.hash === `#${page.section ?? name}` ? "page" : null;
-  scrollTo(0, 0);
-  shown.stop?.();
-  const path = `api/${name}?${new URLSearchParams(page.parameters?.(query) ?? query)}`;
-  const render = (data) => {
-    showProblem("");
-    if (page === health) showBanner(data.state, data.headline);
-    update(content, page.render(data, query));
-  };
-  shown = { title, stop: poll(path, { ...page, timeoutMs: 15000 }, render, showProblem) };
+  const panels = page.panels(query);
+  const key = JSON.stringify([name, title, query.tab]);
+  shown.stop?.abort();
+  if (shown.key !== key) layOut(title, panels, key);
+  for (const input of content.querySelectorAll(".controls [name]:not(:focus)")) setValue(input, query[input.name]);
+  for (const tab of document.querySelectorAll("header nav a")) tab.ariaCurrent = tab.hash === `#${page.section ?? name}` ? "page" : null;
+  shown.stop = new AbortController();
+  panels.forEach((panel, index) => start(panel, shown.elements[index], query, shown.stop.signal));
 }
 
-function showProblem(text) {
-  problem.replaceChildren(...prose(text && `Cannot load this page: ${text}`));
-  problem.hidden = !text;
-  content.classList.toggle("outdated", Boolean(text));
+function layOut(title, panels, key) {
+  const isFirst = !shown.key;
+  const elements = panels.map((panel) => (panel.controls ? h("div.controls", panel.controls()) : h("div.panel", h("p.muted", "Loading…"))));
+  shown = { key, elements };
+  update(heading, title);
+  document.title = `${title} · Corelog`;
+  content.replaceChildren(...elements);
+  result.replaceChildren();
+  scrollTo(0, 0);
+  // The keyboard continues at the new page, and a screen reader announces it.
+  if (!isFirst) heading.focus();
+}
+
+function start(panel, element, query, signal) {
+  panel.mount?.(element, query, signal);
+  if (!panel.api) return;
+  // Old figures must not pass for current ones, so an error takes their place.
+  const onError = (text) => update(element, notice("critical", `Cannot show ${panel.name ?? "this"}: ${text}`));
+  poll({ parameters: query, ...panel }, signal, (data) => update(element, panel.render(data, query)), onError);
 }
 
 const showBanner = (state, text) => update(banner, h(`a.${state}`, { href: "#health" }, text));
+const onHealthUnknown = (text) => showBanner("critical", `health unknown: ${text}`);
+const forever = new AbortController().signal;
 
-function watchHealth() {
-  poll("api/health", { refreshMs: 500, timeoutMs: 2500 }, (data) => showBanner(data.state, data.headline),
-    (text) => showBanner("critical", `health unknown: ${text}`));
+function onSession(data) {
+  Object.assign(session, data);
+  update(source, [session.principal, `seen from broker ${session.broker}`].filter(Boolean).join(" · "));
+  for (const tab of document.querySelectorAll("header nav a")) tab.hidden = !isAllowed(PAGES[tab.hash.slice(1)]);
+  logout.hidden = !session.token;
+  banner.replaceChildren();
+  if (isAllowed(health)) {
+    poll({ api: "health", refreshMs: 500, timeoutMs: 2500 }, forever, (data) => showBanner(data.state, data.headline), onHealthUnknown);
+  }
+  addEventListener("hashchange", show);
+  show();
 }
 
-// The session says who is logged in. A user who may not see the health gets no banner, and begins at the topics.
-poll("api/session", { timeoutMs: 2500 }, (session) => {
-  source.textContent = [session.principal, `seen from broker ${session.broker}`].filter(Boolean).join(" · ");
-  for (const page of session.denied) document.querySelector(`nav a[href="#${page}"]`).hidden = true;
-  if (session.denied.includes("health")) {
-    banner.replaceChildren();
-    document.querySelector(".brand").hash = "topics";
-    if (["", "health"].includes(route().page)) location.replace("#topics");
-  } else {
-    watchHealth();
-  }
-  logout.hidden = !session.token;
-  logout.onclick = async () => {
-    await fetch("logout", { method: "POST", headers: { "Content-Type": "application/json", "X-Corelog-Token": session.token }, body: "{}" });
-    location.reload();
-  };
-}, (text) => showBanner("critical", `health unknown: ${text}`));
+onActionDone((text, next) => {
+  if (next) history.pushState(null, "", next);
+  show();
+  update(result, h("p.notice.healthy", text));
+});
 
 const { style } = document.documentElement;
+style.colorScheme = localStorage.theme ?? "";
 theme.addEventListener("click", () => {
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
   localStorage.theme = style.colorScheme = isDark ? "light" : "dark";
 });
-// A link to the current address loads it again: "Newest" among the records.
-content.addEventListener("click", ({ target }) => target.href === location.href && show());
-addEventListener("hashchange", show);
-show();
-style.colorScheme = localStorage.theme ?? "";
+logout.addEventListener("click", () => post("logout", {}).finally(() => location.reload()));
+skip.addEventListener("click", () => heading.focus());
+addEventListener("keydown", (event) => {
+  const search = content.querySelector("input[type=search]");
+  if (event.key === "/" && search && !event.target.closest("input, textarea, select, dialog")) {
+    event.preventDefault();
+    search.focus();
+  }
+});
+poll({ api: "session", timeoutMs: 2500 }, forever, onSession, onHealthUnknown);

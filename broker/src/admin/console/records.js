@@ -1,98 +1,131 @@
-// The browser of records. Keys, values and headers are untrusted bytes, and are only ever shown as text nodes.
+// Browses, searches and tails the records of a topic. The broker reads only while this page asks for the next step.
 
-import { control, h, select, step } from "./dom.js";
-import { bytes, count, time } from "./units.js";
+import { get } from "./api.js";
+import { control, h, notice, select, update } from "./dom.js";
+import { recordHeadings, recordRow } from "./record.js";
+import { bytes, count } from "./units.js";
 
-const INDENT_MAX = 16;
+const PAGE_RECORDS = 50;
+const TAIL_RECORDS_MAX = 200;
+/** A search pauses after each such amount, until the user lets it continue. */
+const SEARCH_BYTES_MAX = 2 * 1024 ** 3;
 
-const decode = (field) => Uint8Array.from(atob(field.base64), (it) => it.charCodeAt(0));
-const digits = (number, width) => number.toString(16).padStart(width, "0");
-const utf8 = (data, isCut) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data, { stream: isCut });
+class Scan {
+  #query; #signal; #isLive;
+  /** One of "running", "paused", "complete" and "failed". */
+  #state = "running";
+  /** The latest answer. Its `scan` names the next step. */
+  #answer = {};
+  #shown = 0;
+  #omitted = 0;
+  #hasJumped = false;
+  #isStopWanted = false;
+  #problem = "";
+  #status = h("span.muted", { role: "status" });
+  #progress = h("progress", { "aria-label": "Searched share of the topic" });
+  #button = h("button");
+  #notices = h("div.panel");
+  #rows = h("div");
+  #list = h("div.card.records", recordHeadings(), this.#rows);
 
-/** Escapes control characters, and those that reverse the direction of the text. */
-const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (it) => `\\u${digits(it.charCodeAt(0), 4)}`);
-
-function hex(data) {
-  const width = innerWidth > 760 ? 16 : 4;
-  return Array.from({ length: Math.ceil(data.length / width) }, (_, line) => {
-    const part = [...data.subarray(line * width, (line + 1) * width)];
-    const letters = part.map((it) => (it >= 32 && it < 127 ? String.fromCharCode(it) : ".")).join("");
-    return `${digits(line * width, 4)}  ${part.map((it) => digits(it, 2)).join(" ").padEnd(3 * width)} ${letters}`;
-  }).join("\n");
-}
-
-/** Returns null unless the text is JSON. Keeps its tokens: printing the parsed value would round large numbers. */
-function indented(text) {
-  try {
-    JSON.parse(text);
-  } catch {
-    return null;
+  constructor(element, query, signal) {
+    [this.#query, this.#signal, this.#isLive] = [query, signal, query.from === "live"];
+    this.#button.addEventListener("click", () => this.#onButton());
+    const bar = h("div.line.scan", this.#status, this.#progress, this.#button);
+    // The button stays where the user looks: above a tail or a search, and below a list.
+    element.replaceChildren(this.#notices, ...(this.#isLive || query.text ? [bar, this.#list] : [this.#list, bar]));
+    this.#run();
   }
-  let depth = 0;
-  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
-  return text.replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
-    switch (token) {
-      case "{": case "[": depth++; return token + newline();
-      case "}": case "]": depth--; return newline() + token;
-      case ",": return token + newline();
-      case ":": return ": ";
-      default: return token.trim();
+
+  #onButton() {
+    if (this.#state === "running") {
+      // The step in flight ends first, so that its records are not lost.
+      this.#isStopWanted = true;
+      return;
     }
-  });
+    if (this.#state !== "paused") {
+      this.#rows.replaceChildren();
+      [this.#shown, this.#omitted, this.#hasJumped, this.#problem] = [0, 0, false, ""];
+    }
+    if (this.#state !== "paused" || this.#isLive) this.#answer = {};
+    this.#run();
+  }
+
+  async #run() {
+    const [shownMax, bytesMax] = [this.#shown + PAGE_RECORDS, (this.#answer.bytes ?? 0) + SEARCH_BYTES_MAX];
+    [this.#state, this.#isStopWanted] = ["running", false];
+    while (this.#state === "running" && !this.#signal.aborted) {
+      this.#render();
+      try {
+        const wanted = this.#isLive ? PAGE_RECORDS : shownMax - this.#shown;
+        this.#add(await get("records", { ...this.#query, scan: this.#answer.scan ?? "", count: wanted }));
+        const isFull = !this.#isLive && (this.#shown >= shownMax || this.#answer.bytes >= bytesMax);
+        if (!this.#answer.scan) this.#state = "complete";
+        else if (isFull || this.#isStopWanted) this.#state = "paused";
+      } catch (error) {
+        [this.#state, this.#problem] = ["failed", error.message];
+      }
+    }
+    this.#render();
+  }
+
+  #add(answer) {
+    const rows = answer.records.map((record) => recordRow(record, this.#query));
+    this.#answer = answer;
+    this.#shown += rows.length;
+    if (!this.#isLive) return this.#rows.append(...rows);
+    this.#omitted += answer.omitted;
+    this.#hasJumped ||= answer.has_jumped;
+    this.#rows.prepend(...rows.reverse());
+    while (this.#rows.children.length > TAIL_RECORDS_MAX) this.#rows.lastChild.remove();
+  }
+
+  #statusText() {
+    const { total, unread, bytes: read, records, failed_partitions } = this.#answer;
+    if (!records) return this.#state === "failed" ? "" : "Loading…";
+    if (this.#isLive) {
+      const omitted = this.#omitted ? `, and ${count(this.#omitted)} that came too fast to be shown` : "";
+      return `${this.#state === "running" ? "Live" : "Stopped"} · ${count(this.#shown)} new${omitted}`;
+    }
+    const isWhole = this.#state === "complete" && !failed_partitions;
+    if (this.#query.text) {
+      return `${count(this.#shown)} found · searched ${isWhole ? "all" : `${count(total - unread)} of`} ${count(total)} offsets, ${bytes(read)}`;
+    }
+    if (!this.#shown) return isWhole ? "No records from this position on." : "";
+    return `${count(this.#shown)} shown${isWhole ? " · no further records" : ""}`;
+  }
+
+  #render() {
+    const { total, unread, held_back, problems = [], failed_partitions } = this.#answer;
+    const resume = this.#isLive ? "Resume" : this.#query.text ? "Search further" : "More";
+    update(this.#button, { running: "Stop", paused: resume, complete: "Reload", failed: "Try again" }[this.#state]);
+    update(this.#status, this.#statusText());
+    this.#list.hidden = !this.#shown;
+    this.#progress.hidden = !this.#query.text || this.#isLive || !total;
+    if (total) this.#progress.value = 1 - unread / total;
+    update(this.#notices, [
+      this.#problem && notice("critical", `Cannot show the records: ${this.#problem}`),
+      problems.length > 0 && notice("critical", `This list is incomplete. Partitions that failed: ${count(failed_partitions)}. ${problems.join("; ")}`),
+      held_back > 0 && notice("degraded", `An open transaction holds back the last ${count(held_back)} offsets.`),
+      this.#hasJumped && notice("degraded", "The topic grows faster than the console reads, so the tail has skipped records."),
+    ]);
+  }
 }
 
-/** Without a format, binary data is shown as hex and all else as text. */
-function show(field, format) {
-  if (!field?.length) return h("p.muted", field ? "empty" : "null");
-  const data = decode(field);
-  const isCut = data.length < field.length;
-  const text = utf8(data, isCut);
-  const json = format === "json" ? indented(text) : text;
-  const isHex = format ? format === "hex" : /[\0-\x08\ufffd]/.test(text);
-  return [
-    isHex ? h("pre.hex", hex(data)) : h("pre", visible(json ?? text)),
-    isCut ? h("p.muted", `The first ${bytes(data.length)} of ${bytes(field.length)}`) : json === null && h("p.muted", "Not JSON"),
-  ];
-}
+const START = { "": "Newest first", oldest: "Oldest first", live: "Live tail" };
+const PLACES = { "": "Anywhere", "exact-key": "Whole key", key: "Key", value: "Value", header: "Headers" };
 
-function record(it, format) {
-  const plain = format === "json" ? "" : format;
-  const header = ({ name, value }) => h("div.line", h("pre.muted", visible(utf8(decode(name)))), show(value, plain));
-  return h("article.card.record",
-    h("div.line",
-      h("strong", `Offset ${count(it.offset)}`),
-      h("span.muted", time(it.append_time_ms), Math.abs(it.timestamp_ms - it.append_time_ms) > 1000 && ` · created ${time(it.timestamp_ms)}`),
-      h("span.muted.push", bytes(it.value?.length))),
-    h("dl",
-      it.key && [h("dt", "Key"), h("dd", show(it.key, plain))],
-      h("dt", "Value"), h("dd", show(it.value, format)),
-      it.headers.length > 0 && [h("dt", "Headers"), h("dd", it.headers.map(header), it.headers_omitted > 0 && h("p.muted", `and ${it.headers_omitted} more`))]));
-}
-
-const steps = ({ start, end, first, next, previous }) => h("p.line",
-  step("Oldest", first > start, { offset: start, time: "" }),
-  step("Older", first > start, { offset: previous, time: "" }),
-  step("Newer", next < end, { offset: next, time: "" }),
-  step("Newest", true, { offset: "", time: "" }));
-
-export const records = {
-  title: ({ topic }) => `Topic ${topic}`,
-  section: "topics",
-  controls: () => [
-    control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: 0 }), { offset: "" }),
-    control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { time: "" }),
-    control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),
-    control("From timestamp (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { offset: "" }),
-  ],
-  parameters: (query) => ({ ...query, time: query.time ? Date.parse(query.time) : "" }),
-  render(data, { partition = 0, format }) {
-    document.querySelector("[name=partition]").max = data.partitions - 1;
-    const offsets = data.end > data.start ? `offsets ${count(data.start)} to ${count(data.end - 1)}` : "empty";
-    return [
-      h("div.line", steps(data), h("span.muted.push", `Partition ${partition} of ${count(data.partitions)} · ${offsets}`)),
-      data.records.map((it) => record(it, format)),
-      data.problem ? h("p.notice.degraded", data.problem) : !data.records.length && h("p.card", "No records from this position on."),
-      data.records.length > 5 && steps(data),
-    ];
+export const recordPanels = () => [
+  {
+    controls: () => [
+      control("Search (Enter)", h("input.wide", { name: "text", type: "search", maxlength: 1000 })),
+      control("In", select("in", PLACES)),
+      control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "all" })),
+      control("Order", select("from", START), { offset: "", time: "" }),
+      control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { from: "oldest", time: "" }),
+      control("From time (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { from: "oldest", offset: "" }),
+      control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),
+    ],
   },
-};
+  { mount: (element, query, signal) => new Scan(element, query, signal) },
+];

@@ -4,6 +4,8 @@ const orDash = (format) => (value) => (value == null ? "–" : format(value));
 
 export const count = orDash((value) => value.toLocaleString("en-US"));
 
+export const percent = orDash((value) => `${Math.round(value)} %`);
+
 export const bytes = orDash((value) => {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));
   const scaled = value / 1024 ** power;
@@ -18,5 +20,14 @@ export const duration = orDash((seconds) => {
   return `${count(Math.round(seconds / size))} ${name}`;
 });
 
+export const millis = orDash((ms) => (ms < 1000 ? `${ms} ms` : duration(ms / 1000)));
+
+export const micros = orDash((us) => {
+  const [size, name] = [[1e6, "s"], [1e3, "ms"]].find(([size]) => us >= size) ?? [1, "µs"];
+  return `${Number((us / size).toPrecision(3))} ${name}`;
+});
+
 /** Local time. The Swedish locale writes it as 2026-01-31 12:00:00. A producer may send a number that is no date. */
 export const time = (ms) => (isNaN(new Date(ms)) ? `${ms} ms` : new Date(ms).toLocaleString("sv"));
+
+export const clock = (ms) => new Date(ms).toLocaleTimeString("sv");

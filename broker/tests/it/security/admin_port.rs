@@ -11,6 +11,7 @@ use corelog::access::{
 };
 use corelog::group::ResetTo;
 use corelog::queue::{QueueConfig, QueueStart};
+use corelog::transaction::TransactionalConfig;
 use corelog::{Admin, Client, Position, Record};
 use corelog_broker::LocalCluster;
 use corelog_broker::config::{Config, Listen};
@@ -35,6 +36,17 @@ const CLOSED_PATHS: [&str; 12] = [
     "/api/groups",
     "/api/group?name=shop",
     "/api/queues",
+    "/api/graphs",
+    "/api/moment?time=0",
+    "/api/lanes",
+    "/api/topic?topic=orders",
+    "/api/partitions?topic=orders",
+    "/api/queue?topic=orders&queue=shop",
+    "/api/transactions",
+    "/api/clients",
+    "/api/users",
+    "/api/rules",
+    "/api/action",
     "/api/unknown",
     "/login/../api/topics",
 ];
@@ -217,6 +229,15 @@ fn weak_user_sees_only_its_own_topics_groups_and_queues() {
         "/api/health",
         "/api/brokers",
         "/api/group?name=payroll",
+        "/api/graphs?group=payroll",
+        "/api/moment?time=0",
+        "/api/lanes",
+        "/api/clients",
+        "/api/users",
+        "/api/rules",
+        "/api/topic?topic=salaries",
+        "/api/partitions?topic=salaries",
+        "/api/queue?topic=orders&queue=payroll",
         "/api/records?topic=__groups",
     ] {
         assert_eq!(port.get(path, &shop).status, 403, "{path}");
@@ -281,6 +302,8 @@ fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
         );
     }
     for wrong in ["", "X-Corelog-Token: guess\r\n"] {
+        let action = port.post("/api/action?name=produce", &format!("{own}{cookie}{wrong}"), "{}");
+        assert!(action.status == 403 && action.body.contains("X-Corelog-Token"), "{}", action.body);
         assert_eq!(port.post("/logout", &format!("{own}{cookie}{wrong}"), "{}").status, 403);
     }
     assert_eq!(port.get("/logout", &cookie).status, 404);
@@ -407,4 +430,101 @@ fn bearer_token_has_the_rights_of_its_own_principal_only() {
     assert_eq!(port.get("/metrics", &valid).status, 200);
     assert_eq!(port.get("/api/records?topic=orders", &valid).status, 200);
     assert_eq!(port.get("/metrics", &expired).status, 401);
+}
+
+/// Follows a scan to its end, and returns the partitions and offsets of its records with their append times.
+fn scan_to_end(port: &Port, login: &str, query: &str) -> Vec<(u64, u64, i64)> {
+    let (mut found, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(scan) = next {
+        let answer = port.get(&format!("/api/records?topic=mixed&{query}&scan={scan}"), login);
+        let answer: serde_json::Value = serde_json::from_str(&answer.body).expect(&answer.body);
+        assert_eq!(answer["problems"], serde_json::json!([]));
+        for record in answer["records"].as_array().unwrap() {
+            let [partition, offset, time] = ["partition", "offset", "append_time_ms"]
+                .map(|name| record[name].as_u64().unwrap());
+            found.push((partition, offset, time as i64));
+        }
+        next = answer["scan"].as_str().map(String::from);
+    }
+    found
+}
+
+#[test]
+fn search_finds_each_committed_match_once_and_in_the_order_of_time() {
+    let Some(port) = Port::start() else { return };
+    port.admin.create_topic("mixed", 4).unwrap();
+    let mut producer = port.client.transactional(TransactionalConfig::new("writer")).unwrap();
+    // Partition 3 stays empty. Runs of tiny and of large records make the windows too small and too large.
+    for round in 0..12u32 {
+        let mut transaction = producer.begin();
+        let (count, filler) = if round == 6 { (150, 400_000) } else { (700, 0) };
+        for number in 0..count {
+            let word = if round == 3 || number % 97 == 0 { "needle" } else { "hay" };
+            let value = ".".repeat(filler) + word;
+            transaction
+                .send(&Record::to("mixed").partition((number / 50 + round) % 3).value(&value))
+                .unwrap();
+            if filler > 0 {
+                transaction.flush_blocking().unwrap();
+            }
+        }
+        transaction.flush_blocking().unwrap();
+        match round % 4 {
+            1 => transaction.abort_blocking().unwrap(),
+            _ => transaction.commit_blocking().unwrap(),
+        }
+    }
+    eventually(PATIENCE, || match port.admin.list_transactions(true).unwrap() {
+        unfinished if unfinished.is_empty() => Ok(()),
+        unfinished => Err(unfinished),
+    });
+    let mut consumer = port.client.consumer();
+    consumer.subscribe("mixed", Position::Beginning);
+    let records = consumer.records().take(8 * 700 + 150).map(Result::unwrap);
+    let matches = records.filter(|record| record.value().unwrap().ends_with(b"needle"));
+    let mut expected: Vec<_> = matches
+        .map(|record| (record.partition().into(), record.offset().0, record.append_time_ms()))
+        .collect();
+    expected.sort_unstable();
+    assert_eq!(expected.len(), 700 + 7 * 8 + 2);
+
+    port.admin.change_access(&[AccessEdit::AddRule(read(ResourceKind::Topic, "mixed"))]).unwrap();
+    let login = port.log_in("shop", PASSWORD);
+    for from in ["oldest", "newest"] {
+        let mut found = scan_to_end(&port, &login, &format!("text=needle&from={from}"));
+        if from == "newest" {
+            found.reverse();
+        }
+        assert!(found.is_sorted_by_key(|(_, _, time)| *time), "{from}");
+        found.sort_by_key(|(partition, ..)| *partition);
+        assert_eq!(found, expected, "{from}");
+    }
+}
+
+#[test]
+fn scan_serves_only_its_user_and_each_step_only_once() {
+    let Some(port) = Port::start() else { return };
+    for _ in 0..3 {
+        port.client.producer().send(&Record::to("orders").value("abc")).unwrap().wait().unwrap();
+    }
+    let other =
+        Rule { principal: Principal::user("other").unwrap(), ..read(ResourceKind::Topic, "*") };
+    port.admin.create_user("other", PASSWORD, &[AccessEdit::AddRule(other)]).unwrap();
+    let (shop, other) = (port.log_in("shop", PASSWORD), port.log_in("other", PASSWORD));
+    let first: serde_json::Value =
+        serde_json::from_str(&port.get("/api/records?topic=orders&count=1", &other).body).unwrap();
+    let step = |topic: &str, login: &str| {
+        port.get(
+            &format!("/api/records?topic={topic}&count=1&scan={}", first["scan"].as_str().unwrap()),
+            login,
+        )
+        .status
+    };
+    let statuses = [
+        step("orders", &shop),
+        step("salaries", &other),
+        step("orders", &other),
+        step("orders", &other),
+    ];
+    assert_eq!(statuses, [410, 410, 200, 410]);
 }

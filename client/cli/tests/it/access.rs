@@ -319,3 +319,31 @@ fn quotas_are_set_listed_enforced_and_removed() {
     assert_eq!(broker.ok("admin", "quota remove shop"), "removed: User:shop partitions 2\n");
     broker.ok("shop", "topic create shop-a --partitions 3");
 }
+
+#[test]
+fn clients_are_listed_with_their_user_and_a_name_that_cannot_control_the_terminal() {
+    let Some(secured) = Secured::start() else { return };
+    let profile = Profile::load(&secured.folder.path().join("admin")).unwrap();
+    let client =
+        corelog::Client::builder().profile(&profile).name("check\x1b[2Jout").connect().unwrap();
+    client
+        .producer()
+        .send(&corelog::Record::to("orders").value(&[7; 5_000]))
+        .unwrap()
+        .wait()
+        .unwrap();
+
+    let listed: Value = serde_json::from_str(&secured.ok("admin", "clients check --json")).unwrap();
+    let connections = listed.as_array().unwrap();
+    assert!(
+        connections.iter().all(|connection| connection["name"] == "check\x1b[2Jout"),
+        "{listed}"
+    );
+    assert_eq!(
+        (&listed[0]["principal"], &listed[0]["protocol"]),
+        (&json!("User:admin"), &json!("native"))
+    );
+    assert!(listed[0]["bytes_in"].as_u64() > Some(5_000), "{listed}");
+    assert!(secured.ok("admin", "clients").contains(r"check\u{1b}[2Jout"));
+    assert!(secured.ok("admin", "clients nothing").contains("no connection matches"));
+}

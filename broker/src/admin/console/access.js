@@ -1,0 +1,86 @@
+// The pages about connected clients, users with their rules, and open transactions.
+
+import { actionButtons } from "./actions.js";
+import { badge, h, notice, prose, table } from "./dom.js";
+import { empty, filter, pager, topicLink } from "./lists.js";
+import { bytes, count, millis } from "./units.js";
+
+const renderClients = ({ rows, total, omitted, silent }) => [
+  silent.length > 0 && notice("degraded", `No answer from broker ${silent.join(", ")}: the list lacks those connections.`),
+  table(rows, empty("No client is connected."), {
+    Client: (client) => [client.name || "unnamed", client.software && h("div.muted", client.software)],
+    Address: (client) => client.address,
+    User: rows.some((client) => client.principal) && ((client) => client.principal || "cluster key"),
+    Protocol: (client) => client.protocol,
+    "Broker/shard": (client) => `${client.broker}/${client.shard}`,
+    "#Age": (client) => millis(client.age_ms),
+    "#Received": (client) => bytes(client.bytes_in),
+    "#Sent": (client) => bytes(client.bytes_out),
+  }),
+  pager(total),
+  h("p.muted", "One row for each connection, the busiest first. Those of the console are named corelog-admin.",
+    omitted > 0 && ` The filter also finds the ${count(omitted)} idler ones that are not listed.`),
+];
+
+export const clients = {
+  title: () => "Clients",
+  right: "cluster",
+  panels: () => [{ controls: () => filter("Name, address or user contains") }, { api: "clients", name: "the clients", refreshMs: 5000, render: renderClients }],
+};
+
+const renderUsers = (data) => (data
+  ? [
+    table(data.rows, empty("There are no users."), {
+      User: (user) => user.name,
+      Login: (user) => (user.has_password ? "password" : "certificate or token"),
+      Roles: (user) => user.roles.join(", ") || "–",
+      Quotas: (user) => (user.quotas ? user.quotas.join(", ") || "–" : "hidden"),
+    }),
+    pager(data.total),
+  ]
+  : h("p.card", prose("This cluster has no key, so it has no users or rules: every client may do everything. `corelogd init` secures it.")));
+
+const renderRules = (data) => data && [
+  h("h2", "Rules"),
+  table(data.rows, empty("There are no rules. Only the built-in roles have rights."), {
+    Principal: (rule) => rule.principal,
+    Permission: (rule) => badge(rule.permission.toLowerCase()),
+    Operation: (rule) => rule.operation,
+    Kind: (rule) => rule.kind,
+    Name: (rule) => rule.pattern,
+    Host: (rule) => rule.host ?? "any",
+  }),
+  pager(data.total, "rules"),
+  h("p.muted", prose("`corelog user add`, `corelog grant` and `corelog revoke` change users and rules.")),
+];
+
+export const users = {
+  title: () => "Users and rules",
+  right: "cluster",
+  panels: (query) => [
+    { controls: () => filter("User, role or resource contains", ["skip", "rules"]) },
+    { api: "users", name: "the users", refreshMs: 10000, render: renderUsers },
+    { api: "rules", name: "the rules", parameters: { ...query, skip: query.rules ?? "" }, refreshMs: 10000, render: renderRules },
+  ],
+};
+
+const mayAbort = (transaction) => transaction.state === "open" && transaction.actions.length > 0;
+
+const renderTransactions = ({ rows, total }) => [
+  table(rows, empty("No transaction is open."), {
+    "Transactional id": (transaction) => transaction.id,
+    State: (transaction) => badge(transaction.state),
+    "#Open for": (transaction) => millis(transaction.open_ms),
+    "#Timeout": (transaction) => millis(transaction.timeout_ms),
+    "#Lanes": (transaction) => count(transaction.lanes),
+    "First topics": (transaction) => h("span.line", transaction.topics.map(topicLink)),
+    Action: rows.some(mayAbort) && ((transaction) => (mayAbort(transaction) ? actionButtons(transaction.actions, { id: transaction.id }) : "–")),
+  }),
+  pager(total),
+  h("p.muted", "An open transaction holds up the consumers of its partitions that read committed records."),
+];
+
+export const transactions = {
+  title: () => "Open transactions",
+  panels: () => [{ controls: () => filter("Id contains") }, { api: "transactions", name: "the transactions", refreshMs: 3000, render: renderTransactions }],
+};

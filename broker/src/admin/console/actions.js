@@ -1,0 +1,212 @@
+// The dialogs of the actions. While the user types, the broker previews the action: what it would destroy, and the
+// command line that does the same. Only a form whose current values have a preview can be sent.
+
+import { post } from "./api.js";
+import { address, h, notice, select, setValue, table, update, valueOf, visible } from "./dom.js";
+import { count } from "./units.js";
+
+const TYPING_PAUSE_MS = 250;
+const POLICIES = { delete: "delete: by age and size", compact: "compact: keep the latest of each key", "compact,delete": "compact and delete", queue: "queue: keep until finished" };
+
+const input = (label, name, attributes = {}) => h("label", label, h("input", { name, autocomplete: "off", spellcheck: "false", ...attributes }));
+const number = (label, name, attributes) => input(label, name, { type: "number", min: 0, ...attributes });
+const area = (label, name, rows, placeholder) => h("label", label, h("textarea", { name, rows, placeholder, spellcheck: "false" }));
+const choice = (label, name, options) => h("label", label, select(name, options));
+/** A field that is shown only while the field `to` has its name as value. */
+const target = (label) => (label.classList.add("target"), label);
+
+const settings = (configHint) => [
+  h("div.pair", number("Partitions", "partitions", { min: 1 }), choice("Policy", "policy", POLICIES)),
+  h("div.pair",
+    input("Keep for", "retention", { placeholder: "such as 12h, 7d or forever" }),
+    input("Keep per partition", "retention_bytes", { placeholder: "such as 10GiB or unlimited" })),
+  area(`Other configs, with Kafka's names${configHint}`, "configs", 2, "max.message.bytes=2000000"),
+];
+
+/**
+ * By the broker's name of the action. `title` and `form` get the button's `fields`, which are sent with the form, and
+ * its `hints`, which are not. A field that keeps its value of `hints.current` is not sent. `confirms` names a field
+ * whose value the user must type. `next` is the address after a success.
+ */
+const ACTIONS = {
+  "produce": {
+    button: "Produce",
+    title: ({ topic }) => `Produce to ${topic}`,
+    form: () => [
+      h("div.pair", input("Key", "key", { placeholder: "none" }), number("Partition", "partition", { placeholder: "by key" })),
+      area("Value", "value", 5),
+      area("Headers", "headers", 2, "name=value, one per line"),
+      h("label.check", h("input", { name: "tombstone", type: "checkbox" }), "Send a null value (a tombstone)"),
+    ],
+  },
+  "create-topic": {
+    button: "Create topic",
+    title: () => "Create a topic",
+    form: () => [input("Name", "topic"), settings("")],
+    next: ({ topic }) => address("topic", { topic }),
+  },
+  "alter-topic": { button: "Change settings", title: ({ topic }) => `Change ${topic}`, form: () => settings(". A name alone returns to the default") },
+  "delete-topic": { button: "Delete topic", title: ({ topic }) => `Delete ${topic}`, confirms: "topic", next: () => address("topics") },
+  "reset-group": {
+    button: "Reset offsets",
+    title: ({ group }) => `Reset ${group}`,
+    form: ({ topics }) => [
+      h("div.pair",
+        topics.length ? choice("Topic", "topic", topics.map((topic) => [topic, topic])) : input("Topic", "topic"),
+        number("Partition", "partition", { placeholder: "all" })),
+      h("div.pair",
+        choice("New position", "to", { beginning: "The beginning", end: "The end", time: "A time", offset: "An offset", shift: "Shift by records" }),
+        target(input("Time (local)", "time", { type: "datetime-local", step: 1 })),
+        target(number("Offset", "offset")),
+        target(number("Records, negative to repeat", "shift", { min: null }))),
+    ],
+  },
+  "remove-member": { button: "Remove", title: ({ member }) => `Remove member ${member}` },
+  "delete-group": { button: "Delete group", title: ({ group }) => `Delete ${group}`, confirms: "group", next: () => address("groups") },
+  "abort-transaction": { button: "Abort", title: ({ id }) => `Abort the transaction of ${id}` },
+  "purge-queue": { button: "Purge", title: ({ topic, queue }) => `Purge ${topic} / ${queue}`, confirms: "topic" },
+  "release-jobs": { button: "Release", title: ({ topic, queue, job }) => `Release ${job ? `job ${job}` : "all running jobs"} of ${topic} / ${queue}` },
+  "redrive-jobs": {
+    button: "Redrive",
+    title: ({ topic, queue }) => `Send dead letters back to ${topic} / ${queue}`,
+    form: () => h("div.pair",
+      input("Only if the reason contains", "reason", { placeholder: "any reason" }),
+      input("Only this dead letter", "letter", { placeholder: "PARTITION:OFFSET" })),
+  },
+};
+
+let onDone;
+
+/** The handler gets the broker's sentence about the result, and the next address if the action has one. */
+export const onActionDone = (handler) => (onDone = handler);
+
+/** Buttons for the actions with these names. */
+export const actionButtons = (names, fields, hints = {}) => names.map((name) =>
+  h(ACTIONS[name].confirms ? "button.danger" : "button", { "data-action": JSON.stringify({ name, fields, hints }) }, ACTIONS[name].button));
+
+export const commandBox = (command, label = "The same on the command line") => h("div.command",
+  h("div.line", h("span.muted", label), h("button.push.copy", { type: "button" }, "Copy")),
+  h("pre", { tabindex: 0, role: "group", "aria-label": label }, command));
+
+const previewParts = ({ command, destroys, notes, rows }) => [
+  destroys.map((text) => h("p.notice.critical", text)),
+  notes.map((text) => h("p.notice.degraded", text)),
+  rows.length > 0 && h("div.scrolls", { tabindex: 0, role: "group", "aria-label": "New offsets" }, table(rows, "", {
+    Partition: (row) => `Partition ${row.partition}`,
+    "#Committed": (row) => count(row.from),
+    "#New": (row) => count(row.to),
+    "#Change": (row) => (row.from == null ? "–" : (row.to - row.from).toLocaleString("en-US", { signDisplay: "exceptZero" })),
+  })),
+  commandBox(command),
+];
+
+class Dialog {
+  #name; #action; #fields; #current; #timer;
+  /** The values that the shown preview is about, as JSON. Null while there is none. */
+  #previewed = null;
+  #isRunning = false;
+  #inputs = h("div.fields");
+  #confirmation = h("input", { name: "confirmation", autocomplete: "off", spellcheck: "false" });
+  #preview = h("div.fields.preview", { "aria-live": "polite" });
+  #problem = h("div.problem", { role: "alert" });
+  #submit = h("button.primary", { disabled: "" });
+  #element = h("dialog", { "aria-labelledby": "dialog-title" });
+
+  constructor({ name, fields, hints }) {
+    [this.#name, this.#action, this.#fields, this.#current] = [name, ACTIONS[name], fields, hints.current ?? {}];
+    const { title, button, form, confirms } = this.#action;
+    update(this.#inputs, form?.(hints));
+    update(this.#submit, button);
+    for (const input of this.#inputs.querySelectorAll("[name]")) {
+      if (input.name in this.#current) setValue(input, this.#current[input.name]);
+    }
+    const cancel = h("button", { type: "button" }, "Cancel");
+    const body = h("form.fields", { novalidate: "" },
+      h("h2", { id: "dialog-title" }, title(fields)),
+      this.#inputs,
+      this.#preview,
+      confirms && h("label", h("span", "Type ", h("code", fields[confirms]), " to confirm"), this.#confirmation),
+      this.#problem,
+      h("div.buttons", cancel, this.#submit));
+    cancel.addEventListener("click", () => this.#element.close());
+    body.addEventListener("submit", (event) => (event.preventDefault(), this.#run()));
+    for (const type of ["input", "change"]) this.#inputs.addEventListener(type, () => this.#onInput(TYPING_PAUSE_MS));
+    this.#confirmation.addEventListener("input", () => this.#enable());
+    this.#element.addEventListener("close", () => this.#element.remove());
+    this.#element.append(body);
+    document.body.append(this.#element);
+    this.#element.showModal();
+    this.#onInput(0);
+  }
+
+  #values() {
+    const values = { ...this.#fields };
+    for (const input of this.#inputs.querySelectorAll("[name]")) {
+      const value = input.type === "checkbox" ? (input.checked ? "yes" : "") : valueOf(input);
+      if (value !== String(this.#current[input.name])) values[input.name] = value;
+    }
+    return values;
+  }
+
+  /** The browser gives no value for a malformed number, which must not pass for an empty field. */
+  #malformedField() {
+    return [...this.#inputs.querySelectorAll("label:not([hidden]) input")].find((input) => input.validity.badInput)?.labels[0].textContent;
+  }
+
+  #enable() {
+    const { confirms } = this.#action;
+    const isConfirmed = !confirms || [this.#fields[confirms], visible(this.#fields[confirms])].includes(this.#confirmation.value);
+    this.#submit.disabled = this.#isRunning || !isConfirmed || this.#previewed !== JSON.stringify(this.#values());
+  }
+
+  #onInput(pauseMs) {
+    for (const label of this.#inputs.querySelectorAll(".target")) label.hidden = label.control.name !== this.#values().to;
+    const [values, isMalformed] = [JSON.stringify(this.#values()), this.#malformedField()];
+    clearTimeout(this.#timer);
+    if (values === this.#previewed && !isMalformed) return;
+    this.#previewed = null;
+    this.#enable();
+    this.#timer = setTimeout(() => this.#loadPreview(), pauseMs);
+  }
+
+  async #loadPreview() {
+    const values = this.#values();
+    const malformed = this.#malformedField();
+    const answer = malformed
+      ? { message: `${malformed} is incomplete` }
+      : await post(`api/action?name=${this.#name}&preview=1`, values).catch((error) => error);
+    if (JSON.stringify(values) !== JSON.stringify(this.#values())) return;
+    update(this.#preview, answer.command ? previewParts(answer) : notice("hint", answer.message));
+    this.#previewed = answer.command ? JSON.stringify(values) : null;
+    this.#submit.classList.toggle("danger", answer.destroys?.length > 0);
+    this.#enable();
+  }
+
+  async #run() {
+    if (this.#submit.disabled) return;
+    const values = this.#values();
+    this.#isRunning = true;
+    this.#enable();
+    try {
+      const { result } = await post(`api/action?name=${this.#name}`, values, "the broker has not answered, so the outcome is unknown");
+      this.#element.close();
+      onDone(result, this.#action.next?.(values));
+    } catch (error) {
+      // The user may have closed the dialog meanwhile, and must still learn of the failure.
+      if (!this.#element.open) document.body.appendChild(this.#element).showModal();
+      update(this.#problem, notice("critical", error.message));
+    }
+    this.#isRunning = false;
+    this.#enable();
+  }
+}
+
+addEventListener("click", async ({ target }) => {
+  if (target.dataset?.action) new Dialog(JSON.parse(target.dataset.action));
+  if (target.matches?.(".copy")) {
+    // The selection also serves where a page without HTTPS may not write to the clipboard.
+    const command = target.closest(".command").querySelector("pre");
+    getSelection().selectAllChildren(command);
+    await navigator.clipboard?.writeText(command.textContent);
+  }
+});

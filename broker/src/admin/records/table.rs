@@ -1,0 +1,93 @@
+//! The scans between their steps. Their number is bounded, and an abandoned one soon gives up its client.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use corelog::TopicId;
+use corelog::access::Principal;
+use corelog_driver::keys::random_bytes;
+
+use super::{Reader, Throttle};
+use crate::admin::clients::{Clients, OpenClient};
+use crate::admin::lock;
+use crate::admin::viewer::Viewer;
+
+/// A further scan ends the one that has been idle longest. The smaller bound keeps one user from ending all others.
+const SCANS_MAX: usize = 32;
+const SCANS_PER_USER_MAX: usize = 8;
+/// Idle time after which a scan loses its client. A tail cannot continue without it.
+const CLIENT_IDLE_MAX: Duration = Duration::from_secs(5);
+const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
+
+pub struct Scans {
+    /// The idlest first. A scan is absent during its step.
+    idle: Mutex<Vec<Scan>>,
+    pub(super) clients: Clients,
+    pub(super) throttle: Throttle,
+}
+
+pub(super) struct Scan {
+    /// New after each step. So a repeated request fails, and cannot skip the records of a lost answer.
+    id: u64,
+    /// `None` in a cluster without a key.
+    owner: Option<Principal>,
+    topic: TopicId,
+    used_at: Instant,
+    pub reader: Reader,
+    pub session: Option<OpenClient>,
+}
+
+impl Scan {
+    pub fn new(viewer: &Viewer, topic: TopicId, reader: Reader) -> Self {
+        let owner = viewer.principal().cloned();
+        Self { id: 0, owner, topic, used_at: Instant::now(), reader, session: None }
+    }
+}
+
+impl Scans {
+    /// Scans get clients of their own, so that open tails cannot keep the other pages from loading.
+    pub fn new(clients: &Clients) -> Self {
+        Self {
+            idle: Mutex::default(),
+            clients: clients.with_own_limit(2 * SCANS_PER_USER_MAX),
+            throttle: Throttle::default(),
+        }
+    }
+
+    pub(super) fn take(&self, id: u64, viewer: &Viewer, topic: TopicId) -> Option<Scan> {
+        let is_wanted = |scan: &mut Scan| {
+            scan.id == id && scan.topic == topic && scan.owner.as_ref() == viewer.principal()
+        };
+        lock(&self.idle).extract_if(.., is_wanted).next()
+    }
+
+    /// Returns the id for the next step.
+    pub(super) fn keep(&self, scan: Scan) -> u64 {
+        let id = u64::from_ne_bytes(random_bytes());
+        let mut idle = lock(&self.idle);
+        let own: Vec<usize> = (0..idle.len()).filter(|at| idle[*at].owner == scan.owner).collect();
+        let ended = match own.len() >= SCANS_PER_USER_MAX {
+            true => Some(idle.remove(own[0])),
+            false => (idle.len() >= SCANS_MAX).then(|| idle.remove(0)),
+        };
+        idle.push(Scan { id, used_at: Instant::now(), ..scan });
+        // A client waits for its thread when it is dropped, which needs no lock.
+        drop(idle);
+        drop(ended);
+        id
+    }
+
+    pub fn expire(&self) {
+        let is_idle = |scan: &Scan| scan.used_at.elapsed() > CLIENT_IDLE_MAX;
+        let has_ended = |scan: &mut Scan| match scan.reader {
+            Reader::Search(_) => scan.used_at.elapsed() > IDLE_MAX,
+            Reader::Tail(_) => is_idle(scan),
+        };
+        let mut idle = lock(&self.idle);
+        let ended: Vec<Scan> = idle.extract_if(.., has_ended).collect();
+        let sessions: Vec<_> =
+            idle.iter_mut().filter(|scan| is_idle(scan)).map(|scan| scan.session.take()).collect();
+        drop(idle);
+        drop((ended, sessions));
+    }
+}

@@ -1,0 +1,66 @@
+//! The live tail: the records that arrive after its start.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Instant;
+
+use corelog::{Client, ConsumedRecord, Consumer, Position};
+use serde_json::{Value, json};
+
+use super::{Filter, RECORDS_MAX, STEP_TIME, Throttle, consumer, record_json};
+use crate::admin::http::HttpError;
+use crate::admin::unix_ms;
+
+/// A topic may grow faster than a scan reads. A tail jumps to the end after so many steps in a row that have ended
+/// with a batch of at least [`BEHIND_MS`] age. One such step may be due to a long transaction.
+const STEPS_BEHIND_MAX: u32 = 6;
+const BEHIND_MS: i64 = 3_000;
+
+pub struct Tail {
+    topic: String,
+    partitions: Range<u32>,
+    filter: Filter,
+    /// `None` before the first step, and before a jump.
+    consumer: Option<Consumer>,
+    steps_behind: u32,
+}
+
+impl Tail {
+    pub fn new(topic: &str, partitions: Range<u32>, filter: Filter) -> Self {
+        Self { topic: topic.into(), partitions, filter, consumer: None, steps_behind: 0 }
+    }
+
+    /// Returns the newest matches of the step, oldest first, and the number of the others.
+    pub fn step(&mut self, client: &Client, throttle: &Throttle) -> Result<Value, HttpError> {
+        let consumer = self.consumer.get_or_insert_with(|| {
+            let mut consumer = consumer(client);
+            for partition in self.partitions.clone() {
+                consumer.assign(&self.topic, partition, Position::End);
+            }
+            consumer
+        });
+        let deadline = Instant::now() + STEP_TIME;
+        let (mut newest, mut matches, mut is_behind) = (VecDeque::new(), 0, false);
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            let Some(batch) = consumer.poll(left).map_err(|failed| failed.error)? else {
+                is_behind = false;
+                break;
+            };
+            throttle.spend(batch.as_bytes().len());
+            is_behind = (unix_ms() as i64).saturating_sub(batch.append_time_ms) > BEHIND_MS;
+            let found: Vec<ConsumedRecord> =
+                batch.into_iter().filter(|record| self.filter.matches(&record.get())).collect();
+            matches += found.len();
+            newest.extend(found[found.len().saturating_sub(RECORDS_MAX)..].iter().map(record_json));
+            newest.drain(..newest.len().saturating_sub(RECORDS_MAX));
+        }
+        self.steps_behind = if is_behind { self.steps_behind + 1 } else { 0 };
+        let has_jumped = self.steps_behind == STEPS_BEHIND_MAX;
+        if has_jumped {
+            (self.consumer, self.steps_behind) = (None, 0);
+        }
+        Ok(
+            json!({ "omitted": matches - newest.len(), "records": newest, "has_jumped": has_jumped }),
+        )
+    }
+}

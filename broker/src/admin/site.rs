@@ -1,0 +1,129 @@
+//! The sources of all answers of the admin port.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use corelog::group::RankedGroup;
+use corelog::{Admin, BrokerId, TopicId};
+use corelog_controller::View;
+use corelog_controller::topic::Topic;
+use corelog_driver::config::AdminSettings;
+use corelog_driver::monitor::Monitor;
+use corelog_health::report::Membership;
+
+use super::cached::Cached;
+use super::clients::{Clients, OpenClient};
+use super::consumer_metrics::OwnConsumers;
+use super::history::History;
+use super::http::HttpError;
+use super::login::Logins;
+use super::queues::QueueList;
+use super::records::Scans;
+
+/// One result for each broker of the cluster.
+type Answers<T> = Vec<(BrokerId, Result<T, HttpError>)>;
+
+pub struct Site {
+    pub address: SocketAddr,
+    pub settings: AdminSettings,
+    pub monitor: Arc<Monitor>,
+    /// None: the cluster has no key.
+    pub logins: Option<Logins>,
+    pub clients: Clients,
+    pub scans: Scans,
+    pub history: Mutex<History>,
+    // All viewers share the caches. So the broker loads them in its own name, and each answer is filtered.
+    pub topic_bytes: Cached<BTreeMap<TopicId, u64>>,
+    pub group_list: Cached<Vec<RankedGroup>>,
+    pub queue_list: Cached<QueueList>,
+    pub own_consumers: Cached<OwnConsumers>,
+    /// The client that loads `own_consumers`, between two loads.
+    pub consumers_client: Mutex<Option<OpenClient>>,
+}
+
+impl Site {
+    pub fn new(
+        address: SocketAddr,
+        settings: AdminSettings,
+        monitor: Arc<Monitor>,
+        logins: Option<Logins>,
+        clients: Clients,
+    ) -> Self {
+        Self {
+            address,
+            settings,
+            monitor,
+            logins,
+            scans: Scans::new(&clients),
+            clients,
+            history: Mutex::default(),
+            topic_bytes: Cached::default(),
+            group_list: Cached::default(),
+            queue_list: Cached::default(),
+            own_consumers: Cached::default(),
+            consumers_client: Mutex::default(),
+        }
+    }
+
+    /// The newest metadata of this broker, which has the result of an action at once. Without a quorum it may be outdated.
+    pub fn view(&self) -> Result<Arc<View>, HttpError> {
+        self.monitor.current_view().or_else(|_| Ok(Arc::clone(&self.monitor.results()?.view)))
+    }
+
+    /// Check the viewer's rights first: the error tells whether a topic exists.
+    pub fn topic(&self, name: &str) -> Result<Arc<Topic>, HttpError> {
+        match self.view()?.topic(name) {
+            Some(topic) => Ok(Arc::clone(topic)),
+            None => {
+                self.require_quorum().and(Err(corelog::Error::UnknownTopic(name.into()).into()))
+            }
+        }
+    }
+
+    /// Whether a quorum has confirmed this broker's metadata within the last seconds.
+    pub fn has_quorum(&self) -> Result<bool, HttpError> {
+        let results = self.monitor.results()?;
+        let own = results
+            .evaluator
+            .brokers
+            .get(&results.health.broker)
+            .and_then(|broker| broker.report.as_ref());
+        Ok(own.is_some_and(|report| report.membership == Membership::Member))
+    }
+
+    /// Fails at once, where a request to the cluster would wait for its timeout.
+    pub fn require_quorum(&self) -> Result<(), HttpError> {
+        if self.has_quorum()? { Ok(()) } else { Err(HttpError::NoQuorum) }
+    }
+
+    /// The address at which the clients of this broker reach it.
+    pub fn broker_address(&self) -> Result<SocketAddr, HttpError> {
+        let results = self.monitor.results()?;
+        let advertised =
+            results.evaluator.brokers.get(&results.health.broker).and_then(|broker| broker.address);
+        Ok(advertised
+            .filter(|address| !address.ip().is_unspecified())
+            .unwrap_or(self.clients.own_address()))
+    }
+
+    /// Asks each broker in turn, with all rights. An unreachable broker is not asked, and gets an error.
+    pub fn ask_brokers<T>(
+        &self,
+        ask: impl Fn(&Admin) -> Result<T, corelog::Error>,
+    ) -> Result<Answers<T>, HttpError> {
+        let results = self.monitor.results()?;
+        let brokers = results.evaluator.brokers.iter().map(|(&id, broker)| {
+            match id == results.health.broker {
+                true => (id, Some(self.clients.own_address())),
+                false => (id, broker.current_report().and(broker.address)),
+            }
+        });
+        let brokers: Vec<_> = brokers.collect();
+        drop(results);
+        let answer = |address: Option<SocketAddr>| {
+            Ok(ask(&self.clients.open_as_broker_at(address.ok_or(HttpError::Pending)?)?.admin)?)
+        };
+        Ok(brokers.into_iter().map(|(id, address)| (id, answer(address))).collect())
+    }
+}
