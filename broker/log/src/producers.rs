@@ -210,6 +210,20 @@ impl Producers {
         self.forgotten.on_lost(append_time.saturating_sub(self.skipped_ms()));
     }
 
+    /// Whether corruption may have hidden batches of any producer within the last day.
+    pub fn has_lost_batches(&self) -> bool {
+        self.forgotten.has_lost_batches()
+    }
+
+    /// False if it is certain that no batch of this producer was forgotten early.
+    pub fn may_have_forgotten(&self, producer: ProducerId) -> bool {
+        self.forgotten.may_contain(producer)
+    }
+
+    pub fn contains(&self, partition: PartitionId, producer: ProducerId) -> bool {
+        self.by_key.contains_key(&(partition, producer))
+    }
+
     /// How far the clock `now` is behind the append times, in ms.
     fn skipped_ms(&self) -> i64 {
         self.last_append.map_or(0, |last| last.saturating_sub(self.now))

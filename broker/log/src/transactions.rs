@@ -32,6 +32,8 @@ use super::{AppendError, Appended, Io, Log, NO_PARTITION};
 
 /// Producers whose latest atomic write a lane remembers.
 const ATOMIC_OUTCOMES_MAX: usize = 8_192;
+/// The oldest outcomes are evicted together, so that the search for them is rare.
+const ATOMIC_OUTCOMES_EVICTED: usize = ATOMIC_OUTCOMES_MAX / 8;
 
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -42,8 +44,6 @@ pub struct Transactions {
     decided_ends: BTreeMap<u32, Offset>,
     atomic_outcomes: BTreeMap<ProducerId, AtomicOutcome>,
     atomic_count: u64,
-    /// The highest id that was evicted from `atomic_outcomes`.
-    forgotten_max: Option<ProducerId>,
     /// The first offsets of all spans, also of those in `uncommitted_markers`.
     unstable: BTreeSet<(PartitionId, Offset)>,
     /// The markers that wait for their commit, each with the first offset of its span. A checkpoint needs none of them,
@@ -60,7 +60,7 @@ pub enum AtomicHistory {
     Ended(TransactionOutcome),
     /// The producer has made a later write since.
     Superseded,
-    /// The lane may have forgotten the producer.
+    /// The write is a retry, and the lane may have forgotten its first copy.
     Forgotten,
 }
 
@@ -98,15 +98,6 @@ impl Transactions {
     /// The journal offset behind the latest decision that this lane has seen from the producer's coordinator.
     pub fn decided_end(&self, producer: ProducerId) -> Offset {
         self.decided_ends.get(&producer_home(producer)).copied().unwrap_or_default()
-    }
-
-    pub fn atomic_history(&self, producer: ProducerId, number: u64) -> AtomicHistory {
-        match self.atomic_outcomes.get(&producer) {
-            Some(latest) if latest.number == number => AtomicHistory::Ended(latest.outcome),
-            Some(latest) if latest.number > number => AtomicHistory::Superseded,
-            None if Some(producer) <= self.forgotten_max => AtomicHistory::Forgotten,
-            _ => AtomicHistory::New,
-        }
     }
 
     /// The aborted transaction to which the batch at this offset belongs, with its marker. `head`: the batch's beginning.
@@ -303,19 +294,19 @@ impl Transactions {
         }
     }
 
-    /// Forgets the oldest eighth of the outcomes at once, so that the search for them is rare.
     fn forget_atomic_outcomes(&mut self) {
         if self.atomic_outcomes.len() <= ATOMIC_OUTCOMES_MAX {
             return;
         }
         let mut ordinals: Vec<_> =
             self.atomic_outcomes.values().map(|latest| latest.ordinal).collect();
-        let oldest_kept = *ordinals.select_nth_unstable(ATOMIC_OUTCOMES_MAX / 8).1;
-        for (producer, _) in
-            self.atomic_outcomes.extract_if(.., |_, latest| latest.ordinal < oldest_kept)
-        {
-            self.forgotten_max = self.forgotten_max.max(Some(producer));
-        }
+        let oldest_kept = *ordinals.select_nth_unstable(ATOMIC_OUTCOMES_EVICTED).1;
+        self.atomic_outcomes.retain(|_, latest| latest.ordinal >= oldest_kept);
+    }
+
+    /// The table of outcomes shrinks only by an eviction, so its size tells whether there may have been one.
+    fn may_have_evicted_outcomes(&self) -> bool {
+        self.atomic_outcomes.len() > ATOMIC_OUTCOMES_MAX - ATOMIC_OUTCOMES_EVICTED
     }
 
     /// All entries below `end` are committed: their markers move the last stable offsets.
@@ -353,7 +344,6 @@ impl Transactions {
                 .iter()
                 .map(|(producer, latest)| (*producer, *latest))
                 .collect(),
-            forgotten_max: self.forgotten_max,
         }
     }
 
@@ -365,7 +355,6 @@ impl Transactions {
         self.atomic_outcomes = image.atomic_outcomes.iter().copied().collect();
         self.atomic_count =
             self.atomic_outcomes.values().map(|latest| latest.ordinal).max().unwrap_or(0);
-        self.forgotten_max = image.forgotten_max;
         self.state_count =
             self.unfinished.values().map(|transaction| transaction.states.len()).sum();
         let spans = self.unfinished.values().flat_map(|transaction| &transaction.spans);
@@ -379,6 +368,37 @@ impl Transactions {
 impl Log {
     pub fn transactions(&self) -> &Transactions {
         &self.tail.transactions
+    }
+
+    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition`: that of any of its batches.
+    ///
+    /// The outcome of a retry's first copy may be evicted or corrupt. The table of producers tells when that is possible: a
+    /// committed write has left its producer there for each of its partitions, and corruption empties that table.
+    pub fn atomic_history(
+        &self,
+        producer: ProducerId,
+        number: u64,
+        partition: Option<PartitionId>,
+        sent_before: bool,
+    ) -> AtomicHistory {
+        let (transactions, producers) = (&self.tail.transactions, &self.producers);
+        let is_known = partition.is_some_and(|partition| producers.contains(partition, producer));
+        // A producer has one write in flight. So if it has written since the corruption, its latest outcome is intact.
+        let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
+        let may_be_evicted = sent_before
+            && transactions.may_have_evicted_outcomes()
+            && (is_known || partition.is_none() || producers.may_have_forgotten(producer));
+        match transactions.atomic_outcomes.get(&producer) {
+            Some(latest) if latest.number > number => AtomicHistory::Superseded,
+            Some(latest) if latest.number == number => match latest.outcome {
+                // A leader also aborts a committed write whose `End` is corrupt, although consumers may have read it.
+                TransactionOutcome::Abort if may_be_corrupt => AtomicHistory::Forgotten,
+                outcome => AtomicHistory::Ended(outcome),
+            },
+            None if may_be_evicted => AtomicHistory::Forgotten,
+            _ if may_be_corrupt => AtomicHistory::Forgotten,
+            _ => AtomicHistory::New,
+        }
     }
 
     /// The last stable offset of a partition whose high watermark is `committed_end`.

@@ -85,8 +85,6 @@ pub struct TransactionsImage {
     /// By home: the highest `decided_end` of any `End`.
     pub decided_ends: Vec<(u32, Offset)>,
     pub atomic_outcomes: Vec<(ProducerId, AtomicOutcome)>,
-    /// The highest producer id whose atomic outcome was forgotten.
-    pub forgotten_max: Option<ProducerId>,
 }
 
 impl TransactionEntry {
@@ -132,6 +130,4 @@ fields!(LaneTransaction {
 } if |transaction| transaction.spans.is_sorted_by(|one, next| one.0 < next.0));
 fields!(AtomicOutcome { number, outcome, ordinal } if |latest| latest.ordinal <= super::POSITION_MAX);
 fields!(StoredRange { partition, producer, last(read_offset), first(read_offset) });
-fields!(TransactionsImage {
-    unfinished, aborted, decided_ends, atomic_outcomes, forgotten_max(read_optional, write_optional)
-});
+fields!(TransactionsImage { unfinished, aborted, decided_ends, atomic_outcomes });

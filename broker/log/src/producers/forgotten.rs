@@ -38,6 +38,10 @@ impl Forgotten {
         self.lost_time = self.lost_time.max(Some(time));
     }
 
+    pub fn has_lost_batches(&self) -> bool {
+        self.lost_time.is_some()
+    }
+
     /// Drops the knowledge of batches before `time`, which would have been forgotten by now anyway.
     #[inline]
     pub fn expire_before(&mut self, time: i64) {
@@ -50,7 +54,7 @@ impl Forgotten {
     /// False if it is certain that no batch of this producer was forgotten early.
     pub fn may_contain(&self, producer: ProducerId) -> bool {
         let mut ranges = self.sets.iter().flat_map(|set| &set.ranges);
-        self.lost_time.is_some()
+        self.has_lost_batches()
             || ranges.any(|[first, last]| (*first..=*last).contains(&producer.0))
     }
 

@@ -32,7 +32,7 @@ pub struct LogReplay {
     epochs: Epochs,
     lost: LostEntries,
     segment: SegmentReplay,
-    /// A walk has met unreadable entries, which may be batches of a producer.
+    /// A walk has met unreadable entries, which may be batches of a producer or the outcome of its atomic write.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
@@ -270,7 +270,7 @@ impl LogReplay {
             }
         }
         let is_lost = match header.kind {
-            EntryKind::Batch => body.is_none(),
+            EntryKind::Batch | EntryKind::Transaction => body.is_none(),
             _ => is_own_checkpoint && image.is_none(),
         };
         self.has_missed |= is_lost || header.lsn != self.segment.next;

@@ -205,21 +205,22 @@ impl ParticipantHandler<'_> {
                     return Err(Halt::Blocked);
                 }
                 Stage::New => {
-                    match log.transactions().atomic_history(producer.id, number) {
+                    let sent_before = job.rest.sent_before;
+                    let partition = job.rest.batches.first().map(|batch| batch.partition);
+                    match log.atomic_history(producer.id, number, partition, sent_before) {
                         AtomicHistory::Ended(TransactionOutcome::Abort)
                             if !is_planted(Bug::RetryOfAbortedAcknowledged) =>
                         {
                             return Ok(Err(ABORTED));
                         }
                         AtomicHistory::Ended(_) => return Ok(Ok(())),
-                        AtomicHistory::Superseded | AtomicHistory::Forgotten
-                            if job.rest.sent_before =>
-                        {
-                            return Ok(Err(FORGOTTEN));
-                        }
+                        AtomicHistory::Forgotten => return Ok(Err(FORGOTTEN)),
+                        AtomicHistory::Superseded if sent_before => return Ok(Err(FORGOTTEN)),
                         AtomicHistory::Superseded => return Ok(Err(SUPERSEDED)),
-                        _ if log.is_full_of_transactions() => return Err(Halt::Refused(LANE_FULL)),
-                        AtomicHistory::New | AtomicHistory::Forgotten => {}
+                        AtomicHistory::New if log.is_full_of_transactions() => {
+                            return Err(Halt::Refused(LANE_FULL));
+                        }
+                        AtomicHistory::New => {}
                     }
                     let (number, deadline) = (TransactionNumber::Atomic(number), cx.now.wall);
                     append_entry(

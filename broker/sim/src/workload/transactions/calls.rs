@@ -54,6 +54,8 @@ pub enum Answer {
     Done(Option<ProducerEpoch>),
     /// The call should be repeated, and may have taken effect.
     Again,
+    /// An earlier copy of the write may have taken effect, and the lane cannot tell any more.
+    Forgotten,
     /// The transaction is aborted for certain.
     Aborted,
     /// A successor has the id, or the transaction has timed out. Kafka's errors do not say which.
@@ -301,6 +303,7 @@ pub fn native_answer(answer: &Result<AdminReply, Error>) -> Answer {
         Err(Error::Refused(refusal)) => match refusal.code {
             ErrorCode::TransactionAborted => Answer::Aborted,
             ErrorCode::ProducerFenced | ErrorCode::UnknownTransactionalId => Answer::Fenced,
+            ErrorCode::DuplicateForgotten => Answer::Forgotten,
             // The request was damaged in transit.
             ErrorCode::Malformed => Answer::Again,
             code if code.may_retry() || !code.is_definite() => Answer::Again,

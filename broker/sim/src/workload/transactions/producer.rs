@@ -76,10 +76,7 @@ impl Producer {
             }
             Dialect::KafkaOne | Dialect::KafkaTwo => GROUPS[1 + cx.below(3) as usize],
         };
-        let producer = ProducerEpoch {
-            id: ProducerId::draw(Wall(cx.wall_ms()), cx.random().next_u64()),
-            epoch: 0,
-        };
+        let producer = draw_producer(cx);
         let (sequences, steps, wire, jobs, member, positions, echoes) = Default::default();
         let mut new = Self {
             client,
@@ -443,6 +440,7 @@ impl Producer {
                     }
                 }
             }
+            Answer::Forgotten => self.on_forgotten(cx),
             _ if self.dialect == Dialect::Atomic => self.finish(cx, check, Fate::Aborted),
             Answer::Refused if is_end || self.open.is_none() => {
                 judge(
@@ -475,6 +473,20 @@ impl Producer {
         }
     }
 
+    /// The transaction keeps its fate: an atomic write stays in doubt until the full read. Like the client, its producer draws a new id.
+    fn on_forgotten(&mut self, cx: &mut Cx) {
+        cx.count("writes of transactions forgotten");
+        if !cx.plan().may_forget_producers() {
+            let text = format!("a lane has forgotten a write of {:?}", self.producer);
+            judge(cx, Err(Violation::new("I6", text)));
+        }
+        if self.dialect == Dialect::Atomic {
+            self.producer = draw_producer(cx);
+            self.sequences.clear();
+        }
+        self.start_over(cx, None);
+    }
+
     fn finish(&mut self, cx: &mut Cx, check: &mut TransactionCheck, fate: Fate) {
         self.tell(cx, check, Some(fate));
         self.steps.clear();
@@ -492,4 +504,8 @@ impl Producer {
             _ => "transactions aborted",
         });
     }
+}
+
+fn draw_producer(cx: &mut Cx) -> ProducerEpoch {
+    ProducerEpoch { id: ProducerId::draw(Wall(cx.wall_ms()), cx.random().next_u64()), epoch: 0 }
 }

@@ -3,7 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::Entries;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::message::{
     BESIDE_CONFIG, TopicConfig, TopicCreate, TopicCreateReply, TransactionWrite,
 };
@@ -177,4 +177,30 @@ fn atomic_writes_that_wait_for_a_slow_disk_and_cross_segments_stay_whole() {
         scene.assert_settled(partition, &[]);
         assert_eq!(scene.read_at(0, partition).filler_count, 40 * 3);
     }
+}
+
+/// A client with a wrong clock draws such an id. So does every client before the time in ids wraps around.
+#[test]
+fn evicted_outcome_of_the_highest_producer_id_makes_only_its_own_retry_indeterminate() {
+    const OUTCOMES_MAX: u64 = 8_192;
+    const IN_FLIGHT: u64 = 64;
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    let write = |id, sent_before| TransactionWrite {
+        atomic_number: 1,
+        sent_before,
+        ..Producer::atomic(id).write(&[(partition, "record")])
+    };
+    scene.call(partition, &write(ProducerId::MAX.0, false)).unwrap();
+    for first in (0..OUTCOMES_MAX).step_by(IN_FLIGHT as usize) {
+        let asked = (first..first + IN_FLIGHT).map(|id| scene.ask(1, &write(id, false)));
+        asked.collect::<Vec<_>>().into_iter().for_each(|asked| _ = scene.wait(asked).unwrap());
+    }
+    scene.restart_all();
+    let retry = |id| scene.call(partition, &write(id, true)).map(drop);
+    let (evicted, remembered, new) = (ProducerId::MAX.0, OUTCOMES_MAX - 1, OUTCOMES_MAX);
+    assert_eq!(
+        [evicted, remembered, new].map(retry),
+        [Err(ErrorCode::DuplicateForgotten), Ok(()), Ok(())]
+    );
 }

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::LaneId;
-use corelog_protocol::message::{TopicSettings, TransactionProducers};
+use corelog_protocol::message::{TopicSettings, TransactionProducers, TransactionWrite};
 
 use super::producer::Producer;
 use super::reader::FILLER_BYTES;
@@ -49,6 +50,14 @@ fn run(scene: &mut Scene, case: Case, entries: Range<usize>) -> Producer {
     (0..case.filler_count).for_each(|_| scene.produce(partition, &"x".repeat(FILLER_BYTES)));
     scene.produce(partition, "last");
     scene.pass(MOMENT);
+    let first = case.damaged * ENTRY_COUNT;
+    restart_with_damage(scene, first + entries.start..first + entries.end, case.byte);
+    producer
+}
+
+/// Restarts the leader of lane 2 with damage at this byte of some entries. They are counted from its first transaction on.
+fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
+    let partition = scene.partitions[1];
     let broker = scene.leader(partition);
     scene.cluster.kill(broker);
     let is_of_transaction = |entry: EntryHeader| {
@@ -64,20 +73,22 @@ fn run(scene: &mut Scene, case: Case, entries: Range<usize>) -> Producer {
     let starts = (0..bytes.len()).step_by(ENTRY_ALIGNMENT);
     let starts =
         starts.filter(|at| EntryHeader::decode(&bytes[*at..]).is_ok_and(is_of_transaction));
-    let starts: Vec<_> = starts.take(2 * ENTRY_COUNT).collect();
-    for start in &starts[case.damaged * ENTRY_COUNT..][entries] {
-        bytes[start + case.byte..][..4].iter_mut().for_each(|byte| *byte ^= 0x55);
+    let starts: Vec<_> = starts.take(entries.end).collect();
+    for start in &starts[entries] {
+        bytes[start + byte..][..4].iter_mut().for_each(|byte| *byte ^= 0x55);
     }
     scene.restart(broker);
-    producer
+}
+
+fn lone_broker() -> Scene {
+    Scene::with_shards(&[1], TopicSettings::unlimited(3), |config| config.lanes_per_shard = 3)
 }
 
 #[test]
 fn broker_without_replicas_shows_no_aborted_record_and_loses_only_what_is_corrupt() {
     let mut failures = Vec::new();
     for (case, entries) in cases(0) {
-        let topic = TopicSettings::unlimited(3);
-        let mut scene = Scene::with_shards(&[1], topic, |config| config.lanes_per_shard = 3);
+        let mut scene = lone_broker();
         let (mut producer, partition) =
             (run(&mut scene, case, entries.clone()), scene.partitions[1]);
         let first = scene.read_at(0, partition);
@@ -115,6 +126,46 @@ fn replica_knows_each_outcome_again_after_the_repair_of_its_corrupt_entries() {
             if values != ["committed", "last"] {
                 failures
                     .push(format!("{case:?}, entries {entries:?}, broker {broker}: {values:?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn retry_of_an_atomic_write_with_corrupt_entries_is_neither_stored_again_nor_called_aborted() {
+    let mut failures = Vec::new();
+    let damages = DAMAGES.into_iter().chain(std::iter::once(0..ENTRY_COUNT));
+    let cases = damages.flat_map(|entries| [(entries.clone(), 20), (entries, ENTRY_HEADER_BYTES)]);
+    for (entries, byte) in cases {
+        for earlier_count in [0, 1] {
+            let (mut scene, mut producer) = (lone_broker(), Producer::atomic(7));
+            let partition = scene.partitions[1];
+            let mut write = |number: usize, text, sent_before| TransactionWrite {
+                atomic_number: number as u64,
+                sent_before,
+                ..producer.write(&[(partition, text)])
+            };
+            for number in 1..=earlier_count {
+                scene.call(partition, &write(number, "earlier", false)).unwrap();
+            }
+            let damaged = write(earlier_count + 1, "damaged", false);
+            scene.call(partition, &damaged).unwrap();
+            scene.produce(partition, "last");
+            scene.pass(MOMENT);
+            let first = earlier_count * ENTRY_COUNT;
+            restart_with_damage(&mut scene, first + entries.start..first + entries.end, byte);
+
+            let retry = TransactionWrite { sent_before: true, ..damaged };
+            let answer = scene.call(partition, &retry).map(drop);
+            // Once the producer has written again, the lane can tell that a retry is the first copy to arrive.
+            scene.call(partition, &write(3, "next", false)).unwrap();
+            scene.call(partition, &write(4, "retried", true)).unwrap();
+            let values = scene.read_at(0, partition).values;
+            let is_true = matches!(answer, Ok(()) | Err(ErrorCode::DuplicateForgotten));
+            if !is_true || !values.ends_with(&["last", "next", "retried"].map(String::from)) {
+                let case = format!("{earlier_count} earlier, entries {entries:?}, byte {byte}");
+                failures.push(format!("{case}: {answer:?}, {values:?}"));
             }
         }
     }
