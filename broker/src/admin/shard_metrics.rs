@@ -55,6 +55,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("group_commits", "group_commits_total", "Requests to commit offsets."),
     ("transactional_ids", "transactional_ids", "Transactional ids that the shard coordinates."),
     ("transactions_unfinished", "unfinished_transactions", "Those of them whose transaction is open or ending."),
+    ("transactions_oldest_us", "oldest_transaction_age_seconds", "Age of the oldest of these transactions, or 0. It holds back the consumers of its partitions."),
     ("transactions_committed", "committed_transactions_total", "Transactions that a coordinator has decided to commit."),
     ("transactions_aborted", "aborted_transactions_total", "Transactions that a coordinator has decided to abort, for any reason."),
     ("transactions_timed_out", "timed_out_transactions_total", "Transactions that were aborted after their timeout."),

@@ -492,6 +492,12 @@ impl Coordinator {
         self.unfinished.len()
     }
 
+    /// When the oldest transaction began that is open or ending.
+    pub fn oldest_began_at(&self) -> Option<Wall> {
+        let ids = self.unfinished.iter().filter_map(|name| self.ids.get(name));
+        ids.filter_map(|id| id.state.oldest_unfinished()).map(|oldest| oldest.began_at).min()
+    }
+
     /// Estimate of heap bytes.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -65,7 +65,7 @@ impl Counters<'_> {
         visit("queues_stalled", usage.stalled_queues as u64);
         visit("queue_state_bytes", usage.state_bytes as u64);
         visit("queue_cached_bytes", usage.cached_bytes as u64);
-        self.coordinators.each_counter(&mut visit);
+        self.coordinators.each_counter(cx, &mut visit);
         visit("aborted_ranges", sum(|lane| lane.log().transactions().aborted_count()));
         self.lanes.each_commit_time(now, &mut visit);
         cx.counters.each(&mut visit);

@@ -139,12 +139,15 @@ impl Coordinators {
         self.held_bytes
     }
 
-    pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
+    pub fn each_counter(&self, cx: &Cx<'_>, mut visit: impl FnMut(&str, u64)) {
         let sum = |count: fn(&Coordinator) -> usize| {
             self.homes.values().map(|home| count(home.host.machine()) as u64).sum()
         };
         visit("transactional_ids", sum(Coordinator::id_count));
         visit("transactions_unfinished", sum(Coordinator::unfinished_count));
+        let began = self.homes.values().filter_map(|home| home.host.machine().oldest_began_at());
+        let age_ms = began.min().map_or(0, |oldest| cx.now.wall.0.saturating_sub(oldest.0));
+        visit("transactions_oldest_us", u64::try_from(age_ms.saturating_mul(1_000)).unwrap_or(0));
         visit("transactions_committed", self.counts.committed);
         visit("transactions_aborted", self.counts.aborted);
         visit("transactions_timed_out", self.counts.timed_out);
