@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::place::Place;
+use crate::transaction::warn_of_held_back;
 use format::Printer;
 use span::Spans;
 
@@ -31,6 +32,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;
+    warn_of_held_back(output.json, &spans.held_back);
     let (rack, isolation) = (command.rack.clone(), command.isolation());
     let config = ConsumerConfig { rack, isolation, ..ConsumerConfig::default() };
     let mut consumer = client.consumer_with(config);

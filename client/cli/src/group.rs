@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use corelog::group::{GroupLoss, GroupStandstill, GroupState, GroupSummary, ResetTo, kind_name};
+use corelog::group::{
+    GroupLoss, GroupStandstill, GroupState, GroupSummary, PartitionLag, ResetTo, kind_name,
+};
 use corelog::{Admin, Error, ErrorCode, Position};
 use serde_json::{Value, json};
 
@@ -11,6 +13,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
 use crate::place::Place;
+use crate::transaction::{HeldBack, warn_of_held_back};
 
 /// Groups that `corelog status` shows.
 const OVERVIEW_MAX: usize = 20;
@@ -92,12 +95,13 @@ pub fn run(context: &Context, output: &mut Output, command: GroupCommand) -> Res
                     crate::failure::warn(output.json, &text);
                 }
             }
+            warn_of_held_back(output.json, &lags.iter().filter_map(held_back).collect::<Vec<_>>());
             let rows = lags.iter().map(|it| {
                 let (at, committed) = (&it.partition, it.partition.committed.as_ref());
                 json!({
                     "topic": at.topic, "partition": at.index, "committed": committed.map(|it| it.offset.0),
                     "end": it.end.0, "lag": it.lag, "lost": it.lost, "owner": at.owner, "text": committed.map(|it| &it.text),
-                    "lag_seconds": it.lag_time.map(|time| time.as_secs()),
+                    "lag_seconds": it.lag_time.map(|time| time.as_secs()), "stable_end": it.stable_end.0,
                 })
             });
             print(
@@ -138,6 +142,17 @@ pub fn run(context: &Context, output: &mut Output, command: GroupCommand) -> Res
             }
         }
     }
+}
+
+/// The partition, if the group has read all records in front of an open transaction.
+fn held_back(lag: &PartitionLag) -> Option<HeldBack> {
+    let PartitionLag { partition, end, stable_end, .. } = lag;
+    let open_count = end.0.saturating_sub(stable_end.0);
+    (open_count > 0 && lag.lag == Some(open_count)).then(|| HeldBack {
+        topic: partition.topic.clone(),
+        partition: partition.index,
+        stable_end: *stable_end,
+    })
 }
 
 fn describe(

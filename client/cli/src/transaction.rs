@@ -2,11 +2,11 @@
 
 use clap::Subcommand;
 use corelog::transaction::{PartitionProducer, ProducerId, TransactionStatus};
-use corelog::{Error, ErrorCode};
+use corelog::{Error, ErrorCode, Offset};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, warn};
 use crate::group::print;
 use crate::output::Output;
 use crate::place::wall_ms;
@@ -64,6 +64,11 @@ pub fn run(
     match command {
         TransactionCommand::List { all } => {
             let list = admin.list_transactions(!all).map_err(|error| context.of_broker(&error))?;
+            if list.is_empty() {
+                let text =
+                    if all { "no transactional id exists" } else { "no transaction is open" };
+                output.progress().say(text.into());
+            }
             print(output, &STATUS_COLUMNS, list.iter().map(status_row).collect())
         }
         TransactionCommand::Describe { id } => {
@@ -106,6 +111,28 @@ pub fn run(
             print(output, &PRODUCER_COLUMNS, producers.iter().map(producer_row).collect())
         }
     }
+}
+
+/// A partition in which an open transaction stops consumers that read committed.
+pub struct HeldBack {
+    pub topic: String,
+    pub partition: u32,
+    /// First offset of the oldest open transaction.
+    pub stable_end: Offset,
+}
+
+/// Prints one warning for all these partitions, if there are any.
+pub fn warn_of_held_back(json: bool, partitions: &[HeldBack]) {
+    let [HeldBack { topic, partition, stable_end }, others @ ..] = partitions else { return };
+    let more = match others.len() {
+        0 => String::new(),
+        count => format!(", and those of {count} more of the partitions"),
+    };
+    let text = format!(
+        "an open transaction holds back the records of {topic} partition {partition} from offset {stable_end} on{more}: \
+         see `corelog transaction list`"
+    );
+    warn(json, &text);
 }
 
 /// Producer ids are text in JSON, since many readers round numbers above 2^53.

@@ -22,6 +22,8 @@ pub struct PartitionLag {
     pub partition: GroupPartition,
     /// High watermark of the partition.
     pub end: Offset,
+    /// Last stable offset. If it is below `end`, an open transaction stops members that read committed there.
+    pub stable_end: Offset,
     /// Number of retained offsets from the committed one to the end. Without a committed offset, or with one beyond the
     /// end: all. `None`: a Kafka client owns the partition and has committed nothing, so it may have started anywhere.
     pub lag: Option<u64>,
@@ -49,7 +51,7 @@ impl PartitionLag {
         let lost = partition.committed.as_ref().map_or(0, |committed| {
             committed.lost.saturating_add(bounds.log_start.0.saturating_sub(committed.offset.0))
         });
-        Self { partition, end, lag, lag_time, lost }
+        Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost }
     }
 
     /// Whether the committed offset is beyond the end, so that the group would skip the next records. A reset cures that.

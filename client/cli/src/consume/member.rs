@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::group::of_group;
 use crate::output::Output;
+use crate::transaction::{HeldBack, warn_of_held_back};
 
 /// A member that has no partition after this time says why.
 const ASSIGNMENT_WAIT: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ pub fn run(
     let (admin, failure) = (context.admin(&client), of_group(context, group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
-    let ends = readable_ends(&admin, command, ends).map_err(&failure)?;
+    let ends = readable_ends(&admin, command, ends, output.json).map_err(&failure)?;
     let settings = admin.describe_topic(&command.topic).map_err(&failure)?.settings;
     if settings.cleanup.policy == corelog::CleanupPolicy::Queue {
         let topic = &command.topic;
@@ -125,16 +126,24 @@ pub fn run(
     })
 }
 
-/// Lowers the high watermarks to the ends at which this consumer stops.
+/// Lowers the high watermarks to the ends at which this consumer stops, and warns if that hides records.
 fn readable_ends(
     admin: &Admin,
     command: &Consume,
     mut ends: Vec<Reset>,
+    json: bool,
 ) -> Result<Vec<Reset>, Error> {
+    let mut held_back = Vec::new();
     for end in &mut ends {
-        let bounds = admin.offsets(&command.topic, end.partition.partition, Position::End)?;
-        end.to = end.to.min(command.isolation().end(bounds.stable_end, bounds.committed_end));
+        let partition = end.partition.partition;
+        let bounds = admin.offsets(&command.topic, partition, Position::End)?;
+        let stable_end = command.isolation().end(bounds.stable_end, bounds.committed_end);
+        if stable_end < end.to {
+            end.to = stable_end;
+            held_back.push(HeldBack { topic: command.topic.clone(), partition, stable_end });
+        }
     }
+    warn_of_held_back(json, &held_back);
     Ok(ends)
 }
 

@@ -8,12 +8,15 @@ use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::place::{Place, wall_ms};
+use crate::transaction::HeldBack;
 
 pub struct Spans {
     spans: BTreeMap<u32, Span>,
     /// End time of reading, if it was in the future at the start, ms since the Unix epoch.
     until_ms: Option<i64>,
     done: Vec<u32>,
+    /// The partitions in which an open transaction hid wanted records when their positions were resolved.
+    pub held_back: Vec<HeldBack>,
 }
 
 #[derive(Clone, Copy)]
@@ -21,6 +24,8 @@ struct Span {
     next: u64,
     /// Exclusive end. None: unlimited.
     end: Option<u64>,
+    /// The last stable offset, if the command wants records behind it.
+    held_back_at: Option<Offset>,
 }
 
 impl Spans {
@@ -35,7 +40,8 @@ impl Spans {
             Some(Place::Time(ms)) if command.follow && ms > wall_ms() => Some(ms),
             _ => None,
         };
-        let mut spans = Self { spans: BTreeMap::new(), until_ms, done: Vec::new() };
+        let mut spans =
+            Self { spans: BTreeMap::new(), until_ms, done: Vec::new(), held_back: Vec::new() };
         for &partition in partitions {
             spans.add(context, client, command, command.from, partition)?;
         }
@@ -52,6 +58,9 @@ impl Spans {
         partition: u32,
     ) -> Result<(), Failure> {
         let span = span(context, client, command, from, partition, self.until_ms.is_some())?;
+        if let Some(stable_end) = span.held_back_at {
+            self.held_back.push(HeldBack { topic: command.topic.clone(), partition, stable_end });
+        }
         if span.end.is_none_or(|end| span.next < end) {
             self.spans.insert(partition, span);
         }
@@ -157,15 +166,16 @@ fn span(
         let error = ConsumeError { topic: topic.into(), partition, error };
         return Err(Failure::of_read(&context.broker, &error));
     }
-    let end = match command.until {
+    let wanted_end = match command.until {
         _ if ends_later => None,
         None if command.follow => None,
-        None | Some(Place::End) => Some(readable_end),
+        Some(Place::End) if command.follow => Some(readable_end),
+        None | Some(Place::End) => Some(committed_end),
         Some(Place::Beginning) => Some(log_start),
-        Some(Place::Offset(offset)) if command.follow => Some(offset),
-        Some(Place::Offset(offset)) => Some(offset.min(readable_end)),
-        Some(time @ Place::Time(_)) if command.follow => Some(find(time)?.found.0),
-        Some(time @ Place::Time(_)) => Some(find(time)?.found.0.min(readable_end)),
+        Some(Place::Offset(offset)) => Some(offset),
+        Some(time @ Place::Time(_)) => Some(find(time)?.found.0),
     };
-    Ok(Span { next, end })
+    let is_held_back = readable_end < wanted_end.unwrap_or(u64::MAX).min(committed_end);
+    let end = wanted_end.map(|end| if command.follow { end } else { end.min(readable_end) });
+    Ok(Span { next, end, held_back_at: is_held_back.then_some(from.stable_end) })
 }

@@ -24,11 +24,15 @@ fn with_broker(test: impl FnOnce(&Client, &str)) {
 }
 
 fn run(address: &str, line: &str) -> String {
+    stdout_and_stderr(address, line).0
+}
+
+fn stdout_and_stderr(address: &str, line: &str) -> (String, String) {
     let mut command = command(&line.split(' ').collect::<Vec<_>>());
     command.env("CORELOG_BROKER", address);
     let ran = feed(command, b"");
     assert_eq!(ran.code, Some(0), "{line}: {}", ran.stderr);
-    ran.stdout
+    (ran.stdout, ran.stderr)
 }
 
 fn wait_until(mut condition: impl FnMut() -> bool) {
@@ -83,6 +87,41 @@ fn only_committed_transactions_are_read() {
         assert_eq!(run(address, "consume ends --from beginning --group ends").lines().count(), 8);
         assert_eq!(run(address, "consume ends --from beginning --uncommitted").lines().count(), 20);
         assert!(client.admin().group_lag("ends").unwrap().iter().all(|lag| lag.lag == Some(0)));
+    });
+}
+
+#[test]
+fn commands_and_counters_show_that_an_open_transaction_holds_consumers_back() {
+    with_broker(|client, address| {
+        let stderr = |line| stdout_and_stderr(address, line).1;
+        let oldest_us = || -> u64 {
+            let status = client.admin().status("transactions_oldest_us").unwrap();
+            status.shards.iter().flat_map(|shard| &shard.values).sum()
+        };
+        client.admin().create_topic("held", 1).unwrap();
+        client.producer().send(&Record::to("held").value("before")).unwrap().wait().unwrap();
+        let mut producer = client.transactional(TransactionalConfig::new("held").timeout(PATIENCE));
+        let mut transaction = producer.as_mut().unwrap().begin();
+        transaction.send(&Record::to("held").value("open")).unwrap().flush_blocking().unwrap();
+        let readers = [
+            "consume held --from beginning",
+            "consume held --from beginning --group held",
+            "group lag held",
+        ];
+        for line in readers {
+            let warning = stderr(line);
+            assert!(warning.contains("held partition 0 from offset 1 on"), "{line}: {warning}");
+        }
+        assert_eq!(stderr("consume held --from beginning --uncommitted"), "");
+        assert_eq!(stderr("consume held --from beginning --until offset:1"), "");
+        wait_until(|| oldest_us() > 0);
+
+        transaction.commit_blocking().unwrap();
+        wait_until(|| oldest_us() == 0);
+        for line in readers {
+            assert!(!stderr(line).contains("transaction"), "{line}");
+        }
+        assert_eq!(stderr("transaction list"), "no transaction is open\n");
     });
 }
 
