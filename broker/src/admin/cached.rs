@@ -28,16 +28,22 @@ enum Load {
     #[default]
     Due,
     Running,
+    /// The value has changed since the load began.
+    RunningOutdated,
     NotBefore(Instant),
+}
+
+impl Load {
+    fn is_running(self) -> bool {
+        matches!(self, Self::Running | Self::RunningOutdated)
+    }
 }
 
 impl<T: Send + Sync + 'static> Cached<T> {
     /// Makes the next request load the value again, because it has changed.
     pub fn expire(&self) {
         let mut slot = lock(&self.0.0);
-        if slot.load != Load::Running {
-            slot.load = Load::Due;
-        }
+        slot.load = if slot.load.is_running() { Load::RunningOutdated } else { Load::Due };
     }
 
     /// Returns the result of the latest complete load. `None`: there is none, or it has failed.
@@ -48,7 +54,9 @@ impl<T: Send + Sync + 'static> Cached<T> {
         match slot.load {
             Load::Due => {}
             Load::NotBefore(time) if time <= begun => {}
-            Load::NotBefore(_) | Load::Running => return slot.value.clone(),
+            Load::NotBefore(_) | Load::Running | Load::RunningOutdated => {
+                return slot.value.clone();
+            }
         }
         let shared = Arc::clone(&self.0);
         let thread = spawn(move || {
@@ -56,11 +64,15 @@ impl<T: Send + Sync + 'static> Cached<T> {
             let cost = if value.is_some() { begun.elapsed() } else { Duration::ZERO };
             let load =
                 Load::NotBefore(Instant::now() + (cost * KEEP_FACTOR).clamp(KEEP_MIN, KEEP_MAX));
-            *lock(&shared.0) = Slot { value, load };
+            let mut slot = lock(&shared.0);
+            *slot = Slot {
+                value,
+                load: if slot.load == Load::RunningOutdated { Load::Due } else { load },
+            };
             shared.1.notify_all();
         });
         slot.load = if thread.is_ok() { Load::Running } else { Load::Due };
-        let waited = loaded.wait_timeout_while(slot, WAIT_MAX, |it| it.load == Load::Running);
+        let waited = loaded.wait_timeout_while(slot, WAIT_MAX, |slot| slot.load.is_running());
         waited.unwrap_or_else(PoisonError::into_inner).0.value.clone()
     }
 }

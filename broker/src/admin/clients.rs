@@ -4,41 +4,45 @@
 //! use up the broker's memory, or the threads that probes need.
 //!
 //! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the clients
-//! that fill the shared caches act for the broker itself.
+//! that fill the shared caches, and those of `Site::ask_brokers`, act for the broker itself.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use corelog::access::Principal;
 use corelog::{Admin, Builder, Client, Compression, Login};
 use corelog_api::Subject;
 use corelog_driver::keys::{KeyHolder, Keyring};
 
 use super::http::HttpError;
+use super::lock;
 use super::viewer::Viewer;
 use crate::own_client;
 
 /// Time limit for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
+/// A list is left incomplete after this time. In an outage, each of its rows would wait for a timeout.
+pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const CLIENTS_MAX: usize = 16;
 
 pub struct Clients {
     own_address: SocketAddr,
     keyring: Option<Arc<Keyring>>,
-    /// Each open client holds a clone.
-    permits: Arc<()>,
+    /// Each open client holds a permit, which names its user. `None`: the broker itself, or a cluster without a key.
+    permits: Mutex<Vec<Weak<Option<Principal>>>>,
     count_max: usize,
 }
 
 pub struct OpenClient {
     pub client: Client,
     pub admin: Admin,
-    _permit: Arc<()>,
+    _permit: Arc<Option<Principal>>,
 }
 
 impl Clients {
     pub fn new(own_address: SocketAddr, keyring: Option<Arc<Keyring>>) -> Self {
-        Self { own_address, keyring, permits: Arc::default(), count_max: CLIENTS_MAX }
+        Self { own_address, keyring, permits: Mutex::default(), count_max: CLIENTS_MAX }
     }
 
     /// Returns a source of clients that do not count against this one's limit.
@@ -53,10 +57,10 @@ impl Clients {
 
     /// Starts a client at this broker, with the rights of the viewer.
     pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient, HttpError> {
-        self.start(self.own_address, self.builder_for(viewer)?)
+        self.start(self.own_address, self.builder_for(viewer)?, viewer.principal())
     }
 
-    /// Like [`Self::open_for`], with a time limit for the records that it sends.
+    /// Like [`Self::open_for`], with another time limit for requests and records.
     pub fn open_for_action(
         &self,
         viewer: &Viewer,
@@ -64,7 +68,9 @@ impl Clients {
     ) -> Result<OpenClient, HttpError> {
         // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
-        self.start(self.own_address, builder.delivery_timeout(patience))
+        let open =
+            self.start(self.own_address, builder.delivery_timeout(patience), viewer.principal())?;
+        Ok(OpenClient { admin: open.admin.timeout(patience), ..open })
     }
 
     fn builder_for(&self, viewer: &Viewer) -> Result<Builder, HttpError> {
@@ -82,7 +88,7 @@ impl Clients {
 
     /// Like [`Self::open_as_broker`], at another broker.
     pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient, HttpError> {
-        self.start(address, self.builder(KeyHolder::Superuser, None)?)
+        self.start(address, self.builder(KeyHolder::Superuser, None)?, None)
     }
 
     fn builder(&self, holder: KeyHolder, login: Option<Login>) -> Result<Builder, HttpError> {
@@ -95,11 +101,27 @@ impl Clients {
         Ok(builder.name("corelog-admin"))
     }
 
-    fn start(&self, address: SocketAddr, builder: Builder) -> Result<OpenClient, HttpError> {
-        let permit = Arc::clone(&self.permits);
-        if Arc::strong_count(&permit) > 1 + self.count_max {
+    /// One user gets at most half of the permits, and so cannot lock out the others.
+    fn take_permit(&self, user: Option<&Principal>) -> Result<Arc<Option<Principal>>, HttpError> {
+        let mut permits = lock(&self.permits);
+        permits.retain(|permit| permit.strong_count() > 0);
+        let held = permits.iter().filter_map(Weak::upgrade);
+        let own = held.filter(|holder| user.is_some() && Option::as_ref(holder) == user).count();
+        if permits.len() >= self.count_max || own >= self.count_max / 2 {
             return Err(HttpError::Busy);
         }
+        let permit = Arc::new(user.cloned());
+        permits.push(Arc::downgrade(&permit));
+        Ok(permit)
+    }
+
+    fn start(
+        &self,
+        address: SocketAddr,
+        builder: Builder,
+        user: Option<&Principal>,
+    ) -> Result<OpenClient, HttpError> {
+        let permit = self.take_permit(user)?;
         let address = own_client::dialable(address);
         let client = builder.address(address).connect_lazy().map_err(HttpError::Client)?;
         Ok(OpenClient { admin: client.admin().timeout(PATIENCE), client, _permit: permit })

@@ -7,8 +7,9 @@ use corelog::group::RankedGroup;
 use corelog_driver::monitor::Results;
 use corelog_protocol::message::GROUPS_TOPIC;
 
+use super::clients::LIST_TIME_MAX;
 use super::exposition::Exposition;
-use super::groups::{LIST_TIME_MAX, worst_topics};
+use super::groups::worst_topics;
 use super::http::HttpError;
 use super::queues::{QueueList, topic_names};
 use super::{Site, lock};

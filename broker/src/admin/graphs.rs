@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use corelog::{BrokerId, ShardId, SlowRequest, StageTimes};
+use corelog::{BrokerId, ShardId, SlowRequest};
 use corelog_controller::View;
 use corelog_controller::topic::is_internal_name;
 use corelog_controller::view::lane_shard;
 use corelog_health::activity::Backlog;
 use corelog_replica::Traffic;
-use corelog_tools::causes::{SHARE_MIN, causes_of, rank, slow_from_us};
+use corelog_tools::causes::{SHARE_MIN, causes_of, longest_stage, rank, slow_from_us};
 use serde_json::{Value, json};
 
 use super::history::{Core, History, Load, SLOT_MS, SLOTS, Series, Slot};
@@ -181,12 +181,10 @@ pub fn moment(site: &Site, request: &Request) -> Result<Value, HttpError> {
 }
 
 fn request_json(broker: BrokerId, request: &SlowRequest) -> Value {
-    let stages = StageTimes::NAMES.into_iter().zip(&request.stages_us).filter(|(_, us)| **us > 0);
-    let longest = stages.max_by_key(|(_, us)| **us);
     json!({
         "broker": broker.0, "shard": request.shard.0, "topic": request.topic, "partition": request.partition,
         "bytes": request.bytes, "total_us": request.total_us,
-        "stage": longest.map(|(name, us)| json!({ "name": name, "us": us })),
+        "stage": longest_stage(request).map(|(name, us)| json!({ "name": name, "us": us })),
         "cause": causes_of(request).first().map(|(cause, _)| cause.advice().name),
     })
 }

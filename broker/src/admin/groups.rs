@@ -2,21 +2,19 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::Duration;
 
 use corelog::access::Operation::Describe;
 use corelog::access::ResourceKind;
-use corelog::group::{GroupState, Lag, RankedGroup, kind_name};
+use corelog::group::{Lag, RankedGroup, kind_name};
 use corelog_protocol::message::GROUPS_TOPIC;
 use serde_json::{Value, json};
 
 use super::Site;
-use super::actions::{self, Subject};
+use super::actions::{self, Target};
+use super::clients::LIST_TIME_MAX;
 use super::http::{HttpError, Request};
 use super::viewer::Viewer;
 
-/// A list is left incomplete after this time. In an outage, each of its rows would wait for a timeout.
-pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const TOPICS_PER_GROUP_MAX: usize = 10;
 
 /// The topics in which a group is furthest behind, and the sum of the rest as "(other)".
@@ -35,10 +33,6 @@ pub fn worst_topics(group: &RankedGroup) -> Vec<(&str, Lag)> {
 fn has_groups(site: &Site) -> Result<bool, HttpError> {
     site.require_quorum()?;
     Ok(site.view()?.topic(GROUPS_TOPIC).is_some())
-}
-
-fn state_name(state: GroupState) -> String {
-    format!("{state:?}").to_lowercase()
 }
 
 pub fn groups(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
@@ -64,7 +58,7 @@ pub fn groups(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Va
         let (group, lag) = (&ranked.group, ranked.lag());
         let topics: Vec<_> = worst_topics(&ranked).into_iter().map(|(name, _)| name).collect();
         json!({
-            "name": group.name, "state": state_name(group.state), "members": group.members, "topics": topics,
+            "name": group.name, "state": group.state.to_string(), "members": group.members, "topics": topics,
             "kind": kind_name(&group.protocol_type),
             "lag": lag.map(|lag| lag.records), "lag_seconds": lag.map(|lag| lag.time.as_secs()),
         })
@@ -100,9 +94,9 @@ pub fn group(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
     topics.dedup();
     let lag = lags.iter().map(Lag::from).fold(Lag::default(), Lag::and);
     Ok(json!({
-        "state": state_name(group.state), "lag": lag.records, "lag_seconds": lag.time.as_secs(),
+        "state": group.state.to_string(), "lag": lag.records, "lag_seconds": lag.time.as_secs(),
         "kind": kind_name(&group.protocol_type),
-        "topics": topics, "actions": actions::allowed(site, viewer, Subject::Group(name)),
+        "topics": topics, "actions": actions::allowed(site, viewer, Target::Group(name)),
         "members": members.collect::<Value>(), "total": found.len(), "rows": rows.collect::<Value>(),
     }))
 }

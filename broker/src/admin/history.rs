@@ -17,6 +17,8 @@ pub const SLOT_MS: u64 = 10_000;
 pub const SLOTS: u64 = 360;
 /// Maximum number of topics with a series. The same limit applies to groups and to queues.
 const SERIES_MAX: usize = 100;
+/// The weight of a series is a moving average over about so many slots: five minutes.
+const WEIGHT_SLOTS: f64 = 30.0;
 /// Slow requests that a slot keeps, each of another core.
 const REQUESTS_MAX: usize = 8;
 /// Two reports name the same request if its end differs by less.
@@ -24,6 +26,7 @@ const SAME_REQUEST_MS: u64 = 50;
 
 /// Unix time in ms, divided by [`SLOT_MS`]. So a slot has the same number on all brokers.
 pub type Slot = u64;
+/// A core is known by the shard that it runs.
 pub type Core = (BrokerId, ShardId);
 /// The topic of a queue, and its name.
 pub type QueueName = (TopicId, Box<str>);
@@ -97,7 +100,6 @@ pub struct Busiest<Name, T>(BTreeMap<Name, Tracked<T>>);
 
 #[derive(Debug)]
 struct Tracked<T> {
-    /// Moving average of the weights of about the last five minutes.
     weight: f64,
     series: Series<T>,
 }
@@ -125,7 +127,8 @@ impl<Name: Ord + Clone, T: Weighted> Busiest<Name, T> {
     fn push(&mut self, slot: Slot, mut points: BTreeMap<Name, T>) {
         self.0.retain(|name, tracked| {
             let point = points.remove(name);
-            tracked.weight += (point.as_ref().map_or(0.0, T::weight) - tracked.weight) / 30.0;
+            tracked.weight +=
+                (point.as_ref().map_or(0.0, T::weight) - tracked.weight) / WEIGHT_SLOTS;
             if let Some(point) = point {
                 tracked.series.push(slot, point);
             }
@@ -165,9 +168,10 @@ pub struct History {
 #[derive(Debug, Default)]
 struct OpenSlot {
     slot: Slot,
-    /// Number of samples, and the sums of their rates.
     samples: u64,
+    /// The sums of the rates of all samples.
     topics: BTreeMap<TopicId, Traffic>,
+    /// The latest backlogs.
     groups: BTreeMap<Box<str>, Backlog>,
     queues: BTreeMap<QueueName, Backlog>,
 }
@@ -175,13 +179,20 @@ struct OpenSlot {
 /// One core within the open slot. Times are in ms, by the clock of the core's broker.
 #[derive(Debug, Default)]
 struct Meter {
-    /// The totals at the start of the slot, and the latest ones.
-    first: (u64, ShardTotals),
-    last: (u64, ShardTotals),
+    /// The reading at the start of the slot, and the latest one.
+    first: Reading,
+    last: Reading,
     slowest: Option<SlowRequest>,
-    /// End of the latest request that was reported, and that value at the start of the slot.
+    /// End of the latest request that was reported.
     latest_end_ms: u64,
+    /// Requests that ended up to this time belong to an earlier slot.
     counted_until_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Reading {
+    wall_ms: u64,
+    totals: ShardTotals,
 }
 
 impl History {
@@ -208,11 +219,11 @@ impl History {
             self.open.queues.extend(report.activity.backlogs.queues.iter().cloned());
             for (shard, totals) in (0..).map(ShardId).zip(&report.activity.shards) {
                 let slowest = report.activity.slowest.iter().find(|request| request.shard == shard);
-                self.meters.entry((broker, shard)).or_default().sample(
-                    report.wall_ms,
-                    totals,
-                    slowest,
-                );
+                let reading = Reading { wall_ms: report.wall_ms, totals: totals.clone() };
+                self.meters
+                    .entry((broker, shard))
+                    .or_insert_with(|| Meter::new(&reading))
+                    .sample(reading, slowest);
             }
         }
     }
@@ -284,16 +295,17 @@ impl History {
 }
 
 impl Meter {
-    fn sample(&mut self, wall_ms: u64, totals: &ShardTotals, slowest: Option<&SlowRequest>) {
+    fn new(first: &Reading) -> Self {
+        Self { first: first.clone(), last: first.clone(), ..Self::default() }
+    }
+
+    fn sample(&mut self, reading: Reading, slowest: Option<&SlowRequest>) {
+        let wall_ms = reading.wall_ms;
         // The totals of a restarted broker begin at 0, and its clock may have been set back.
-        if self.last.0 == 0 || wall_ms < self.last.0 || totals.sampled_us < self.last.1.sampled_us {
-            *self = Self {
-                first: (wall_ms, totals.clone()),
-                slowest: self.slowest.take(),
-                ..Self::default()
-            };
+        if wall_ms < self.last.wall_ms || reading.totals.sampled_us < self.last.totals.sampled_us {
+            *self = Self { slowest: self.slowest.take(), ..Self::new(&reading) };
         }
-        self.last = (wall_ms, totals.clone());
+        self.last = reading;
         let Some(request) = slowest else { return };
         // A request stays in the reports for two seconds, and must not count in two slots.
         let end_ms = wall_ms.saturating_sub(request.age_ms.into());
@@ -307,8 +319,9 @@ impl Meter {
 
     /// Returns the load, the buckets of produce times, and the slowest request. `None`: no new report has come.
     fn close_slot(&mut self) -> Option<(Load, Vec<u64>, Option<SlowRequest>)> {
-        let (begin_ms, before) = std::mem::replace(&mut self.first, self.last.clone());
-        let (end_ms, after) = &self.last;
+        let Reading { wall_ms: begin_ms, totals: before } =
+            std::mem::replace(&mut self.first, self.last.clone());
+        let Reading { wall_ms: end_ms, totals: after } = &self.last;
         let elapsed_ms = end_ms.checked_sub(begin_ms).filter(|ms| *ms > 0)?;
         self.counted_until_ms = self.latest_end_ms;
         let grown = |total: fn(&ShardTotals) -> u64| total(after).saturating_sub(total(&before));

@@ -77,6 +77,9 @@ pub enum HttpError {
     Monitor(#[from] NoResult),
     #[error(transparent)]
     Cluster(#[from] corelog::Error),
+    /// An action that goes through the partitions in turn has failed.
+    #[error("{0}. Earlier partitions may be done: see the queue's page, and repeat the action")]
+    PartlyDone(corelog::Error),
     #[error("cannot start a client: {0}")]
     Client(io::Error),
 }
@@ -257,7 +260,10 @@ impl From<HttpError> for Response {
             HttpError::Method => {
                 return Self::text(405, &error.to_string()).with_header("Allow", "GET, HEAD");
             }
-            HttpError::Cluster(Refused(ref refusal)) if refusal.code == ErrorCode::AccessDenied => {
+            HttpError::Cluster(Refused(ref refusal))
+            | HttpError::PartlyDone(Refused(ref refusal))
+                if refusal.code == ErrorCode::AccessDenied =>
+            {
                 403
             }
             HttpError::ScanEnded => 410,

@@ -8,16 +8,16 @@
 //! | the fuzz target of the parsers | `fuzz` |
 //! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `exposition` |
 //! | the sources of all answers | `site`, `clients`, `cached` |
-//! | the console's lists | `overview`, `topics`, `groups`, `queues`, `access` |
+//! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
 //! | the last hour | `sampler`, `history`, `graphs` |
 //! | changes to the cluster | `actions/` |
 //! | the console's pages | `console/`: plain files without a build step |
 
-mod access;
 mod actions;
 mod cached;
 mod clients;
+mod connections;
 mod consumer_metrics;
 mod exposition;
 pub mod fuzz;
@@ -38,7 +38,9 @@ mod shard_metrics;
 mod site;
 mod stream;
 mod topics;
+mod transactions;
 mod usage_metrics;
+mod users;
 mod viewer;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -233,10 +235,10 @@ impl Site {
             "/api/group" => groups::group(self, request, viewer),
             "/api/queues" => queues::queues(self, request, viewer),
             "/api/queue" => queues::queue(self, request, viewer),
-            "/api/transactions" => access::transactions(self, request, viewer),
-            "/api/clients" => access::clients(self, request, viewer),
-            "/api/users" => access::users(self, request, viewer),
-            "/api/rules" => access::rules(self, request, viewer),
+            "/api/transactions" => transactions::list(self, request, viewer),
+            "/api/clients" => connections::list(self, request, viewer),
+            "/api/users" => users::users(self, request, viewer),
+            "/api/rules" => users::rules(self, request, viewer),
             ACTION_PATH if request.method == Method::Post => {
                 login::check_action(request, viewer.token.as_ref())?;
                 actions::answer(self, request, viewer)

@@ -43,7 +43,7 @@ pub fn health(site: &Site) -> Result<Value, HttpError> {
     let mut sum = Traffic::default();
     reports.iter().for_each(|it| sum += it.rates);
     Ok(json!({
-        "broker": health.broker.0, "state": health.state(), "headline": health.headline(),
+        "state": health.state(), "headline": health.headline(),
         "findings": health.findings.iter().map(finding).collect::<Value>(),
         "changes": results.changes.iter().map(change).collect::<Value>(),
         "brokers": evaluator.brokers.len(), "reachable": reports.len(), "rates": rates(sum),

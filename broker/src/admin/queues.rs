@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Site;
-use super::actions::{self, Subject};
-use super::groups::LIST_TIME_MAX;
+use super::actions::{self, Target};
+use super::clients::LIST_TIME_MAX;
 use super::http::{HttpError, Request};
 use super::viewer::Viewer;
 
@@ -118,6 +118,19 @@ pub fn queues(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Va
     let shared = Arc::clone(site);
     let all = site.queue_list.get(move || {
         let results = shared.monitor.results().ok()?;
+        // Only a lane's leader reports its queues. Soon after this broker's start, some have not reported yet.
+        let has_reported =
+            |id| results.evaluator.brokers.get(&id).is_some_and(|broker| broker.report.is_some());
+        if !results
+            .view
+            .state()
+            .lanes()
+            .iter()
+            .filter_map(|lane| lane.leader_id())
+            .all(has_reported)
+        {
+            return None;
+        }
         let reports = results.evaluator.brokers.values().filter_map(|it| it.report.as_ref());
         let topics = topic_names(&results, reports.flat_map(|it| &it.queue_topics));
         drop(results);
@@ -171,6 +184,6 @@ pub fn queue(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
     });
     Ok(json!({
         "sum": sum, "settings": settings, "jobs": jobs.take(JOBS_MAX as usize).collect::<Value>(),
-        "actions": actions::allowed(site, viewer, Subject::Queue { topic, queue }),
+        "actions": actions::allowed(site, viewer, Target::Queue { topic, queue }),
     }))
 }

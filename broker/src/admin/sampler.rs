@@ -1,5 +1,5 @@
 //! The only work of the console while it is closed: a thread that adds the health reports to the history once a second.
-//! It also supplies this broker's part of them, the backlogs of its groups and queues.
+//! It also supplies this broker's part of them, the backlogs of its groups and queues. And it ends idle scans.
 
 use std::io;
 use std::sync::Arc;

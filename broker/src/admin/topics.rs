@@ -17,8 +17,8 @@ use corelog_replica::Traffic;
 use corelog_tools::units;
 use serde_json::{Value, json};
 
-use super::actions::{self, Subject};
-use super::groups::LIST_TIME_MAX;
+use super::actions::{self, Target};
+use super::clients::LIST_TIME_MAX;
 use super::http::{HttpError, Request};
 use super::viewer::Viewer;
 use super::{Site, overview};
@@ -49,7 +49,7 @@ pub fn list(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Valu
     }
     Ok(json!({
         "total": topics.len(), "rows": request.page(&topics)?.iter().map(|topic| usage.topic_json(topic)).collect::<Value>(),
-        "has_quorum": site.has_quorum()?, "actions": actions::allowed(site, viewer, Subject::Topics),
+        "has_quorum": site.has_quorum()?, "actions": actions::allowed(site, viewer, Target::Topics),
     }))
 }
 
@@ -63,7 +63,7 @@ pub fn topic(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Val
         .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some());
     let config = |key: ConfigKey| json!({ "name": key.name(), "value": topic.configs.value(key), "default": key.default_value() });
     answer["configs"] = configs.map(config).collect();
-    answer["actions"] = json!(actions::allowed(site, viewer, Subject::Topic(name)));
+    answer["actions"] = json!(actions::allowed(site, viewer, Target::Topic(name)));
     Ok(answer)
 }
 

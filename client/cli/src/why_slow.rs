@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
-use corelog_tools::causes::{Advice, Ranked, SHARE_MIN, causes_of, rank, slow_from_us};
+use corelog_tools::causes::{
+    Advice, Ranked, SHARE_MIN, causes_of, longest_stage, rank, slow_from_us,
+};
 use corelog_tools::units::span;
 use serde_json::{Map, Value, json};
 
@@ -121,7 +123,7 @@ pub fn request_table<'a>(
         ("CAUSE", Column::Text),
     ];
     let row = |(broker, request): (BrokerId, &SlowRequest)| {
-        let longest = stages(request).filter(|(_, us)| *us > 0).max_by_key(|(_, us)| *us);
+        let longest = longest_stage(request);
         let cause = causes_of(request).first().map_or("-", |(cause, _)| cause.advice().name);
         vec![
             format!("{} s", request.age_ms / 1_000),

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use corelog::{BrokerId, Disturbance, SlowRequest};
+use corelog::{BrokerId, Disturbance, SlowRequest, StageTimes};
 
 /// A request that takes less is never slow.
 const SLOW_US_MIN: u64 = 2_000;
@@ -145,6 +145,12 @@ pub struct Ranked {
     pub share: f64,
     /// The most that the cause has cost one request, and that request's broker and shard.
     pub worst: (u64, BrokerId, u16),
+}
+
+/// Name and microseconds of the stage in which a request has spent the most time.
+pub fn longest_stage(request: &SlowRequest) -> Option<(&'static str, u32)> {
+    let stages = StageTimes::NAMES.into_iter().zip(request.stages_us.iter().copied());
+    stages.filter(|(_, us)| *us > 0).max_by_key(|(_, us)| *us)
 }
 
 /// The duration from which on a request counts as slow: a quarter of the slowest one, and at least 2 ms.

@@ -5,5 +5,6 @@
 pub mod causes;
 pub mod clients;
 pub mod figures;
+pub mod shell;
 pub mod topic;
 pub mod units;

@@ -23,6 +23,10 @@ pub struct Text(pub Vec<u8>);
 
 /// Parses a duration: `500ms`, `10s`, `1h 30m`, `7d`.
 pub fn span(text: &str) -> Result<Duration, String> {
+    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds, which takes more digits.
+    if text.bytes().filter(u8::is_ascii_digit).count() > 15 {
+        return Err("the time has more than 15 digits".into());
+    }
     humantime::parse_duration(text)
         .map_err(|error| format!("{error}: use a number with a unit, as in 500ms, 10s or 7d"))
 }
@@ -161,6 +165,11 @@ pub fn count(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_at_the_end_of_the_range_is_an_error_and_no_panic() {
+        assert!(span("18446744073709551615s 1000000000ns").is_err());
+    }
 
     #[test]
     fn times_sizes_texts_and_headers_are_parsed() {

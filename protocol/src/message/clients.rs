@@ -32,7 +32,7 @@ tables! {
         shard: ShardId = ShardId(0),
         /// IP address and port of the client.
         address: String,
-        /// The principal that has logged in. Empty in a cluster without a key.
+        /// The principal that has logged in. Empty in a cluster without a key, and for a holder of the key.
         principal: String,
         /// Whether the client speaks Kafka's protocol.
         is_kafka: bool,
@@ -52,7 +52,7 @@ tables! {
     ClientListReply, ClientListReplyArgs {
         /// Number of connections that match the filter, with those that the list omits.
         total: u32,
-        /// Those with the most traffic first.
+        /// Sorted by traffic, descending.
         connections: Vec<ClientConnection>,
     } where it {
         it.connections.len() <= CLIENT_CONNECTIONS_MAX => "client list: too many connections",

@@ -1,5 +1,6 @@
-//! Actions on consumer groups and on transactions.
+//! Actions on consumer groups.
 
+use corelog::access::{Operation, ResourceKind};
 use corelog::group::{Reset, ResetTo};
 use corelog::{Admin, Offset, Position};
 use serde::Deserialize;
@@ -86,6 +87,11 @@ impl Action for ResetGroup {
                 counted(repeated, "record"),
             ));
         }
+        if self.to == "end" {
+            preview
+                .destroys
+                .push("The group also skips all records that arrive until you confirm.".into());
+        }
         if let members @ 1.. = session.admin.describe_group(&self.group)?.members.len() {
             let members = counted(members as u64, "member");
             preview.notes.push(format!(
@@ -97,7 +103,7 @@ impl Action for ResetGroup {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let plan = self.plan(admin)?;
         admin.reset_group(&self.group, &plan)?;
         Ok(format!("Set {} of group {}.", counted(plan.len() as u64, "offset"), self.group))
@@ -120,7 +126,7 @@ impl Action for RemoveMember {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         admin.remove_group_member(&self.group, &self.member)?;
         Ok(format!("Removed member {}.", self.member))
     }
@@ -136,40 +142,18 @@ impl Action for DeleteGroup {
     fn preview(&self, context: &Context<'_>) -> Result<Preview, HttpError> {
         let partitions = context.open()?.admin.group_offsets(&self.group)?;
         let committed = partitions.iter().filter(|partition| partition.committed.is_some()).count();
+        let sees_all = context.viewer.rights().on_every(Operation::Describe, ResourceKind::Topic);
+        let hidden = if sees_all { "" } else { ", and any in topics that you may not see" };
         let mut preview = Preview::from(CommandLine::new("group delete", &[&self.group]));
         preview.destroys.push(format!(
-            "Deletes the group and {}. The records stay.",
+            "Deletes the group and {}{hidden}. The records stay.",
             counted(committed as u64, "committed offset")
         ));
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         admin.delete_group(&self.group)?;
         Ok(format!("Deleted group {}.", self.group))
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AbortTransaction {
-    id: String,
-}
-
-impl Action for AbortTransaction {
-    fn preview(&self, _: &Context<'_>) -> Result<Preview, HttpError> {
-        let mut preview = Preview::from(CommandLine::new("transaction abort", &[&self.id]));
-        preview.destroys.push("Discards the records, offsets and accepted jobs of the transaction that this id has open.".into());
-        preview
-            .notes
-            .push("Its producer gets an error, which is final for some of Kafka's clients.".into());
-        Ok(preview)
-    }
-
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
-        Ok(match admin.abort_transaction(&self.id)? {
-            true => format!("Aborted the transaction of {}.", self.id),
-            false => format!("No transaction of {} was open any more.", self.id),
-        })
     }
 }

@@ -7,12 +7,12 @@ mod command_line;
 mod groups;
 mod queues;
 mod topics;
+mod transactions;
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use command_line::CommandLine;
-use corelog::Admin;
 use corelog::access::Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
 use corelog::access::ResourceKind;
 use serde::de::DeserializeOwned;
@@ -24,14 +24,14 @@ use super::http::{HttpError, Request};
 use super::viewer::Viewer;
 
 /// Time limit for each request of an action. It outlasts an election.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fields of an action's form. All are texts, and an empty one stands for the default.
 trait Action: DeserializeOwned {
     fn preview(&self, context: &Context<'_>) -> Result<Preview, HttpError>;
 
     /// Returns a sentence about the result.
-    fn run(&self, session: &OpenClient, admin: &Admin) -> Result<String, HttpError>;
+    fn run(&self, client: &OpenClient) -> Result<String, HttpError>;
 }
 
 struct Context<'a> {
@@ -75,7 +75,7 @@ pub fn answer(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, 
         "reset-group" => handle::<groups::ResetGroup>,
         "remove-member" => handle::<groups::RemoveMember>,
         "delete-group" => handle::<groups::DeleteGroup>,
-        "abort-transaction" => handle::<groups::AbortTransaction>,
+        "abort-transaction" => handle::<transactions::AbortTransaction>,
         "purge-queue" => handle::<queues::PurgeQueue>,
         "release-jobs" => handle::<queues::ReleaseJobs>,
         "redrive-jobs" => handle::<queues::RedriveJobs>,
@@ -94,8 +94,8 @@ fn handle<A: Action>(context: &Context<'_>, request: &Request) -> Result<Value, 
             json!({ "command": command, "destroys": destroys, "notes": notes, "rows": rows }),
         );
     }
-    let session = context.site.clients.open_for_action(context.viewer, PATIENCE)?;
-    let result = action.run(&session, &session.admin.clone().timeout(PATIENCE));
+    let session = context.site.clients.open_for_action(context.viewer, ACTION_TIMEOUT)?;
+    let result = action.run(&session);
     // An action that has failed may have changed something too.
     context.site.group_list.expire();
     context.site.queue_list.expire();
@@ -104,7 +104,7 @@ fn handle<A: Action>(context: &Context<'_>, request: &Request) -> Result<Value, 
 
 /// The thing that a page is about.
 #[derive(Clone, Copy)]
-pub enum Subject<'a> {
+pub enum Target<'a> {
     Topics,
     Topic(&'a str),
     Group(&'a str),
@@ -113,26 +113,26 @@ pub enum Subject<'a> {
 }
 
 /// The names of the actions that this viewer may take. `protocol/WIRE.md` lists the rights of their requests.
-pub fn allowed(site: &Site, viewer: &Viewer, subject: Subject<'_>) -> Vec<&'static str> {
+pub fn allowed(site: &Site, viewer: &Viewer, target: Target<'_>) -> Vec<&'static str> {
     let rights = viewer.rights();
-    let actions = match subject {
-        Subject::Topics => {
+    let actions = match target {
+        Target::Topics => {
             vec![(
                 "create-topic",
                 rights.on_cluster(Create) || rights.on_some(Create, ResourceKind::Topic),
             )]
         }
-        Subject::Topic(topic) => vec![
+        Target::Topic(topic) => vec![
             ("produce", rights.on_topic(Write, topic)),
             ("alter-topic", rights.on_topic(AlterConfigs, topic) || rights.on_topic(Alter, topic)),
             ("delete-topic", rights.on_topic(Delete, topic)),
         ],
-        Subject::Group(group) => vec![
+        Target::Group(group) => vec![
             ("reset-group", rights.on_group(Read, group)),
             ("remove-member", rights.on_group(Read, group)),
             ("delete-group", rights.on_group(Delete, group)),
         ],
-        Subject::Queue { topic, queue } => {
+        Target::Queue { topic, queue } => {
             let may_edit = rights.on_group(Delete, queue) && rights.on_topic(Read, topic);
             vec![
                 ("redrive-jobs", rights.on_topic(Write, topic)),
@@ -140,7 +140,7 @@ pub fn allowed(site: &Site, viewer: &Viewer, subject: Subject<'_>) -> Vec<&'stat
                 ("purge-queue", may_edit),
             ]
         }
-        Subject::Transaction(id) => {
+        Target::Transaction(id) => {
             let is_owner = rights.allows(Write, ResourceKind::TransactionalId, id);
             vec![("abort-transaction", is_owner || rights.on_cluster(Alter))]
         }

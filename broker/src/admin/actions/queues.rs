@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use corelog::Offset;
 use corelog::queue::DeadLetters;
-use corelog::{Admin, Offset};
 use serde::Deserialize;
 
 use super::{Action, CommandLine, Context, Preview, counted};
@@ -34,8 +34,14 @@ impl Action for PurgeQueue {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
-        Ok(format!("Canceled {}.", counted(admin.purge_queue(&self.topic, &self.queue)?, "job")))
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
+        Ok(format!(
+            "Canceled {}.",
+            counted(
+                admin.purge_queue(&self.topic, &self.queue).map_err(HttpError::PartlyDone)?,
+                "job"
+            )
+        ))
     }
 }
 
@@ -71,7 +77,7 @@ impl Action for ReleaseJobs {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let (partitions, offsets): (Range<u32>, _) = match place(&self.job)? {
             Some((partition, offset)) => {
                 (partition..partition.saturating_add(1), offset..Offset(offset.0.saturating_add(1)))
@@ -83,7 +89,9 @@ impl Action for ReleaseJobs {
         };
         let mut count = 0;
         for partition in partitions {
-            count += admin.release_jobs(&self.topic, &self.queue, partition, offsets.clone())?;
+            count += admin
+                .release_jobs(&self.topic, &self.queue, partition, offsets.clone())
+                .map_err(HttpError::PartlyDone)?;
         }
         Ok(format!("Released {}.", counted(count, "job")))
     }
@@ -113,13 +121,14 @@ impl Action for RedriveJobs {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let chosen = DeadLetters {
             places: place(&self.letter)?.into_iter().collect(),
             reason: Some(self.reason.clone()).filter(|reason| !reason.is_empty()),
             ..DeadLetters::default()
         };
-        let redriven = admin.redrive(&self.topic, &self.queue, &chosen)?;
+        let redriven =
+            admin.redrive(&self.topic, &self.queue, &chosen).map_err(HttpError::PartlyDone)?;
         let mut result = format!("Sent back {}.", counted(redriven.count, "dead letter"));
         if let Some((partition, offset)) = redriven.too_large.first() {
             result += &format!(

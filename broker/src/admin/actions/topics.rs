@@ -73,7 +73,7 @@ impl Action for Produce {
         Ok(preview)
     }
 
-    fn run(&self, session: &OpenClient, _: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { client, .. }: &OpenClient) -> Result<String, HttpError> {
         let headers = self.headers()?;
         let headers: Vec<_> = headers
             .iter()
@@ -83,7 +83,7 @@ impl Action for Produce {
         record.partition = parse("partition", &self.partition)?;
         (record.key, record.value) =
             (self.key().map(str::as_bytes), self.value().map(str::as_bytes));
-        let report = session.client.producer().send(&record)?.wait()?;
+        let report = client.producer().send(&record)?.wait()?;
         let offset = report.offset.map_or(String::new(), |offset| format!(" at offset {offset}"));
         Ok(format!("Stored the record in partition {}{offset}.", report.partition))
     }
@@ -175,7 +175,7 @@ impl Action for CreateTopic {
         Ok(self.0.command("topic create")?.into())
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let changes = self.0.changes()?;
         let settings = new_settings(changes.partitions.unwrap_or(1), changes);
         let info = admin.create_topic_with_configs(&self.0.topic, settings, &self.configs()?)?;
@@ -225,13 +225,25 @@ impl Action for AlterTopic {
                 .destroys
                 .push("Deletes the records that all queues have finished, also for groups.".into());
         }
+        let compaction_times = ["min.compaction.lag.ms", "delete.retention.ms"];
+        if new.cleanup.policy.compacts()
+            && self.0.configs()?.iter().any(|(name, _)| compaction_times.contains(name))
+        {
+            preview.destroys.push("If a time of compaction gets shorter, replaced records and tombstones are deleted earlier.".into());
+        }
+        if new.retention_ms != old.retention_ms && changes.retention_ms.is_none() {
+            preview.notes.push(format!(
+                "With this policy, the retention becomes: {}.",
+                units::age(new.retention_ms)
+            ));
+        }
         if new.partitions > old.partitions {
             preview.notes.push("Records with a key may go to another partition from now on. Partitions cannot be removed again.".into());
         }
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let change = |(name, value)| match value {
             Some(value) => ConfigChange::set(name, value),
             None => ConfigChange::delete(name),
@@ -263,7 +275,7 @@ impl Action for DeleteTopic {
         preview.destroys.push(match session.admin.list_queues(&self.topic) {
             Ok(queues) if !queues.is_empty() => {
                 format!(
-                    "Deletes the offsets of all groups in it, and its queues with their jobs: {}.",
+                    "Deletes the offsets of all groups in it, and all its queues with their jobs, such as {}.",
                     queues.join(", ")
                 )
             }
@@ -272,7 +284,7 @@ impl Action for DeleteTopic {
         Ok(preview)
     }
 
-    fn run(&self, _: &OpenClient, admin: &Admin) -> Result<String, HttpError> {
+    fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         admin.delete_topic(&self.topic)?;
         Ok(format!("Deleted topic {}.", self.topic))
     }

@@ -5,8 +5,8 @@ import { badge, h, notice, prose, table } from "./dom.js";
 import { empty, filter, pager, topicLink } from "./lists.js";
 import { bytes, count, millis } from "./units.js";
 
-const renderClients = ({ rows, total, omitted, silent }) => [
-  silent.length > 0 && notice("degraded", `No answer from broker ${silent.join(", ")}: the list lacks those connections.`),
+const renderClients = ({ rows, total, omitted, unreachable }) => [
+  unreachable.length > 0 && notice("degraded", `No answer from broker ${unreachable.join(", ")}: the list lacks those connections.`),
   table(rows, empty("No client is connected."), {
     Client: (client) => [client.name || "unnamed", client.software && h("div.muted", client.software)],
     Address: (client) => client.address,

@@ -118,7 +118,7 @@ class Dialog {
     update(this.#inputs, form?.(hints));
     update(this.#submit, button);
     for (const input of this.#inputs.querySelectorAll("[name]")) {
-      if (input.name in this.#current) setValue(input, this.#current[input.name]);
+      if (Object.hasOwn(this.#current, input.name)) setValue(input, this.#current[input.name]);
     }
     const cancel = h("button", { type: "button" }, "Cancel");
     const body = h("form.fields", { novalidate: "" },
@@ -143,7 +143,7 @@ class Dialog {
     const values = { ...this.#fields };
     for (const input of this.#inputs.querySelectorAll("[name]")) {
       const value = input.type === "checkbox" ? (input.checked ? "yes" : "") : valueOf(input);
-      if (value !== String(this.#current[input.name])) values[input.name] = value;
+      if (!Object.hasOwn(this.#current, input.name) || value !== String(this.#current[input.name])) values[input.name] = value;
     }
     return values;
   }
@@ -195,6 +195,9 @@ class Dialog {
       // The user may have closed the dialog meanwhile, and must still learn of the failure.
       if (!this.#element.open) document.body.appendChild(this.#element).showModal();
       update(this.#problem, notice("critical", error.message));
+      // The action may have had an effect, which the next preview shows.
+      this.#previewed = null;
+      this.#onInput(0);
     }
     this.#isRunning = false;
     this.#enable();

@@ -2,6 +2,7 @@
 //
 // A chart has a `title`, a `format` for its values, `firstMs`, `stepMs`, and `lines` with a `label` (a text or a link) and `values`, of
 // which null is unknown. With `isLatency`, its scale is logarithmic, and a click or Enter opens the chosen moment.
+// `blank` is the text for a chart without values.
 
 import { address, h, update } from "./dom.js";
 import { clock, rate } from "./units.js";

@@ -67,8 +67,7 @@ const brokerCard = (broker) => h("section.card",
     badge(broker.state),
     h("span.muted", broker.address, broker.kafka && ` · Kafka ${broker.kafka}`, broker.rack && ` · rack ${broker.rack}`)),
   figures({
-    // Release 0.2.0 does not report its version.
-    Version: broker.version === "" ? "0.2.0" : broker.version ?? "–",
+    Version: broker.version || "unknown",
     "Lanes led": broker.leads == null ? "unknown" : `${broker.leads} of ${broker.replicas}`,
     ...traffic(broker.rates),
   }),

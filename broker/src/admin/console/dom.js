@@ -88,7 +88,7 @@ export const badge = (state) => h(`span.badge.${state}`, state);
 /** A sentence of the broker, with its `commands` set apart. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 
-/** `tone`: healthy, degraded or critical. */
+/** `tone`: healthy, degraded or critical. Any other is gray. */
 export const notice = (tone, text) => h(`p.notice.${tone}`, prose(text));
 
 export const figures = (values) =>

@@ -21,7 +21,7 @@ const fields = (points, labels) => Object.entries(labels).map(([field, label]) =
 const named = (all, label, field) => all.map((series) => ({ label: label(series), values: column(series.points, field) }));
 
 const latency = (load, title = "Produce latency") =>
-  ({ title, format: micros, isLatency: true, lines: fields(load, { p50_us: "Median", p99_us: "p99", max_us: "Slowest" }), blank: "No produce request in this time." });
+  ({ title, format: micros, isLatency: true, lines: fields(load, { p50_us: "Median", p99_us: "p99", max_us: "Slowest" }), blank: "No produce request is recorded for this time." });
 
 const trafficCharts = (points) => [
   { title: "Records per second", format: count, lines: fields(points, { records_in: "Produced" }) },
@@ -55,7 +55,7 @@ const requestColumns = {
 
 const moments = (data) => [
   h("h2", "Slowest moments"),
-  table(data.moments, "No produce request took 2 ms or more in this time.", {
+  table(data.moments, "No slow produce request is recorded for this time.", {
     Moment: ({ time_ms }) => link(clock(time_ms), "moment", { time: time_ms }),
     ...requestColumns,
   }),
@@ -117,10 +117,10 @@ function renderMoment({ time_ms, step_ms, causes, requests, changes }) {
       link("10 s earlier", "moment", { time: time_ms - step_ms }),
       time_ms + 2 * step_ms < Date.now() && link("10 s later", "moment", { time: time_ms + step_ms })),
     h("section.card", causes.length ? causes.map(causeRow) : h("div.finding.healthy",
-      h("h2", "Nothing was slow"),
-      h("p", "No produce request took 2 ms or more within a broker. If a client saw more, look at it and at the network."))),
-    h("h2", "The slowest request of each core"),
-    table(requests, "No produce request was answered in these 10 s.", { Core: null, ...requestColumns, "#Size": (request) => bytes(request.bytes || null) }),
+      h("h2", "Nothing slow is recorded"),
+      h("p", "No recorded produce request took 2 ms or more within a broker. If a client saw more, look at it and at the network."))),
+    h("h2", "The slowest requests, of up to 8 cores"),
+    table(requests, "No produce request is recorded for these 10 s.", { Core: null, ...requestColumns, "#Size": (request) => bytes(request.bytes || null) }),
     changeList("Changes of the health around this time", changes),
     minutesAgo <= WHY_SLOW_MINUTES_MAX && commandBox(`corelog why-slow --last ${minutesAgo}m`, "The causes since then, on the command line"),
   ];

@@ -4,7 +4,8 @@
 // needs. A panel is one of these:
 //
 // - `{ controls() }`: inputs for parameters of the address. They stay while these parameters change.
-// - `{ api, parameters, refreshMs, render(data, query) }`: shows `api/NAME`. Each panel fails by itself.
+// - `{ api, name, parameters, refreshMs, render(data, query) }`: shows the data of `api`. Each panel fails by itself,
+//   with an error that has its `name`.
 // - `{ mount(element, query, signal) }`: loads its own data until the signal aborts.
 
 import { clients, transactions, users } from "./access.js";

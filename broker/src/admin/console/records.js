@@ -57,8 +57,7 @@ class Scan {
     while (this.#state === "running" && !this.#signal.aborted) {
       this.#render();
       try {
-        const wanted = this.#isLive ? PAGE_RECORDS : shownMax - this.#shown;
-        this.#add(await get("records", { ...this.#query, scan: this.#answer.scan ?? "", count: wanted }));
+        this.#add(await get("records", { ...this.#query, scan: this.#answer.scan ?? "", count: Math.max(1, shownMax - this.#shown) }));
         const isFull = !this.#isLive && (this.#shown >= shownMax || this.#answer.bytes >= bytesMax);
         if (!this.#answer.scan) this.#state = "complete";
         else if (isFull || this.#isStopWanted) this.#state = "paused";
@@ -123,7 +122,7 @@ export const recordPanels = () => [
       control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "all" })),
       control("Order", select("from", START), { offset: "", time: "" }),
       control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { from: "oldest", time: "" }),
-      control("From time (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { from: "oldest", offset: "" }),
+      control("Appended since (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { from: "oldest", offset: "" }),
       control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),
     ],
   },

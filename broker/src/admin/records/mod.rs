@@ -28,8 +28,8 @@ use super::http::{HttpError, Request};
 use super::viewer::Viewer;
 use super::{Site, lock};
 
-/// Records in one answer.
-const RECORDS_MAX: usize = 50;
+/// Records in one answer of a search.
+const PAGE_RECORDS: usize = 50;
 const STEP_TIME: Duration = Duration::from_millis(500);
 /// The speed of all scans together. A shard serves that in a few percent of its time.
 const BYTES_PER_SECOND: f64 = (48 << 20) as f64;
@@ -50,25 +50,32 @@ pub fn step(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, Ht
     let topic = request.text("topic");
     // This comes before the lookup, whose result would tell whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, topic)?;
-    let topic_id = site.topic(topic)?.id;
+    let (topic_id, partitions) =
+        site.topic(topic).map(|topic| (topic.id, topic.settings.partitions))?;
     site.require_quorum()?;
-    let wanted = request.number("count")?.unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
+    let wanted = request.number("count")?.unwrap_or(PAGE_RECORDS).clamp(1, PAGE_RECORDS);
     let mut scan = match request.number("scan")? {
         Some(id) => site.scans.take(id, viewer, topic_id).ok_or(HttpError::ScanEnded)?,
-        None => Scan::new(viewer, topic_id, start(site, request)?),
+        None => Scan::new(viewer, topic_id, start(request, partitions)?),
     };
-    let session = match scan.session.take() {
-        Some(session) => session,
-        None => site.scans.clients.open_for(viewer)?,
+    let session = match scan.session.take().map_or_else(|| site.scans.clients.open_for(viewer), Ok)
+    {
+        Ok(session) => session,
+        Err(error) => {
+            site.scans.store(scan);
+            return Err(error);
+        }
     };
     let throttle = &site.scans.throttle;
     let (mut answer, progress) = match &mut scan.reader {
         Reader::Search(search) => search.step(&session, throttle, wanted),
-        Reader::Tail(tail) => (tail.step(&session.client, throttle)?, Progress::Running),
+        Reader::Tail(tail) => {
+            (tail.step(&session.client, throttle, partitions)?, Progress::Running)
+        }
     };
     scan.session = (progress == Progress::Running).then_some(session);
     if progress != Progress::Complete {
-        answer["scan"] = json!(site.scans.keep(scan).to_string());
+        answer["scan"] = json!(site.scans.store_with_new_id(scan).to_string());
     }
     Ok(answer)
 }
@@ -82,10 +89,11 @@ enum Progress {
     Complete,
 }
 
-fn start(site: &Site, request: &Request) -> Result<Reader, HttpError> {
+/// `count`: the number of the topic's partitions.
+fn start(request: &Request, count: u32) -> Result<Reader, HttpError> {
     let topic = request.text("topic");
-    let count = site.topic(topic)?.settings.partitions;
-    let partitions = match request.number::<u32>("partition")? {
+    let only = request.number::<u32>("partition")?;
+    let partitions = match only {
         None => 0..count,
         Some(partition) if partition < count => partition..partition + 1,
         Some(partition) => {
@@ -95,10 +103,10 @@ fn start(site: &Site, request: &Request) -> Result<Reader, HttpError> {
     let filter = Filter::new(request)?;
     let from = match (request.number("offset")?, request.number("time")?, request.text("from")) {
         (Some(offset), ..) => Position::Offset(Offset(offset)),
-        (_, Some(time_ms), _) => Position::Time(time_ms),
+        (_, Some(time_ms), _) => Position::AppendTime(time_ms),
         (.., "oldest") => Position::Beginning,
         (.., "" | "newest") => Position::End,
-        (.., "live") => return Ok(Reader::Tail(Tail::new(topic, partitions, filter))),
+        (.., "live") => return Ok(Reader::Tail(Tail::new(topic, only, filter))),
         _ => return Err(HttpError::Parameter("from")),
     };
     Ok(Reader::Search(Search::new(topic, partitions, from, filter)))
@@ -107,11 +115,11 @@ fn start(site: &Site, request: &Request) -> Result<Reader, HttpError> {
 /// Chooses the records that contain a text, byte for byte.
 struct Filter {
     text: Finder<'static>,
-    place: Place,
+    search_in: SearchIn,
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum SearchIn {
     Anywhere,
     Key,
     /// The text is the whole key.
@@ -123,15 +131,15 @@ enum Place {
 
 impl Filter {
     fn new(request: &Request) -> Result<Self, HttpError> {
-        let place = match request.text("in") {
-            "" => Place::Anywhere,
-            "key" => Place::Key,
-            "exact-key" => Place::ExactKey,
-            "value" => Place::Value,
-            "header" => Place::Header,
+        let search_in = match request.text("in") {
+            "" => SearchIn::Anywhere,
+            "key" => SearchIn::Key,
+            "exact-key" => SearchIn::ExactKey,
+            "value" => SearchIn::Value,
+            "header" => SearchIn::Header,
             _ => return Err(HttpError::Parameter("in")),
         };
-        Ok(Self { text: Finder::new(request.text("text")).into_owned(), place })
+        Ok(Self { text: Finder::new(request.text("text")).into_owned(), search_in })
     }
 
     fn matches(&self, record: &FetchedRecord<'_>) -> bool {
@@ -143,12 +151,12 @@ impl Filter {
                 .any(|header| has(Some(header.name.as_bytes())) || has(header.value))
         };
         self.text.needle().is_empty()
-            || match self.place {
-                Place::Anywhere => has(record.key) || has(record.value) || in_header(),
-                Place::Key => has(record.key),
-                Place::ExactKey => record.key == Some(self.text.needle()),
-                Place::Value => has(record.value),
-                Place::Header => in_header(),
+            || match self.search_in {
+                SearchIn::Anywhere => has(record.key) || has(record.value) || in_header(),
+                SearchIn::Key => has(record.key),
+                SearchIn::ExactKey => record.key == Some(self.text.needle()),
+                SearchIn::Value => has(record.value),
+                SearchIn::Header => in_header(),
             }
     }
 }
@@ -175,8 +183,9 @@ impl Throttle {
 }
 
 /// Small fetches keep a shard's steps short, and waste little beyond the end of a read.
-fn consumer(client: &Client) -> Consumer {
+fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
     client.consumer_with(ConsumerConfig {
+        wait_ms_max,
         ahead_bytes_max: 256 << 10,
         partition_bytes_max: 128 << 10,
         out_of_range: OutOfRange::Earliest,

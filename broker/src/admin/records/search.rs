@@ -10,17 +10,21 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
-use corelog::{ConsumedRecord, Offset, Position};
+use corelog::{ConsumedRecord, FetchedRecord, Offset, Position};
 use serde_json::{Value, json};
 
-use super::{Filter, Progress, RECORDS_MAX, STEP_TIME, Throttle, consumer, record_json};
+use super::{Filter, PAGE_RECORDS, Progress, STEP_TIME, Throttle, consumer, record_json};
 use crate::admin::clients::{OpenClient, PATIENCE};
 use crate::admin::http::HttpError;
 
-/// A window gets as many offsets as should have these bytes. A step cannot end within a window.
+/// Target size of a window. A step cannot end within a window.
 const WINDOW_BYTES: u64 = 4 << 20;
+/// A window has at most so many times the offsets of the previous one.
+const WINDOW_GROWTH: u64 = 4;
 /// A window with larger records than expected is given up at this size.
 const WINDOW_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
+/// A read is given up after this time. Aborted records count no bytes, so only the time bounds a window of them.
+const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// Matches of a page that lie at most so far apart are read in one go.
 const GAP_MAX: u64 = 100;
 const PROBLEMS_MAX: usize = 5;
@@ -46,11 +50,24 @@ struct Cursor {
     total: u64,
     /// Offsets behind the first record of an open transaction.
     held_back: u64,
-    /// Offsets and append times, in the order of the search. At most [`RECORDS_MAX`].
-    matches: VecDeque<(u64, i64)>,
+    /// In the order of the search. At most [`PAGE_RECORDS`].
+    matches: VecDeque<Match>,
     /// Append time of the record at which the search has arrived.
     reached_ms: Option<i64>,
     window_len: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Match {
+    offset: u64,
+    /// Time of the append.
+    time_ms: i64,
+}
+
+impl Match {
+    fn of(record: &ConsumedRecord) -> Self {
+        Self { offset: record.offset().0, time_ms: record.append_time_ms() }
+    }
 }
 
 impl Cursor {
@@ -59,7 +76,7 @@ impl Cursor {
         if self.matches.is_empty() && self.unread.is_empty() {
             return None;
         }
-        let time_ms = self.matches.front().map(|(_, time_ms)| *time_ms).or(self.reached_ms);
+        let time_ms = self.matches.front().map(|next| next.time_ms).or(self.reached_ms);
         Some(time_ms.map_or(i64::MIN, |ms| if is_backward { ms.saturating_neg() } else { ms }))
     }
 }
@@ -137,16 +154,19 @@ impl Search {
                 unread: first..end,
                 total: end - first,
                 held_back: bounds.committed_end.0.saturating_sub(end),
-                window_len: RECORDS_MAX as u64 / partitions + 1,
+                window_len: PAGE_RECORDS as u64 / partitions + 1,
                 ..Cursor::default()
             };
             self.cursors.insert(partition, cursor);
             return Ok(None);
         };
-        if let Some((offset, _)) = cursor.matches.pop_front() {
+        if let Some(Match { offset, .. }) = cursor.matches.pop_front() {
             return Ok(Some(offset));
         }
-        self.bytes += read_window(source, partition, cursor, &self.filter, is_backward)?;
+        self.bytes += match is_backward {
+            true => cursor.read_backward(source, partition, &self.filter)?,
+            false => cursor.read_forward(source, partition, &self.filter)?,
+        };
         Ok(None)
     }
 
@@ -158,104 +178,128 @@ impl Search {
         for run in sorted.chunk_by(|left, right| left.0 == right.0 && right.1 - left.1 <= GAP_MAX) {
             let ((partition, first), (_, last)) = (run[0], run[run.len() - 1]);
             let result = source.read(partition, first..last + 1, |record| {
-                let place = (partition, record.offset().0);
-                if run.contains(&place) {
-                    loaded.insert(place, record_json(record));
+                let location = (partition, record.offset().0);
+                if run.contains(&location) {
+                    loaded.insert(location, record_json(record));
                 }
                 ControlFlow::Continue(())
             });
-            if let Err(error) = result {
-                self.problems.insert(partition, error.to_string());
+            match result {
+                Ok(read_until) if read_until > last => {}
+                Ok(_) => _ = self.problems.insert(partition, HttpError::Pending.to_string()),
+                Err(error) => _ = self.problems.insert(partition, error.to_string()),
             }
         }
-        found.iter().filter_map(|place| loaded.remove(place)).collect()
+        found.iter().filter_map(|location| loaded.remove(location)).collect()
     }
 }
 
-/// Reads the next window of a partition that has no matches left. Returns the bytes of its records.
-fn read_window(
-    source: &Source<'_>,
-    partition: u32,
-    cursor: &mut Cursor,
-    filter: &Filter,
-    is_backward: bool,
-) -> Result<u64, HttpError> {
-    let Range { start, end } = cursor.unread;
-    let len = cursor.window_len.min(end - start);
-    let window = if is_backward { end - len..end } else { start..start + len };
-    let (mut matches, mut bytes, mut is_too_large) = (VecDeque::new(), 0, false);
-    // The first and the last record that was read, and whether matches were left for a later window.
-    let (mut first, mut last, mut has_overflowed) = (None, None, false);
-    source.read(partition, window.clone(), |record| {
-        let (place, fields) = ((record.offset().0, record.append_time_ms()), record.get());
-        is_too_large = bytes > WINDOW_BYTES_MAX;
-        if is_too_large {
-            return ControlFlow::Break(());
-        }
-        if filter.matches(&fields) {
-            has_overflowed = matches.len() == RECORDS_MAX;
-            match (has_overflowed, is_backward) {
-                (true, false) => return ControlFlow::Break(()),
-                (true, true) => _ = matches.pop_front(),
-                (false, _) => {}
+/// Both functions read the next window of a partition that has no matches left, and return the bytes of its records.
+impl Cursor {
+    fn read_forward(
+        &mut self,
+        source: &Source<'_>,
+        partition: u32,
+        filter: &Filter,
+    ) -> Result<u64, HttpError> {
+        let len = self.window_len.min(self.unread.end - self.unread.start);
+        let window = self.unread.start..self.unread.start + len;
+        let mut bytes = 0;
+        self.unread.start = source.read(partition, window.clone(), |record| {
+            if bytes > WINDOW_BYTES_MAX || self.matches.len() == PAGE_RECORDS {
+                return ControlFlow::Break(());
             }
-            matches.push_back(place);
+            let fields = record.get();
+            self.matches.extend(filter.matches(&fields).then(|| Match::of(record)));
+            self.reached_ms = Some(record.append_time_ms());
+            bytes += size(&fields);
+            ControlFlow::Continue(())
+        })?;
+        self.window_len = if self.unread.start < window.end {
+            PAGE_RECORDS as u64
+        } else {
+            next_window_len(len, bytes)
+        };
+        Ok(bytes)
+    }
+
+    /// Records can be fetched only forward. So the window counts only if it is read to its end.
+    fn read_backward(
+        &mut self,
+        source: &Source<'_>,
+        partition: u32,
+        filter: &Filter,
+    ) -> Result<u64, HttpError> {
+        let len = self.window_len.min(self.unread.end - self.unread.start);
+        let window = self.unread.end - len..self.unread.end;
+        let (mut newest_first, mut first_ms, mut bytes) = (VecDeque::new(), None, 0);
+        let read_until = source.read(partition, window.clone(), |record| {
+            if bytes > WINDOW_BYTES_MAX {
+                return ControlFlow::Break(());
+            }
+            let fields = record.get();
+            if filter.matches(&fields) {
+                newest_first.truncate(PAGE_RECORDS - 1);
+                newest_first.push_front(Match::of(record));
+            }
+            first_ms = first_ms.or(Some(record.append_time_ms()));
+            bytes += size(&fields);
+            ControlFlow::Continue(())
+        })?;
+        if read_until < window.end {
+            self.window_len = (len / (2 * WINDOW_GROWTH)).max(1);
+            return Ok(0);
         }
-        let headers =
-            fields.headers.map(|header| header.name.len() + header.value.map_or(0, <[u8]>::len));
-        // Each record counts some bytes, so that a window of empty records has a bound too.
-        bytes += (16
-            + fields.key.map_or(0, <[u8]>::len)
-            + fields.value.map_or(0, <[u8]>::len)
-            + headers.sum::<usize>()) as u64;
-        (first, last) = (first.or(Some(place)), Some(place));
-        ControlFlow::Continue(())
-    })?;
-    if is_too_large && is_backward {
-        // The newest records of the window were not reached.
-        cursor.window_len = (len / 8).max(1);
-        return Ok(0);
+        match newest_first.get(PAGE_RECORDS - 1) {
+            // Older matches may have been dropped, so their offsets stay unread.
+            Some(oldest) => {
+                (self.unread.end, self.reached_ms) = (oldest.offset, Some(oldest.time_ms));
+                self.window_len = PAGE_RECORDS as u64;
+            }
+            None => {
+                (self.unread.end, self.reached_ms) = (window.start, first_ms.or(self.reached_ms));
+                self.window_len = next_window_len(len, bytes);
+            }
+        }
+        self.matches = newest_first;
+        Ok(bytes)
     }
-    let reached = match (is_backward, has_overflowed) {
-        (true, true) => matches.front().copied(),
-        (true, false) => first,
-        (false, _) => last,
-    };
-    let is_partial = has_overflowed || is_too_large;
-    let reached_offset = reached.map(|(offset, _)| offset).filter(|_| is_partial);
-    if is_backward {
-        cursor.unread.end = reached_offset.unwrap_or(window.start);
-        matches.make_contiguous().reverse();
-    } else {
-        cursor.unread.start = reached_offset.map_or(window.end, |offset| offset + 1);
-    }
-    cursor.reached_ms = reached.map(|(_, time_ms)| time_ms).or(cursor.reached_ms);
-    cursor.matches = matches;
-    cursor.window_len = match is_partial {
-        true => RECORDS_MAX as u64,
-        false => (len.saturating_mul(WINDOW_BYTES) / bytes.max(1)).clamp(1, len.saturating_mul(4)),
-    };
-    Ok(bytes)
+}
+
+/// The number of offsets that should have [`WINDOW_BYTES`], judged by the previous window.
+fn next_window_len(len: u64, bytes: u64) -> u64 {
+    (len.saturating_mul(WINDOW_BYTES) / bytes.max(1)).clamp(1, len.saturating_mul(WINDOW_GROWTH))
+}
+
+fn size(record: &FetchedRecord<'_>) -> u64 {
+    /// An empty record counts too, so that a window of them has a bound.
+    const OVERHEAD_BYTES: usize = 16;
+    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers: usize = record.headers.map(|header| header.name.len() + len(header.value)).sum();
+    (OVERHEAD_BYTES + len(record.key) + len(record.value) + headers) as u64
 }
 
 impl Source<'_> {
-    /// Visits the committed records with these offsets, which lie below the last stable offset.
+    /// Visits the committed records with these offsets, which lie below the last stable offset. Returns the first offset
+    /// that was left: one at which `visit` has stopped, or where the time has run out.
     fn read(
         &self,
         partition: u32,
         offsets: Range<u64>,
         mut visit: impl FnMut(&ConsumedRecord) -> ControlFlow<()>,
-    ) -> Result<(), HttpError> {
+    ) -> Result<u64, HttpError> {
         const POLL: Duration = Duration::from_millis(5);
-        let mut consumer = consumer(&self.session.client);
+        // A fetch that waits at the end of the partition would hold up those of the next read.
+        let mut consumer = consumer(&self.session.client, 1);
         consumer.assign(self.topic, partition, Position::Offset(Offset(offsets.start)));
         let (mut position, mut advanced_at) = (offsets.start, Instant::now());
-        while position < offsets.end {
+        let deadline = advanced_at + READ_TIME_MAX;
+        while position < offsets.end && advanced_at < deadline {
             if let Some(batch) = consumer.poll(POLL).map_err(|failed| failed.error)? {
                 self.throttle.spend(batch.as_bytes().len());
                 for record in batch {
                     if record.offset().0 >= offsets.end || visit(&record).is_break() {
-                        return Ok(());
+                        return Ok(record.offset().0.min(offsets.end));
                     }
                 }
             }
@@ -266,6 +310,6 @@ impl Source<'_> {
                 None => {}
             }
         }
-        Ok(())
+        Ok(position.min(offsets.end))
     }
 }

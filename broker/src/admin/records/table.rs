@@ -13,6 +13,7 @@ use crate::admin::lock;
 use crate::admin::viewer::Viewer;
 
 /// A further scan ends the one that has been idle longest. The smaller bound keeps one user from ending all others.
+/// Without a key, all visitors count as one user.
 const SCANS_MAX: usize = 32;
 const SCANS_PER_USER_MAX: usize = 8;
 /// Idle time after which a scan loses its client. A tail cannot continue without it.
@@ -27,8 +28,8 @@ pub struct Scans {
 }
 
 pub(super) struct Scan {
-    /// New after each step. So a repeated request fails, and cannot skip the records of a lost answer.
-    id: u64,
+    /// `None` before the first step, and new after each one. So a repeated request fails, and cannot skip the records of a lost answer.
+    id: Option<u64>,
     /// `None` in a cluster without a key.
     owner: Option<Principal>,
     topic: TopicId,
@@ -40,7 +41,7 @@ pub(super) struct Scan {
 impl Scan {
     pub fn new(viewer: &Viewer, topic: TopicId, reader: Reader) -> Self {
         let owner = viewer.principal().cloned();
-        Self { id: 0, owner, topic, used_at: Instant::now(), reader, session: None }
+        Self { id: None, owner, topic, used_at: Instant::now(), reader, session: None }
     }
 }
 
@@ -56,25 +57,33 @@ impl Scans {
 
     pub(super) fn take(&self, id: u64, viewer: &Viewer, topic: TopicId) -> Option<Scan> {
         let is_wanted = |scan: &mut Scan| {
-            scan.id == id && scan.topic == topic && scan.owner.as_ref() == viewer.principal()
+            scan.id == Some(id) && scan.topic == topic && scan.owner.as_ref() == viewer.principal()
         };
         lock(&self.idle).extract_if(.., is_wanted).next()
     }
 
     /// Returns the id for the next step.
-    pub(super) fn keep(&self, scan: Scan) -> u64 {
+    pub(super) fn store_with_new_id(&self, scan: Scan) -> u64 {
         let id = u64::from_ne_bytes(random_bytes());
+        self.store(Scan { id: Some(id), ..scan });
+        id
+    }
+
+    /// Keeps a scan under its present id, because its step has not begun.
+    pub(super) fn store(&self, scan: Scan) {
+        if scan.id.is_none() {
+            return;
+        }
         let mut idle = lock(&self.idle);
         let own: Vec<usize> = (0..idle.len()).filter(|at| idle[*at].owner == scan.owner).collect();
         let ended = match own.len() >= SCANS_PER_USER_MAX {
             true => Some(idle.remove(own[0])),
             false => (idle.len() >= SCANS_MAX).then(|| idle.remove(0)),
         };
-        idle.push(Scan { id, used_at: Instant::now(), ..scan });
+        idle.push(Scan { used_at: Instant::now(), ..scan });
         // A client waits for its thread when it is dropped, which needs no lock.
         drop(idle);
         drop(ended);
-        id
     }
 
     pub fn expire(&self) {

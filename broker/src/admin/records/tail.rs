@@ -1,16 +1,17 @@
 //! The live tail: the records that arrive after its start.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::time::Instant;
 
 use corelog::{Client, ConsumedRecord, Consumer, Position};
 use serde_json::{Value, json};
 
-use super::{Filter, RECORDS_MAX, STEP_TIME, Throttle, consumer, record_json};
+use super::{Filter, STEP_TIME, Throttle, consumer, record_json};
 use crate::admin::http::HttpError;
 use crate::admin::unix_ms;
 
+/// Maximum number of records in one answer. Equals `TAIL_RECORDS_MAX` of `records.js`.
+const RECORDS_MAX: usize = 200;
 /// A topic may grow faster than a scan reads. A tail jumps to the end after so many steps in a row that have ended
 /// with a batch of at least [`BEHIND_MS`] age. One such step may be due to a long transaction.
 const STEPS_BEHIND_MAX: u32 = 6;
@@ -18,7 +19,10 @@ const BEHIND_MS: i64 = 3_000;
 
 pub struct Tail {
     topic: String,
-    partitions: Range<u32>,
+    /// `None`: all partitions.
+    only: Option<u32>,
+    /// Number of the topic's partitions at the previous step.
+    partitions: u32,
     filter: Filter,
     /// `None` before the first step, and before a jump.
     consumer: Option<Consumer>,
@@ -26,19 +30,31 @@ pub struct Tail {
 }
 
 impl Tail {
-    pub fn new(topic: &str, partitions: Range<u32>, filter: Filter) -> Self {
-        Self { topic: topic.into(), partitions, filter, consumer: None, steps_behind: 0 }
+    pub fn new(topic: &str, only: Option<u32>, filter: Filter) -> Self {
+        Self { topic: topic.into(), only, partitions: 0, filter, consumer: None, steps_behind: 0 }
     }
 
-    /// Returns the newest matches of the step, oldest first, and the number of the others.
-    pub fn step(&mut self, client: &Client, throttle: &Throttle) -> Result<Value, HttpError> {
-        let consumer = self.consumer.get_or_insert_with(|| {
-            let mut consumer = consumer(client);
-            for partition in self.partitions.clone() {
-                consumer.assign(&self.topic, partition, Position::End);
-            }
-            consumer
-        });
+    /// Returns the newest matches of the step, oldest first, and the number of omitted matches.
+    pub fn step(
+        &mut self,
+        client: &Client,
+        throttle: &Throttle,
+        partitions: u32,
+    ) -> Result<Value, HttpError> {
+        // All records of a partition that was added since the start are new.
+        let (first, from) = if self.consumer.is_some() {
+            (self.partitions, Position::Beginning)
+        } else {
+            (0, Position::End)
+        };
+        let consumer =
+            self.consumer.get_or_insert_with(|| consumer(client, STEP_TIME.as_millis() as u32));
+        for partition in
+            (first..partitions).filter(|partition| self.only.is_none_or(|only| only == *partition))
+        {
+            consumer.assign(&self.topic, partition, from);
+        }
+        self.partitions = partitions.max(self.partitions);
         let deadline = Instant::now() + STEP_TIME;
         let (mut newest, mut matches, mut is_behind) = (VecDeque::new(), 0, false);
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {

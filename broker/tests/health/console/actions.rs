@@ -242,7 +242,7 @@ impl Actor<'_> {
         self.scene.browser.sees(".preview", "with 12 records in 3 partitions");
         assert_eq!(self.scene.browser.text("dialog button:disabled"), "Delete topic");
         self.scene.browser.fill("dialog [name=confirmation]", topic);
-        self.finish("delete", "its queues with their jobs: default", "Deleted topic");
+        self.finish("delete", "its queues with their jobs, such as default", "Deleted topic");
         assert!(admin.list_topics().unwrap().iter().all(|listed| listed.name != topic));
     }
 }

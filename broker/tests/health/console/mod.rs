@@ -1,4 +1,4 @@
-//! The console in a real browser. Names and records that clients can choose are hostile in all tests.
+//! The console in a real browser. Names and records that clients can choose are hostile in most tests.
 
 mod actions;
 mod graphs;

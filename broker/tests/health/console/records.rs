@@ -100,6 +100,12 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
     send(sample.value("newest"));
     browser.sees("details:first-child", "0:64");
     assert!(!browser.text("summary").contains("other"));
+    client
+        .admin()
+        .alter_topic("samples", corelog::TopicChanges { partitions: Some(3), ..Default::default() })
+        .unwrap();
+    send(sample.partition(2).value("in a new partition"));
+    browser.sees("details:first-child", "2:0");
     browser.check_page("tail");
     browser.click("Stop");
     browser.sees(".scan", "Stopped");

@@ -66,7 +66,7 @@ fn lists_of_10_000_topics_and_1_000_groups() {
         ("brokers", "Broker 3"),
         ("lanes", "Lane 3"),
         ("clients", "native"),
-        ("graphs", "Lag in time"),
+        ("graphs", "Busy share"),
         ("topic?topic=topic-5", "1 shown"),
     ] {
         // The page takes the time itself, from the change of its address until it has the text.

@@ -64,7 +64,7 @@ const VIEWS: [View; 17] = [
 ];
 
 #[test]
-fn every_view_suits_its_user_and_says_what_is_unknown_without_a_quorum() {
+fn views_follow_the_rights_of_their_user_and_report_a_lost_quorum() {
     let mut scene = Scene::<3>::start();
     let (client, admin) = (scene.client.clone(), scene.client.admin());
     admin.create_topic("orders", 3).unwrap();
@@ -146,7 +146,7 @@ fn every_view_suits_its_user_and_says_what_is_unknown_without_a_quorum() {
         }
     }
     browser.visit(&moment);
-    browser.sees("#content", "The slowest request of each core");
+    browser.sees("#content", "The slowest requests");
     browser.assert_no_script_errors();
     scene.brokers[0].kill();
     browser.sees("#banner", "does not answer");

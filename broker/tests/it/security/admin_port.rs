@@ -25,7 +25,7 @@ use crate::support::{PATIENCE, connect, eventually, real_directory, small_config
 const PASSWORD: &str = "correct horse";
 
 /// Each path that needs a login.
-const CLOSED_PATHS: [&str; 12] = [
+const CLOSED_PATHS: [&str; 23] = [
     "/metrics",
     "/main.js",
     "/api/session",

@@ -11,6 +11,7 @@ use corelog::access::{
 };
 use corelog::queue::QueueConfig;
 use corelog::transaction::TRANSACTIONS_TOPIC;
+use corelog_tools::shell::quoted;
 
 use crate::audit::AUDIT_TOPIC;
 use crate::failure::Failure;
@@ -167,17 +168,9 @@ pub fn denial_fix(denial: &Denial) -> String {
     };
     format!(
         "an admin can allow it with `corelog grant {} {option}{separator}{}`{remark}",
-        shell_word(principal),
-        shell_word(&value)
+        quoted(principal),
+        quoted(&value)
     )
-}
-
-/// Quotes a text for a shell, if necessary. Control characters are replaced, so that they cannot reach the terminal.
-fn shell_word(text: &str) -> String {
-    match text.chars().all(|it| it.is_ascii_alphanumeric() || "._-@:=/".contains(it)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace(char::is_control, "?").replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]
@@ -228,6 +221,6 @@ mod tests {
         };
         assert!(fix(shop(), "-x").contains("`corelog grant shop --group=-x`"));
         let hostile = fix(Principal::token("$(id)").unwrap(), "a'; rm\u{1b}");
-        assert!(hostile.contains(r"grant 'User:JWT=$(id)' --group 'a'\''; rm?'`"), "{hostile}");
+        assert!(hostile.contains(r"grant 'User:JWT=$(id)' --group $'a\x27; rm\x1b'`"), "{hostile}");
     }
 }

@@ -1,0 +1,55 @@
+//! Words for the commands that are shown to an operator.
+
+use std::fmt::Write;
+
+/// Quotes a word for a shell, if necessary.
+///
+/// Clients choose the names of groups and members. So a word with characters that could control a terminal, or hide a
+/// part of the command, is written with the escapes of `$'…'`.
+pub fn quoted(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-/:,+=@".contains(letter);
+    let is_visible =
+        |letter: char| letter.is_ascii_graphic() || letter == ' ' || letter.is_alphanumeric();
+    // In zsh, a leading = has a meaning.
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
+        return word.into();
+    }
+    if word.chars().all(is_visible) {
+        return format!("'{}'", word.replace('\'', r"'\''"));
+    }
+    let mut escaped = String::from("$'");
+    for letter in word.chars() {
+        if is_visible(letter) && !matches!(letter, '\'' | '\\' | '!') {
+            escaped.push(letter);
+        } else {
+            for byte in letter.to_string().bytes() {
+                _ = write!(escaped, "\\x{byte:02x}");
+            }
+        }
+    }
+    escaped + "'"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_reads_every_word_back_unchanged() {
+        for word in [
+            "",
+            "plain",
+            "a b",
+            "it's",
+            "$(id) `id` \\ \"!",
+            "line\nend\x1b[201~'",
+            "\u{202e}größe",
+            "*",
+        ] {
+            let script = format!("printf %s {}", quoted(word));
+            assert!(!script.contains(|letter: char| letter.is_control() || letter == '\u{202e}'));
+            let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), word);
+        }
+    }
+}
