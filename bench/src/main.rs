@@ -25,7 +25,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::place::OnDisk;
 
@@ -80,6 +80,7 @@ enum Check {
 }
 
 fn main() -> ExitCode {
+    corelog_manual::write_if_asked(Arguments::command);
     let level = std::env::var("CORELOG_LOG").ok().and_then(|level| level.parse().ok());
     tracing_subscriber::fmt()
         .with_max_level(level.unwrap_or(tracing::Level::ERROR))

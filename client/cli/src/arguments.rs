@@ -23,9 +23,17 @@ fn partitions() -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_PER_TOPIC_MAX))
 }
 
+const EXAMPLES: &str = "\
+Examples:
+  corelog topic create orders --partitions 4  create a topic
+  echo '3 apples' | corelog produce orders    store each line as a record
+  corelog consume orders --follow             print all records, and wait for more
+  corelog cluster status                      show the problems of the cluster";
+
 /// Command-line client for Corelog: topics, records, and cluster operations.
 #[derive(Parser, Debug)]
-#[command(name = "corelog", version, after_long_help = crate::failure::EXIT_CODES)]
+#[command(name = "corelog", version)]
+#[command(after_long_help = format!("{EXAMPLES}\n\n{}", crate::failure::EXIT_CODES))]
 pub struct Arguments {
     /// Addresses of one or more brokers of the cluster, separated by commas. Default: those of the profile, or else
     /// 127.0.0.1:7420.

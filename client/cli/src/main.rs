@@ -36,6 +36,7 @@ use failure::{Exit, Failure};
 use output::Output;
 
 fn main() -> ExitCode {
+    corelog_manual::write_if_asked(Arguments::command);
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() && std::env::args_os().any(|it| it == "--json") => {

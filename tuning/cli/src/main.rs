@@ -20,7 +20,7 @@ mod verify;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
 use error::Result;
 
@@ -50,6 +50,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    corelog_manual::write_if_asked(Command::command);
     run(Command::parse()).unwrap_or_else(|error| {
         text::warn(&error.to_string());
         ExitCode::from(2)

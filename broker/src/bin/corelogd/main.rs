@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::exit;
 use std::time::SystemTime;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
 use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
@@ -23,9 +23,40 @@ use tracing_subscriber::prelude::*;
 
 use crate::tools::Tool;
 
+const AFTER_HELP: &str = "\
+Signals:
+  SIGTERM, SIGINT  transfer the leaderships to other brokers, and stop
+  SIGHUP           reload the log level, the cluster key and the certificates
+
+Files of the systemd unit:
+  /etc/corelog/corelogd.toml  the configuration; `corelogd --print-config` explains every setting
+  /etc/corelog/cluster.key    the key of a secured cluster, from `corelogd init`
+  /var/lib/corelog/data       the data directory
+
+Exit codes:
+  64  a setting is wrong
+  65  io_uring is not available
+  66  too little memory may be locked
+  67  no direct I/O on the file system
+  68  a port cannot be used
+  69  the data directory is in use
+  70  the data belongs to another cluster
+  71  the data directory has another format
+  72  the identity file is damaged
+  73  the disk is full
+  74  fewer cores than shards
+  75  a data directory cannot be written, is not mounted, or has lost its folders
+  76  the runtime failed
+  77  the graceful stop took too long";
+
 /// The Corelog broker.
+///
+/// Without a command, it runs one broker in the foreground, and logs to stderr. By default it serves Corelog's clients on
+/// 127.0.0.1:7420, Kafka's clients on 127.0.0.1:9092, and the web console and metrics on 127.0.0.1:9420. Other addresses
+/// than loopback need a cluster key, which `corelogd init` writes.
 #[derive(Parser)]
-#[command(version, args_conflicts_with_subcommands = true)]
+#[command(name = "corelogd", version, args_conflicts_with_subcommands = true)]
+#[command(after_long_help = AFTER_HELP)]
 struct Arguments {
     #[command(subcommand)]
     tool: Option<Tool>,
@@ -33,7 +64,7 @@ struct Arguments {
     ///
     /// Environment variables override the file: CORELOG_LISTEN for `listen`,
     /// CORELOG_LOG_SEGMENT_BYTES for `log.segment_bytes`, and so on.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Layout from `corelog-tune plan`: cores, lanes, memory and flush method. Overrides the file.
     #[arg(long, value_name = "FILE")]
@@ -86,11 +117,12 @@ struct Arguments {
     #[arg(long)]
     print_config: bool,
     /// Minimum severity of log lines: error, warn, info, debug or trace. Overrides the file.
-    #[arg(long)]
+    #[arg(long, value_name = "LEVEL")]
     log_level: Option<tracing::Level>,
 }
 
 fn main() {
+    corelog_manual::write_if_asked(Arguments::command);
     let arguments = Arguments::parse();
     if let Some(tool) = &arguments.tool {
         exit(tool.run().unwrap_or_else(|error| refuse(&error)));
