@@ -1,3 +1,6 @@
+//! Start with [`Client`], which gives you a [`Producer`], a [`Consumer`] and an [`Admin`]. The modules [`group`], [`queue`] and
+//! [`transaction`] say where to start with consumer groups, work queues and transactions.
+//!
 #![doc = include_str!("../README.md")]
 //!
 //! # How it works

@@ -1,5 +1,8 @@
 //! Formats of everything that Corelog sends and stores: preamble, frames, control messages, batches and entries.
 //!
+//! [Corelog](https://github.com/corelog/corelog) is a message broker. Applications use its client, the crate
+//! [`corelog`](https://docs.rs/corelog). This crate is for programs that speak the protocol themselves, or read a broker's files.
+//!
 //! - A connection starts with a [`preamble`] that names the wanted shard. After it come frames.
 //! - A [`frame`] is a fixed header, a small control part and a raw payload. The controls of the hot path are the fixed
 //!   structs of [`produce`]. Brokers greet each other with those of [`peer`]. All other controls are the tables of
@@ -12,7 +15,24 @@
 //!
 //! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
 //! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
-//! `protocol/WIRE.md` defines the exact bytes.
+//! [`WIRE.md`](https://github.com/corelog/corelog/blob/main/protocol/WIRE.md) defines the exact bytes.
+//!
+//! # Example
+//!
+//! Builds a batch as a producer does, and reads it as a consumer does:
+//!
+//! ```
+//! use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
+//!
+//! let mut builder = BatchBuilder::new(64 * 1024, 100);
+//! builder.push(&NewRecord { value: Some(b"3 apples"), ..NewRecord::default() })?;
+//!
+//! let batch = BatchView::parse(builder.finish())?;
+//! for record in batch.records() {
+//!     assert_eq!(record?.value, Some(&b"3 apples"[..]));
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
