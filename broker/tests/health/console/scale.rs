@@ -1,8 +1,5 @@
 //! Measures the console on a large cluster. Prints figures, and asserts no time.
-//!
-//! ```sh
-//! cargo build --release && CORELOGD=$PWD/target/release/corelogd cargo test --test health scale -- --ignored --nocapture --test-threads 1
-//! ```
+//! `.ci/long console` runs it with a release build of the broker.
 
 use std::time::{Duration, Instant};
 
