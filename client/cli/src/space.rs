@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Column, Output};
 
-/// The answers of the brokers, and the failures of those that gave none.
+/// The answers of the brokers, and a failure for each broker that did not answer.
 type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
 
 /// Asks each broker of the cluster through a client of its own.
@@ -84,8 +84,8 @@ pub fn cleaner(
         let counters = admin.status("log_")?;
         let total = |name| counters.total(name).unwrap_or(0);
         let figures = [
-            sum(|it| it.dead),
-            sum(|it| it.cleanable),
+            sum(|directory| directory.dead),
+            sum(|directory| directory.cleanable),
             total("log_bytes_rewritten"),
             total("log_bytes_reclaimed"),
             total("log_records_compacted"),
@@ -125,42 +125,44 @@ struct Directory<'a> {
     number: usize,
     path: &'a str,
     space: &'a DirectorySpace,
-    /// Bytes of the files that are no segments of a replica here.
+    /// Bytes of the files that are not segments of this broker's replicas.
     other: u64,
 }
 
 fn directories(reply: &SpaceReply) -> impl Iterator<Item = Directory<'_>> {
     reply.directories.iter().enumerate().filter_map(|(number, space)| {
         let files = reply.files.get(number);
-        let other =
-            files.map_or(0, |it| it.bytes.saturating_sub(space.live + space.dead + space.reserved));
-        let path = files.map_or("?", |it| &it.path);
+        let other = files.map_or(0, |files| {
+            files.bytes.saturating_sub(space.live + space.dead + space.reserved)
+        });
+        let path = files.map_or("?", |files| &files.path);
         (!path.is_empty()).then_some(Directory { number, path, space, other })
     })
 }
 
-pub fn space_json(space: &SpaceReply) -> Value {
-    let directory = |Directory { number, path, space: it, other }: Directory<'_>| {
+pub fn space_json(reply: &SpaceReply) -> Value {
+    let directory = |Directory { number, path, space, other }: Directory<'_>| {
         json!({
             "disk": number, "path": path,
-            "live_bytes": it.live, "dead_bytes": it.dead, "reserved_bytes": it.reserved, "other_bytes": other,
-            "cleanable_bytes": it.cleanable, "free_bytes": it.free,
-            "growth_bytes_per_hour": it.growth_per_hour, "seconds_until_full": it.seconds_until_full(),
+            "live_bytes": space.live, "dead_bytes": space.dead, "reserved_bytes": space.reserved, "other_bytes": other,
+            "cleanable_bytes": space.cleanable, "free_bytes": space.free,
+            "growth_bytes_per_hour": space.growth_per_hour, "seconds_until_full": space.seconds_until_full(),
         })
     };
-    json!({ "cleaner": cleaner_state(space), "directories": directories(space).map(directory).collect::<Value>() })
+    json!({ "cleaner": cleaner_state(reply), "directories": directories(reply).map(directory).collect::<Value>() })
 }
 
-pub fn print_space(output: &mut Output, space: &SpaceReply) -> Result<(), Failure> {
+pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<(), Failure> {
     output
-        .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(space)))?;
+        .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(reply)))?;
     let mut columns = ["DISK", "LIVE", "DEAD", "RESERVED", "OTHER", "FREE"]
         .map(|name| (name, Column::Number))
         .to_vec();
     columns.extend([("FULL", Column::Text), ("PATH", Column::Text)]);
-    let rows = directories(space).map(|Directory { number, path, space: it, other }| {
-        let sizes = [it.live, it.dead, it.reserved, other, it.free].map(|size| bytes(Some(size)));
-        [&[number.to_string()][..], &sizes, &[forecast(it), path.to_owned()]].concat()
+    let rows = directories(reply).map(|Directory { number, path, space, other }| {
+        let sizes = [space.live, space.dead, space.reserved, other, space.free]
+            .map(|size| bytes(Some(size)));
+        [&[number.to_string()][..], &sizes, &[forecast(space), path.to_owned()]].concat()
     });
     output.table(&columns, rows)
 }

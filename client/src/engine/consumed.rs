@@ -7,12 +7,13 @@ use corelog_protocol::ids::Offset;
 use std::fmt;
 use std::sync::Arc;
 
-/// A record that was read. Cheap to clone. It keeps its whole batch in memory, up to a few hundred KiB: copy what you
-/// keep for long.
+/// A record that was read. Cheap to clone. It keeps its whole batch in memory, up to a few hundred KiB: copy key and
+/// value to keep them for long.
 #[derive(Clone)]
 pub struct ConsumedRecord {
     batch: Arc<FetchedBatch>,
-    place: RecordCursor,
+    /// Start of the record in its batch.
+    cursor: RecordCursor,
     offset: Offset,
 }
 
@@ -56,13 +57,13 @@ impl ConsumedRecord {
         self.batch.append_time_ms
     }
 
-    /// None: the record has no key, which differs from an empty one.
+    /// The key. `None` if the record has no key, which differs from an empty key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         self.get().key
     }
 
-    /// None is a tombstone, which differs from an empty value.
+    /// The value. `None` is a tombstone, which differs from an empty value.
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
         self.get().value
@@ -85,7 +86,7 @@ impl ConsumedRecord {
     pub fn get(&self) -> FetchedRecord<'_> {
         // Validated when fetched or decompressed, so the record exists.
         let view = BatchView::check_header(self.batch.as_bytes());
-        let record = view.and_then(|view| view.next_record(&mut self.place.clone()));
+        let record = view.and_then(|view| view.next_record(&mut self.cursor.clone()));
         record.ok().flatten().map_or_else(
             || FetchedRecord { offset: self.offset, ..FetchedRecord::default() },
             |record| FetchedRecord::new(self.offset, &record),
@@ -132,14 +133,14 @@ impl Iterator for BatchRecords {
     fn next(&mut self) -> Option<ConsumedRecord> {
         let view = BatchView::check_header(self.batch.as_bytes()).ok()?;
         loop {
-            let place = self.next;
+            let cursor = self.next;
             let record = view.next_record(&mut self.next).ok().flatten()?;
             let offset = self.batch.base_offset.advance(record.offset_delta.into());
             if offset >= self.offset {
                 self.remaining -= 1;
                 self.offset =
                     if self.remaining == 0 { self.batch.end_offset } else { offset.next() };
-                return Some(ConsumedRecord { batch: Arc::clone(&self.batch), place, offset });
+                return Some(ConsumedRecord { batch: Arc::clone(&self.batch), cursor, offset });
             }
         }
     }

@@ -48,18 +48,18 @@ impl Codec {
     ) -> Result<Cow<'a, [u8]>, PackFault> {
         let mut kept = vec![0; BATCH_HEADER_BYTES];
         let mut record_count = 0;
-        let mut highest = None;
+        let mut max_kept_timestamp = None;
         let header = self.walk(batch, |record, encoded| {
             if keep(record) {
                 kept.extend_from_slice(encoded);
                 record_count += 1;
-                highest = highest.max(Some(record.timestamp));
+                max_kept_timestamp = max_kept_timestamp.max(Some(record.timestamp));
             }
         })?;
         if record_count == header.record_count {
             return Ok(Cow::Borrowed(batch));
         }
-        let max_timestamp = highest.unwrap_or(header.max_timestamp);
+        let max_timestamp = max_kept_timestamp.unwrap_or(header.max_timestamp);
         BatchHeader { record_count, max_timestamp, ..header }.seal(Compression::None, &mut kept);
         self.pack(header.compression, &mut kept);
         Ok(Cow::Owned(kept))

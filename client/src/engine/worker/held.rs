@@ -13,7 +13,7 @@ const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     jobs: BTreeMap<Receipt, HeldJob>,
-    /// The isolated one among the jobs. Brokers give a worker one at a time.
+    /// The isolated job, if one is held. Brokers give a worker one such job at a time.
     isolated: Option<Receipt>,
     /// The next round of renewals. `None` if there was no job at the last one.
     renew_at: Option<Monotonic>,
@@ -21,8 +21,9 @@ pub(super) struct Held {
     watchers: BTreeMap<RequestId, Receipt>,
     /// No watched lease ends earlier.
     watch_at: Option<Monotonic>,
-    /// Detached jobs of which the broker does not know yet. An answer often follows at once, and saves that request.
+    /// Jobs whose detachment is not reported to the broker yet. An answer often follows at once, and saves that request.
     detached: BTreeSet<Receipt>,
+    /// When `detached` is reported.
     detach_at: Monotonic,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct Terms {
 #[derive(Debug)]
 struct HeldJob {
     terms: Terms,
-    /// `None`: the job has been held for `processing_max`, and its lease runs out.
+    /// When the job reaches `processing_max`, and renewals stop. `None` afterwards: the lease runs out.
     renewed_until: Option<Monotonic>,
 }
 
@@ -52,12 +53,12 @@ pub(super) struct Round {
 }
 
 impl Terms {
-    /// Two renewals in a row may fail before the lease ends.
+    /// Time between renewals. Two renewals in a row may fail before the lease ends.
     fn renewal_nanos(&self) -> u64 {
         (u64::from(self.length_ms) * MILLIS / 4).clamp(MILLIS, RENEWAL_NANOS_MAX)
     }
 
-    /// When the lease is in need of a renewal, which may have passed.
+    /// When the next renewal is due. This time may be in the past.
     fn stale_at(&self) -> Monotonic {
         let start = self.ends_at.0.saturating_sub(u64::from(self.length_ms) * MILLIS);
         Monotonic(start).after(self.renewal_nanos())
@@ -174,7 +175,8 @@ impl Held {
 }
 
 impl HeldJob {
-    /// Whether the application has renewed the lease beyond its length. Rounds go on then, for the sake of a new connection.
+    /// Whether the application has renewed the lease beyond its length. Rounds still include the job, since they
+    /// tell the broker of a new connection.
     fn is_renewed_by_hand(&self, now: Monotonic) -> bool {
         self.terms.ends_at > now.after(u64::from(self.terms.length_ms) * MILLIS)
     }

@@ -10,7 +10,7 @@ use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Records by topic, and jobs.
+/// The unsent records of a transaction, by topic, and the jobs that it accepts.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     records: BTreeMap<String, Vec<OwnedRecord>>,
@@ -104,7 +104,8 @@ impl Parts {
             let layout = requests.layout(&topic, highest.unwrap_or(0)).await?;
             // The records with a fixed partition choose the lanes first. Keyless records follow below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
-                lanes.parts_in(layout[number as usize].1, &topic, number);
+                let (_, lane) = layout[number as usize];
+                lanes.parts_in(lane, &topic, number);
             }
             topics.push((topic, layout, records));
         }
@@ -154,7 +155,7 @@ impl OwnedRecord {
 }
 
 impl Lanes {
-    /// The parts of a lane, to which this partition belongs.
+    /// Returns the parts of a lane. For a new lane, this partition becomes the route of its requests.
     pub fn parts_in(&mut self, lane: LaneId, topic: &str, partition: u32) -> &mut LaneParts {
         self.0.entry(lane).or_insert_with(|| LaneParts {
             route: Route { topic: topic.into(), partition },
@@ -167,8 +168,10 @@ impl Lanes {
     /// Chooses a partition at random, in a layout that is not empty.
     fn choose_partition(&self, layout: &[(PartitionId, LaneId)], keyless: Keyless) -> u32 {
         let first = crate::seed::fresh() as usize % layout.len();
-        let is_suitable =
-            |number: &usize| keyless == Keyless::AnyLane || self.0.contains_key(&layout[*number].1);
+        let is_suitable = |number: &usize| {
+            let (_, lane) = layout[*number];
+            keyless == Keyless::AnyLane || self.0.contains_key(&lane)
+        };
         (first..layout.len()).chain(0..first).find(is_suitable).unwrap_or(first) as u32
     }
 
