@@ -30,7 +30,7 @@ pub const COMMAND: &str = "broker";
 /// How long a broker may take until it answers.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// How long a broker may take to stop in good order.
+/// How long a broker may take to shut down gracefully.
 const STOP_MAX: Duration = Duration::from_secs(40);
 
 /// Which program the brokers are.
@@ -61,7 +61,7 @@ impl Program {
 }
 
 pub struct Brokers {
-    // In this order: processes end before their network and file systems go.
+    // Fields are dropped in this order: processes end before their network and file systems are removed.
     nodes: Vec<Node>,
     pub network: Network,
     /// Holds a port for the Kafka clients of each broker, if they were asked for.
@@ -80,10 +80,10 @@ pub struct Brokers {
 /// An address in the network, and the broker there.
 struct Node {
     config: Config,
-    /// If not, another broker may get the address.
+    /// The broker belongs to the cluster. Otherwise another broker may get the address.
     is_member: bool,
     child: Option<Child>,
-    /// For its next process: variables of the environment.
+    /// Environment variables of the broker's next process.
     variables: Vec<(String, String)>,
     volume: Option<Volume>,
 }
@@ -103,14 +103,14 @@ pub fn base_config(shards: usize) -> Config {
 }
 
 impl Brokers {
-    /// Starts a broker that is alone, or a cluster, over loopback. Returns when all answer.
+    /// Starts a standalone broker, or a cluster, over loopback. Returns when all answer.
     pub fn running(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
         let mut brokers = Self::new(program, folder, count, config)?;
         brokers.start_all()?;
         Ok(brokers)
     }
 
-    /// Prepares a broker that is alone, or a cluster, over loopback. None is started.
+    /// Prepares a standalone broker, or a cluster, over loopback. None is started.
     pub fn new(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
         Self::in_network(program, folder, count, config, Network::loopback(count)?)
     }
@@ -189,10 +189,10 @@ impl Brokers {
     }
 
     /// Fills a broker's disk until only this many bytes are free; `None` removes the filling.
-    pub fn fill_disk(&self, at: usize, leaves: Option<u64>) -> Result<()> {
+    pub fn fill_disk(&self, at: usize, free_bytes: Option<u64>) -> Result<()> {
         let volume = self.nodes[at].volume.as_ref();
         let volume = volume.context("the brokers share a disk")?;
-        leaves.map_or_else(|| volume.free(), |leaves| volume.fill(leaves))
+        free_bytes.map_or_else(|| volume.free(), |bytes| volume.fill(bytes))
     }
 
     /// Indices of the brokers that belong to the cluster.
@@ -205,11 +205,11 @@ impl Brokers {
     }
 
     pub fn id(&self, at: usize) -> BrokerId {
-        // One that is alone has no id in its configuration.
+        // A standalone broker has no id in its configuration.
         BrokerId(self.nodes[at].config.cluster.broker.max(1))
     }
 
-    /// The member with this id.
+    /// Index of the member with this id.
     pub fn index_of(&self, id: BrokerId) -> Option<usize> {
         self.members().into_iter().find(|at| self.id(*at) == id)
     }
@@ -363,13 +363,13 @@ impl Brokers {
     /// Sends SIGTERM, and waits until the broker has stopped.
     ///
     /// # Errors
-    /// If it did not stop in good order.
+    /// If it did not shut down gracefully.
     pub fn stop(&mut self, at: usize) -> Result<()> {
         self.signal(at, Signal::TERM)?;
         self.wait_for_stop(at)
     }
 
-    /// Stops all. Returns the failures of brokers that did not stop in good order.
+    /// Stops all. Returns the failures of brokers that did not shut down gracefully.
     pub fn stop_all(&mut self) -> Result<Vec<String>> {
         (0..self.nodes.len()).try_for_each(|at| self.signal(at, Signal::TERM))?;
         let stopped = (0..self.nodes.len()).map(|at| self.wait_for_stop(at));
@@ -414,7 +414,7 @@ impl Drop for Brokers {
     }
 }
 
-/// Only settings that differ from their defaults: another build, which has other settings, can read the file too.
+/// Returns the configuration as TOML, without defaults. So a build with another set of settings can read it too.
 fn settings(config: &Config) -> Result<String> {
     fn remove_defaults(given: &mut toml::Table, defaults: &toml::Table) {
         given.retain(|key, value| match (value, defaults.get(key)) {

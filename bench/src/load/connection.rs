@@ -15,22 +15,23 @@ use crate::os::{Epoll, unless_blocked};
 
 /// Frames up to this size are copied into one buffer, so that one system call sends many. Larger ones are sent without
 /// a copy.
-const GATHER_BYTES_MAX: usize = 4096;
+const SMALL_FRAME_BYTES_MAX: usize = 4096;
 
 pub struct Connection {
     pub socket: TcpStream,
     /// The frame to send. Only its correlation changes.
     frame: Vec<u8>,
     level: Durability,
-    /// Small frames to send, from `sent` on.
-    gathered: Vec<u8>,
-    sent: usize,
+    /// Small frames to send, from `small_sent` on.
+    small: Vec<u8>,
+    small_sent: usize,
     /// Correlations of the large frames to send, and the bytes of the first one that are sent.
     large: VecDeque<u64>,
     large_sent: usize,
     /// When each unanswered request was due. The first one has the correlation `oldest`.
     waiting: VecDeque<Instant>,
     oldest: u64,
+    /// Receive buffer. Its first `filled` bytes are not decoded yet.
     received: Vec<u8>,
     filled: usize,
     /// The socket was full.
@@ -44,8 +45,8 @@ impl Connection {
             socket: wire::greet(TcpStream::connect(target.address)?, target.shard)?,
             frame: wire::produce(partition, target.level, batch),
             level: target.level,
-            gathered: Vec::new(),
-            sent: 0,
+            small: Vec::new(),
+            small_sent: 0,
             large: VecDeque::new(),
             large_sent: 0,
             waiting: VecDeque::new(),
@@ -64,9 +65,9 @@ impl Connection {
     pub fn ask(&mut self, due: Instant) {
         let correlation = self.oldest + self.waiting.len() as u64;
         self.waiting.push_back(due);
-        if self.frame.len() <= GATHER_BYTES_MAX {
+        if self.frame.len() <= SMALL_FRAME_BYTES_MAX {
             wire::set_correlation(&mut self.frame, correlation);
-            self.gathered.extend_from_slice(&self.frame);
+            self.small.extend_from_slice(&self.frame);
         } else {
             self.large.push_back(correlation);
         }
@@ -89,14 +90,14 @@ impl Connection {
 
     /// Returns whether bytes are left.
     fn send(&mut self) -> Result<bool> {
-        while self.sent < self.gathered.len() {
-            match unless_blocked(|| self.socket.write(&self.gathered[self.sent..]))? {
-                Some(count) => self.sent += count,
+        while self.small_sent < self.small.len() {
+            match unless_blocked(|| self.socket.write(&self.small[self.small_sent..]))? {
+                Some(count) => self.small_sent += count,
                 None => return Ok(true),
             }
         }
-        self.gathered.clear();
-        self.sent = 0;
+        self.small.clear();
+        self.small_sent = 0;
         while let Some(&correlation) = self.large.front() {
             let frame = &mut self.frame;
             if self.large_sent == 0 {
@@ -115,7 +116,7 @@ impl Connection {
         Ok(false)
     }
 
-    /// Reads once. `acknowledged` gets for each answer when its request was due. A refusal is an error.
+    /// Reads once. Calls `acknowledged` with the due time of each answered request. A refusal is an error.
     pub fn receive(&mut self, mut acknowledged: impl FnMut(Instant)) -> Result<()> {
         let count = match unless_blocked(|| self.socket.read(&mut self.received[self.filled..]))? {
             Some(0) => bail!("the broker closed the connection"),

@@ -15,7 +15,7 @@ use crate::schedule::{Plan, Schedule};
 /// Messages in a row before clients that need polling are polled.
 const BURST_MAX: u32 = 256;
 
-/// How long after the end messages may still be sent that were due before. Then the broker has not kept up.
+/// Time after the end of a run in which overdue messages are still sent. The rest count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
 pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) -> Result<()> {
@@ -40,10 +40,11 @@ struct Sender<'a> {
     needs_polling: bool,
     /// Next sequence number of each stream.
     sequences: Vec<u64>,
-    /// Messages so far.
+    /// Number of messages sent so far.
     count: u64,
-    /// The producer whose turn it is, and the next topic of each producer.
+    /// The producer of the next message.
     turn: usize,
+    /// Next topic of each producer.
     topics: Vec<u32>,
     value: Vec<u8>,
     /// Messages that are not yet reported as sent.

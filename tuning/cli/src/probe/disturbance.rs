@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Share of all processors that other programs may use without a remark.
+/// Share of all processors that other programs may use without a warning.
 const SHARE_MAX: f64 = 0.1;
 
 /// Sums over all processors since the boot, in clock ticks.
@@ -23,8 +23,8 @@ impl ProcessorTimes {
         // The line is: cpu user nice system idle iowait irq softirq steal.
         let total = (1..=8).map(|at| number(&host, at)).sum::<Option<u64>>()?;
         let used = number(&host, 1)? + number(&host, 2)? + number(&host, 8)?;
-        // Behind the name of the program, `utime` and `cutime` are the fields 11 and 13, counted from 0.
-        let fields = own.rsplit_once(')')?.1;
+        // After the name of the program, `utime` and `cutime` are the fields 11 and 13, counted from 0.
+        let (_, fields) = own.rsplit_once(')')?;
         Some(Self { total, used, own: number(fields, 11)? + number(fields, 13)? })
     }
 
