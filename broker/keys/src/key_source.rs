@@ -1,7 +1,7 @@
 //! [`KeySource`]: keeps the keys for tokens current, from a file or from an HTTPS address.
 //!
-//! A verification never fetches. A token with an unknown key only asks for a fetch, which another thread makes. So a
-//! stranger can cause one request a minute to the identity provider, and can delay no other login.
+//! A verification never fetches. A token with an unknown key only asks for a fetch, which another thread makes. So an
+//! attacker can cause at most one request a minute to the identity provider, and cannot delay another login.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ pub struct TokenSettings {
     pub keys: KeySetLocation,
 }
 
-/// The place of the identity provider's JSON Web Key Set.
+/// The location of the identity provider's JSON Web Key Set.
 #[derive(Clone, Debug)]
 pub enum KeySetLocation {
     File(PathBuf),
@@ -55,7 +55,7 @@ pub enum KeySetLocation {
 
 pub(crate) struct KeySource {
     settings: TokenSettings,
-    /// Locked during a reload, so verifications never use it.
+    /// `None` for keys from HTTPS. Locked during a reload, so verifications read `State::keys` instead.
     file: Option<Mutex<Watched<Arc<KeySet>>>>,
     state: Mutex<State>,
 }
@@ -89,7 +89,7 @@ impl KeySource {
                 Some(Mutex::new(file))
             }
             KeySetLocation::Https { authorities, .. } => {
-                // This is a wrong setting, while a provider that is down must not prevent the start.
+                // Unreadable authorities are a wrong setting, and prevent the start. A provider that is down does not.
                 read_authorities(authorities.as_deref())?;
                 None
             }
@@ -115,6 +115,7 @@ impl KeySource {
         }
         let mut state = lock(&self.state);
         state.is_fetch_asked |= state.may_fetch_on_request(Instant::now());
+        // A fetch may have replaced the keys during the verification.
         let has_changed = !Arc::ptr_eq(&keys, &state.keys);
         if state.is_fetch_asked || state.problem.is_some() || has_changed {
             return Err(TokenError::KeyPending);
@@ -129,7 +130,7 @@ impl KeySource {
         (state.keys, state.problem) = (Arc::clone(file.value()), file.problem().map(str::to_owned));
     }
 
-    /// A failed fetch keeps the former keys.
+    /// Fetches the keys if the interval has passed, or a token has asked for it. A failed fetch keeps the former keys.
     pub(crate) fn fetch_if_due(&self, now: Instant) {
         let KeySetLocation::Https { url, authorities } = &self.settings.keys else { return };
         let state = lock(&self.state);

@@ -46,8 +46,8 @@ use super::vote::Vote;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LaneView {
     pub epoch: Epoch,
-    /// Leader of this epoch, and the log position for which it was appointed. It may lead only if it has its log up to
-    /// there.
+    /// Leader of this epoch, and the log position for which it was appointed. It may lead only if its log is readable
+    /// up to that position.
     pub leader: Option<(BrokerId, Position)>,
     /// Replicas that count towards a quorum.
     pub members: Vec<BrokerId>,
@@ -237,8 +237,8 @@ impl Replica {
     pub fn on_log_open(&mut self, log: &impl LaneLog, now: Monotonic) {
         self.is_log_open = true;
         if log.is_dormant() && matches!(self.role, ReplicaRole::Transitioning(_)) {
-            // The log could not be reopened as ordered, because more of it is unreadable than was known. Starts over
-            // with the rest.
+            // The log could not be reopened as ordered, because more of it is unreadable than was known. The
+            // transition starts again with the readable part.
             self.role = ReplicaRole::Fenced;
         }
         if self.pending_vote.is_none() {
@@ -293,16 +293,20 @@ impl Replica {
         match message {
             LaneMessage::LeaderAnnounce { history, end } => {
                 self.tell_if_deposed(from, epoch);
-                let is_latest = self.announced.as_ref().is_none_or(|it| it.epoch <= epoch);
+                let is_latest = self.announced.as_ref().is_none_or(|known| known.epoch <= epoch);
                 let view_has_other_leader = self.view.epoch == epoch
                     && self.view.leader.is_some_and(|(leader, _)| leader != from);
-                let has_begun = history.last().is_some_and(|(last, _)| *last == epoch);
+                let history_ends_in_epoch = history.last().is_some_and(|(last, _)| *last == epoch);
                 if let ReplicaRole::Following(follower) = &self.role
                     && follower.epoch == epoch
                     && follower.leader == from
                 {
                     self.request_entries(log);
-                } else if is_latest && has_begun && from != self.me && !view_has_other_leader {
+                } else if is_latest
+                    && history_ends_in_epoch
+                    && from != self.me
+                    && !view_has_other_leader
+                {
                     self.announced = Some(LeaderAnnounce { from, epoch, history, end });
                     self.advance(log, now);
                 }
@@ -326,7 +330,9 @@ impl Replica {
                 self.advance_commit(log);
             }
             LaneMessage::Purged { round } => {
-                if let Some(follower) = self.leader_in(epoch).and_then(|it| it.follower(from)) {
+                if let Some(follower) =
+                    self.leader_in(epoch).and_then(|leader| leader.follower(from))
+                {
                     follower.purged_round = round;
                 }
             }
@@ -410,13 +416,13 @@ impl Replica {
         let needs_view = log.has_compaction()
             && self.view.epoch < promised
             && !self.view.members.contains(&self.me);
-        let waits = |it: &LeaderAnnounce| {
-            it.epoch == promised && (needs_view || waits_for_repair(it, log, accepted))
+        let must_wait = |leader: &LeaderAnnounce| {
+            leader.epoch == promised && (needs_view || waits_for_repair(leader, log, accepted))
         };
-        if self.announced.as_ref().is_some_and(waits) {
+        if self.announced.as_ref().is_some_and(must_wait) {
             return;
         }
-        match self.announced.take_if(|it| it.epoch <= promised) {
+        match self.announced.take_if(|leader| leader.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
             // A lane with one copy has numbered its epochs itself, so the metadata may have to skip some.
             _ if self.is_sole_replica()
@@ -432,14 +438,15 @@ impl Replica {
                 }
                 // The leader will announce itself.
                 Some(_) => {}
-                // The answer counts only durable entries, and those in memory may be acknowledged `quorum_memory`.
+                // Wait for the flush: the answer counts only durable entries, but entries in memory may have been
+                // acknowledged with `quorum_memory`.
                 None if log.durable_from(log.next_lsn()) < log.next_lsn() => {}
                 None => self.answer_fence(log),
             },
         }
     }
 
-    /// Gives up the present role and has the promise of this epoch stored.
+    /// Drops the current role, and orders that the promise of this epoch be stored.
     fn promise(&mut self, epoch: Epoch) {
         let keeps_role = (is_planted(Bug::FencedLeaderCounts) && self.leader().is_some())
             || (is_planted(Bug::AckAfterPromise) && self.follower().is_some());

@@ -1,4 +1,4 @@
-//! Changes the table. A change is made in a copy, so one that is refused halfway leaves nothing behind.
+//! Changes the table of users, roles and rules. A change is made in a copy, so one that is refused halfway leaves nothing behind.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{AccessTable, Credential, CredentialId, Credentials};
 /// Why a change of users, roles or rules is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessError {
-    /// An edit breaks a rule by itself, or the first admin is written a second time.
+    /// An edit is invalid on its own, or the first admin is written a second time.
     Invalid,
     /// The first admin is not written yet.
     NotInitialized,
@@ -61,7 +61,7 @@ impl AccessTable {
             AccessEdit::CreateUser { name: name.into(), verifiers: verifiers.to_vec() },
             AccessEdit::AddMember(Membership { role: BuiltInRole::Admin.principal(), member }),
         ];
-        self.next(&edits, Wall(0))
+        self.with_edits(&edits, Wall(0))
     }
 
     /// Returns the table after these edits. `now`: the time from which `keep_previous_ms` counts.
@@ -69,10 +69,10 @@ impl AccessTable {
         if !self.is_initialized() {
             return Err(AccessError::NotInitialized);
         }
-        self.next(edits, now)
+        self.with_edits(edits, now)
     }
 
-    fn next(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
+    fn with_edits(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
         let mut next = self.clone();
         next.version += 1;
         for edit in edits {

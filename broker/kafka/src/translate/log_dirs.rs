@@ -58,7 +58,7 @@ pub(super) async fn describe_log_dirs(
             return broker.disconnect("a shard cannot report its data directories now").await;
         };
         if results.is_empty() {
-            results = reports.iter().enumerate().map(describe).collect();
+            results = reports.iter().enumerate().map(describe_directory).collect();
         }
         for (result, report) in results.iter_mut().zip(reports) {
             broker.reserve(add_replicas(result, &report, &page)).await;
@@ -82,7 +82,9 @@ fn partitions_of_node<'v>(
         .map(|((partition, _), index)| (partition, (&*topic.name, index)))
 }
 
-fn describe((number, report): (usize, &DirectoryReport)) -> DescribeLogDirsResponseResult {
+fn describe_directory(
+    (number, report): (usize, &DirectoryReport),
+) -> DescribeLogDirsResponseResult {
     let volume = report.volume.as_ref().filter(|volume| !volume.path.is_empty());
     let log_dir = volume.map_or_else(|| format!("/{number}"), |volume| volume.path.clone());
     if report.has_failed {

@@ -3,16 +3,19 @@
 //! Keys are compared whole, so no hash collision can delete a record. If they do not fit the memory, a pass keeps the
 //! smallest ones, and the next pass goes on with the rest.
 //!
-//! A scan for finished jobs reads the state partition first. Any part of its list is true, so a part that is lost only keeps records.
+//! A scan for finished jobs first reads the list of removed jobs from the queues' state partition. An incomplete list is
+//! safe: the scan then only keeps more records.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::offset_set::OffsetSet;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::removed_jobs::RemovedJobs;
-use corelog_protocol::batch::{BatchView, Record};
+use corelog_protocol::batch::{BatchFlags, BatchHeader, BatchView, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -23,11 +26,8 @@ use crate::format::upkeep::{CompactionPoint, Tombstones};
 use crate::pace::{Pace, Priority};
 use crate::read::{ReadContext, Reads};
 use crate::{Read, ReadId, Thinning};
-use corelog_protocol::batch::{BatchFlags, BatchHeader};
-use std::cmp::Reverse;
-use std::ops::Range;
 
-/// Bytes per read. Each record costs a search in the table of keys, so a step takes few.
+/// Bytes per read. Each record costs a search in the table of keys, so reads are small to keep steps short.
 const READ_BYTES: u32 = 64 << 10;
 /// Memory of a key in the table besides its own bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
@@ -39,7 +39,7 @@ pub struct Scan {
     pub findings: Findings,
     pub pace: Pace,
     pub began_at: Monotonic,
-    /// The partition has got another kind of policy since the scan began.
+    /// The kind of the partition's policy has changed since the scan began.
     pub is_void: bool,
     next: Offset,
     goal: Goal,
@@ -49,14 +49,13 @@ pub struct Scan {
 
 #[derive(Debug)]
 enum Goal {
+    /// Finds the records that a later record with the same key supersedes.
     SupersededKeys,
     /// Reads the state partition up to `end`, which is its high watermark at the first read.
-    ListOfJobs {
-        removed: OffsetSet,
-        end: Option<Offset>,
-    },
+    ListOfJobs { removed: OffsetSet, end: Option<Offset> },
+    /// Follows `ListOfJobs`: finds the records with the listed offsets.
     RemovedJobs(OffsetSet),
-    /// Reads only these offsets, the next ones last. `None` until the first read.
+    /// Reads only these ranges, which are sorted in descending order. `None` until the first read.
     AbortedRecords(Option<Vec<Range<Offset>>>),
 }
 
@@ -71,7 +70,7 @@ pub enum ScanState {
 /// The result of a scan.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Offset behind the last record that took part.
+    /// Offset after the last record that the scan covers.
     pub end: u64,
     /// Offsets of the records to remove.
     pub superseded: RoaringTreemap,
@@ -233,7 +232,7 @@ impl Scan {
             Read::Ready { .. } | Read::Busy => {}
             Read::Waiting(read) => self.state = ScanState::Reading(read),
             Read::MarkedLost { to, .. } => self.next = to,
-            // A replica will get these records back, and has to see them.
+            // Only a lane with one copy skips corrupt records. A replica repairs them, and its scan must see them.
             Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
             _ => self.state = ScanState::Failed,
         }
@@ -273,8 +272,10 @@ impl Scan {
             return;
         }
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
-        let segment =
-            sealed.or(cx.segments.active_first_lsn()).map_or(header.lsn, |it| it.min(header.lsn));
+        let segment = sealed
+            .or(cx.segments.active_first_lsn())
+            .map_or(header.lsn, |first_lsn| first_lsn.min(header.lsn));
+        // Only the first pass counts the bytes: later passes read the same batches.
         if self.keys.first.is_empty() {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
@@ -325,7 +326,8 @@ impl Scan {
         }
     }
 
-    /// A marker goes like a tombstone, or like a finished job. `is_listed`: its aborted range is still in the lane's state.
+    /// Removes a transaction marker when a tombstone or a finished job at its offset would be removed.
+    /// `is_listed`: its aborted range is still in the lane's state.
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
             Goal::SupersededKeys => header.base_offset.0 < self.point.tombstone_end,

@@ -46,7 +46,7 @@ fn scrub_keeps_its_speed_limit_and_reports_no_intact_entry() {
         assert!(bytes <= 50_000 * passed / 1_000 + (256 << 10), "{bytes} after {passed} ms");
     }
     rig.pass_times(10, 60_000);
-    assert!(rig.log.counters().scrub_bytes > 2 * 3_000 * 20, "it begins anew");
+    assert!(rig.log.counters().scrub_bytes > 2 * 3_000 * 20, "the scrub starts a second pass");
     assert_eq!((damaged(&rig), rig.log.counters().scrub_corrupt_entries), (vec![], 0));
     for rig in [&mut rig, &mut leader] {
         rig.stop();
@@ -60,11 +60,11 @@ fn corrupt_entries_found_by_the_scrub_are_reported_and_replaced() {
     corrupt(&mut rig, 25);
     rig.pass_times(20, 60_000);
     assert!(rig.log.counters().scrub_corrupt_entries >= 2);
-    assert_eq!(damaged(&rig).last(), Some(&Lsn(6)), "the lowest");
-    let (whole, has) = (leader.log.readable_end(), position(1, 6));
-    assert_eq!(rig.ends(), (has, whole));
+    assert_eq!(damaged(&rig).last(), Some(&Lsn(6)), "the lowest corrupt entry");
+    let (whole, readable) = (leader.log.readable_end(), position(1, 6));
+    assert_eq!(rig.ends(), (readable, whole));
     let mut rig = started_at(rig.shut_down(), resume(6, 1, Some(whole)));
-    assert_eq!(rig.ends(), (has, whole));
+    assert_eq!(rig.ends(), (readable, whole));
     follow(&mut rig, &mut leader, 20_000);
     assert_eq!(rig.ends(), (whole, whole));
     let mut rig = dormant(rig.shut_down());
@@ -77,7 +77,7 @@ fn corrupt_entries_found_by_the_scrub_are_reported_and_replaced() {
 #[test]
 fn scrub_finds_a_corrupt_header_of_the_last_entry_in_a_segment() {
     let (mut leader, mut rig) = followed_with(3_000, 1 << 20);
-    let last = rig.log.segments.active_first_lsn().expect("it is running").0 - 1;
+    let last = rig.log.segments.active_first_lsn().expect("the log has an active segment").0 - 1;
     let (name, at) = rig.disk.locate(&body(last as u32 - 1, 3_000));
     // Two wrong bytes. A single wrong bit would be corrected.
     rig.disk.flip(&name, at - 20);
@@ -101,7 +101,7 @@ fn damage_met_by_a_reader_is_located_while_the_scrub_is_off() {
     assert_eq!((damaged(&rig), rig.log.readable_end()), (vec![Lsn(8)], position(1, 8)));
     let scrubbed = rig.log.counters().scrub_bytes;
     rig.pass(120_000);
-    assert_eq!(rig.log.counters().scrub_bytes, scrubbed, "it is off");
+    assert_eq!(rig.log.counters().scrub_bytes, scrubbed, "the scrub is off");
     rig.stop();
     leader.stop();
 }
@@ -110,8 +110,8 @@ fn damage_met_by_a_reader_is_located_while_the_scrub_is_off() {
 fn damage_met_by_a_reader_is_located_in_the_active_segment() {
     let (mut leader, mut rig) = followed_with(3_000, 0);
     rig.log.set_committed(Lsn(1 << 40));
-    let lsn = rig.log.segments.active_first_lsn().expect("it is running");
-    assert!(lsn < rig.log.next_lsn(), "it has something");
+    let lsn = rig.log.segments.active_first_lsn().expect("the log has an active segment");
+    assert!(lsn < rig.log.next_lsn(), "the active segment has entries");
     // The first entry of the log is an epoch start, not a batch.
     let tag = lsn.0 - 1;
     corrupt(&mut rig, tag as u32);

@@ -40,8 +40,8 @@ pub enum Event {
     FromShard { from: ShardId, message: Box<ShardMessage> },
     /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep theirs.
     AddressesResolved { brokers: Vec<(BrokerId, SocketAddr)> },
-    /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. The age exposes
-    /// disks that were restored from an old copy.
+    /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. A directory with
+    /// an outdated age was restored from an old copy.
     DirectoriesAged { age: u32 },
     /// A file of this data directory was removed or replaced while the broker runs. Nothing more may be written there.
     DirectoryLost { directory: DirectoryId },
@@ -60,7 +60,7 @@ pub enum Event {
     Turn,
     /// The deadline of the last `Effect::Wake` has passed.
     Woken,
-    /// Stop in good order: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
+    /// Graceful shutdown: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
     Stop,
 }
 

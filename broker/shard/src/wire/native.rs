@@ -2,6 +2,7 @@
 //!
 //! Hello, login and ping concern only the connection, and are answered here.
 
+use corelog_api::transaction::TransactionRequest;
 use corelog_api::{
     AdminRequest, Batch, Caller, Dialect, FetchDialect, ProduceRequest, Refusal, Reply, Request,
     Ticket,
@@ -16,7 +17,7 @@ use corelog_protocol::message::{
     Message, Offsets, OffsetsReply, Operate, OperateReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN, QueueReply, QueueRequest, Reauthenticate, SlowRequests, Space, Status,
     TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
-    TopicDescribe, TopicDescribeReply, TopicList,
+    TopicDescribe, TopicDescribeReply, TopicList, TransactionMessage, TransactionReply,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -25,8 +26,6 @@ use corelog_protocol::{ErrorCode, MalformedError};
 use super::session::{Phase, Role};
 use super::{Connections, Frame, LinkInput};
 use crate::Cx;
-use corelog_api::transaction::TransactionRequest;
-use corelog_protocol::message::{TransactionMessage, TransactionReply};
 
 const HELLO_REQUIRED: Refusal =
     Refusal::new(ErrorCode::HelloRequired, "the first request of a connection must be a hello");
@@ -236,7 +235,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         FrameKind::Space => Admin::Space(Space::decode(control)?).into(),
         FrameKind::AccessChange => Admin::AccessChange(AccessChange::decode(control)?).into(),
         FrameKind::AccessDescribe => Admin::AccessDescribe(AccessDescribe::decode(control)?).into(),
-        // No arm is `_`, so that the compiler asks about a new kind.
+        // No arm is `_`, so that a new kind does not compile until it is listed.
         FrameKind::HelloReply
         | FrameKind::AuthChallenge
         | FrameKind::Error
@@ -304,7 +303,7 @@ impl Connections {
         result: Result<Reply, Refusal>,
     ) {
         match result {
-            // A short way for the most frequent reply.
+            // Fast path for the most frequent reply.
             Ok(Reply::Produced(ack)) => self.send_ack(cx, conn, ticket.number, &ack),
             Ok(reply) => self.send_reply(cx, conn, ticket.number, reply),
             Err(refusal) => self.send_refusal(cx, conn, ticket, refusal),

@@ -1,5 +1,7 @@
-//! An operator who follows the client's plans, as the command line does: for a number of replicas, an empty disk, a balance,
-//! or the move of an only copy. Plans are also given up halfway, and mixed with the other operator's commands.
+//! A simulated operator that executes the client's plans, as the command line does. A plan changes the number of
+//! replicas, drains a disk, balances the cluster, or moves an only copy.
+//!
+//! Some plans are abandoned halfway. All are mixed with the commands of the operator in `operator.rs`.
 
 use corelog::cluster::{
     ClusterStatusReply, Operation, Standing, plan_balance, plan_disk_drain, plan_move_of_only_copy,
@@ -30,12 +32,12 @@ enum Request {
 #[derive(Debug, Default)]
 pub struct GrowthOperator {
     request: Request,
-    /// A status that no command has followed yet.
+    /// The latest status, until the next operation is chosen from it.
     status: Option<ClusterStatusReply>,
     goal: Option<Goal>,
     /// The running operation, and the version of the metadata in which it began.
     begun: Option<(Operation, u64)>,
-    /// Replicas of each lane in the last status.
+    /// Number of replicas of each lane in the last status.
     replicas: Vec<usize>,
 }
 
@@ -65,7 +67,7 @@ impl GrowthOperator {
         let broker = status.brokers.get(cx.below(status.brokers.len().max(1) as u64) as usize)?.id;
         let disk = cx.below(u64::from(cx.plan().directories)) as u16;
         match cx.below(24) {
-            // The present disk cancels a move.
+            // A move to the replica's current disk cancels a move in progress.
             0..=3 => {
                 return Some(Operation::MoveReplica { lane: lane.lane, broker: replica, disk });
             }
@@ -92,7 +94,9 @@ impl GrowthOperator {
             Goal::Balance => plan_balance(status),
         };
         let steps = steps.unwrap_or_default();
-        self.goal.take_if(|_| steps.is_empty());
+        if steps.is_empty() {
+            self.goal = None;
+        }
         // A step that only waits would cancel the running operation.
         steps
             .into_iter()

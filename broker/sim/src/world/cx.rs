@@ -1,6 +1,6 @@
 //! All that a workload may do with the world: draw numbers, use clients, feed the checkers, and look at the shards.
 //!
-//! No method here steps a shard or calls a workload. Results that a client has at once wait until the workload has returned.
+//! No method here steps a shard or calls a workload. A client's immediate results are queued until the workload returns.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -49,7 +49,7 @@ impl World {
     }
 }
 
-/// The run: its plan, time and chance.
+/// The run: its plan, time and random numbers.
 impl Cx<'_> {
     pub fn plan(&self) -> &Plan {
         &self.world.plan
@@ -65,7 +65,7 @@ impl Cx<'_> {
         self.world.client_now().wall.0
     }
 
-    /// Whether the time of the faults is over.
+    /// Whether the run has stopped injecting faults.
     pub fn is_ending(&self) -> bool {
         self.world.ending.has_begun()
     }
@@ -189,17 +189,17 @@ impl Cx<'_> {
         }
     }
 
-    /// Opens a connection that neither the client's engine nor a checker listens to.
+    /// Opens a connection whose events go neither to the client's engine nor to a checker.
     pub fn open_hostile_stream(&mut self, client: usize, broker: usize) -> usize {
         self.open_stream(client, address(broker), Protocol::Hostile)
     }
 
-    /// Opens a connection whose events go to the workload of Kafka's clients. It takes bytes at once.
+    /// Opens a connection whose events go to the workload of Kafka's clients. Bytes can be sent at once.
     pub fn open_kafka_stream(&mut self, client: usize, broker: usize, port: u16) -> usize {
         self.open_stream(client, self.world.address_of(broker), Protocol::Kafka { port })
     }
 
-    /// Opens a native connection whose events go to the intruder. It takes bytes at once.
+    /// Opens a native connection whose events go to the intruder. Bytes can be sent at once.
     pub fn open_intruder_stream(&mut self, client: usize, broker: usize) -> usize {
         self.open_stream(client, self.world.address_of(broker), Protocol::Intruder)
     }
@@ -229,7 +229,7 @@ impl Cx<'_> {
     }
 }
 
-/// A look at the brokers. Checkers use it only to tell whether a promise applies.
+/// Read access to the brokers. Checkers use it only to tell whether a guarantee applies.
 impl Cx<'_> {
     /// The latest metadata that any broker has applied.
     pub fn latest_metadata(&self) -> &State {

@@ -1,4 +1,4 @@
-//! The phases of a classic rebalance, and the deadlines that keep a silent member from holding up its group.
+//! The phases of a classic rebalance, and the deadlines that keep an unresponsive member from holding up its group.
 //!
 //! | A member that | is removed |
 //! | --- | --- |
@@ -62,8 +62,11 @@ impl ClassicHandler<'_> {
                 && !is_planted(Bug::SessionNeverExpires)
         };
         for id in classic.ids_where(is_expired) {
-            let is_silent = self.group.classic.member(&id).session_deadline <= now;
-            self.remove(id, if is_silent { Removal::SessionTimeout } else { Removal::NotSynced });
+            let is_session_over = self.group.classic.member(&id).session_deadline <= now;
+            self.remove(
+                id,
+                if is_session_over { Removal::SessionTimeout } else { Removal::NotSynced },
+            );
         }
         self.continue_rebalance();
         self.group.classic.recount();
@@ -174,7 +177,8 @@ impl ClassicHandler<'_> {
         self.begin_generation();
     }
 
-    /// The answers wait for the commit of the image. So no later coordinator gives this number to other members.
+    /// Begins the next generation. The answers wait for the commit of the group's image, so no later coordinator gives
+    /// this generation to other members.
     fn begin_generation(&mut self) {
         let now = self.cx.now.monotonic;
         let classic = &mut self.group.classic;

@@ -44,9 +44,11 @@ fn produce_at_the_wrong_shard_is_served_in_order_at_every_level() {
     for (n, level) in Durability::ALL.into_iter().enumerate() {
         world.send(client, &produce(elsewhere, level, n as u64, &batch(&format!("r{n}"), 1)));
     }
-    let mut acks: Vec<_> = world.take(client).iter().map(|f| (f.correlation, f.ack())).collect();
+    let mut acks: Vec<_> =
+        world.take(client).iter().map(|frame| (frame.correlation, frame.ack())).collect();
     acks.sort_by_key(|(correlation, _)| *correlation);
-    let answered: Vec<_> = acks.iter().map(|(c, ack)| (*c, ack.base_offset.0)).collect();
+    let answered: Vec<_> =
+        acks.iter().map(|(correlation, ack)| (*correlation, ack.base_offset.0)).collect();
     assert_eq!(answered, [(1, 1), (2, 2), (3, 3), (4, 4)]);
     let found = records(&world.call(client, 9, &fetch_of(&[(elsewhere, 0)], 0, 1)));
     let values: Vec<_> = found[0].1.iter().map(|(_, value)| value.as_str()).collect();
@@ -97,9 +99,9 @@ fn long_poll_across_shards_is_woken_by_any_shard_and_leaves_no_state() {
     let wanted: Vec<_> = topic.places.iter().map(|place| (place.partition, 0)).collect();
     for woken_by in [2, 0, 1] {
         let reader = world.client(0);
-        let offset = u64::from(woken_by != 2);
-        let wanted: Vec<_> = match offset {
-            0 => wanted.clone(),
+        // The first round leaves a record in partition 2, so later rounds wait there at offset 1.
+        let wanted: Vec<_> = match woken_by {
+            2 => wanted.clone(),
             _ => vec![(topic.places[woken_by].partition, 0), (topic.places[2].partition, 1)],
         };
         world.ask(reader, 5, &fetch_of(&wanted, 30_000, 1));

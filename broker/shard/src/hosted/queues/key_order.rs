@@ -1,9 +1,9 @@
-//! Keeps the metadata informed whether a topic has a queue with order by key, so that the controller can refuse to move
-//! its keys.
+//! Maintains the flag `Topic::has_ordered_queue` in the metadata. While a topic has a queue with order by key, the
+//! controller refuses changes that move keys to other partitions.
 //!
-//! Partition 0 speaks for the topic: clients configure it first, and it has every queue. The mark is set before such a queue
-//! is created. It is removed when the end of the last one is committed. A leader that dies in between leaves the mark, which
-//! only makes the operator force a change.
+//! The leader of partition 0 maintains the flag: clients configure that partition first, so it has every queue. The flag is
+//! set before an ordered queue is created, and cleared when the end of the last one is committed. If the leader crashes in
+//! between, the flag stays set. The operator then has to force such a change.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
@@ -12,7 +12,7 @@ use corelog_controller::{Change, Topic};
 
 /// Pause between two requests to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
-/// Time for which a client may repeat its configuration. Afterwards its mark is removed again.
+/// Time for which a client may repeat its configuration. Afterwards the flag is cleared again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
 const NOT_MARKED_YET: Refusal = Refusal {
@@ -26,20 +26,20 @@ pub struct KeyOrder {
     asked_at: Option<Monotonic>,
 }
 
-/// Why this leader has wanted the mark.
+/// Why this leader has wanted the flag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Need {
-    /// This leader has seen no ordered queue. A mark stays: this leader may be deposed, and may have missed a new queue.
+    /// This leader has seen no ordered queue. A set flag stays: this leader may be deposed, and may have missed a new queue.
     #[default]
     None,
-    /// A client waits for the mark to create its queue.
+    /// A client waits for the flag to create its queue.
     Creation { until: Monotonic },
     /// A queue has, or has had, order by key.
     Queue,
 }
 
 impl KeyOrder {
-    /// Checks that a queue may get order by key now. Otherwise the next run asks for the mark.
+    /// Checks that a queue may get order by key now. Otherwise the next run asks for the flag.
     pub fn admit(&mut self, topic: &Topic, now: Monotonic) -> Result<(), Refusal> {
         if topic.has_ordered_queue {
             return Ok(());
@@ -48,14 +48,14 @@ impl KeyOrder {
         Err(NOT_MARKED_YET)
     }
 
-    /// Notes whether a queue has order by key, so that the mark is removed after its end.
+    /// Notes whether a queue has order by key, so that the flag is cleared after its end.
     pub fn note(&mut self, has_ordered_queue: bool) {
         if has_ordered_queue {
             self.need = Need::Queue;
         }
     }
 
-    /// Returns the change that makes the mark right, if one is due. `is_committed`: the queues' whole state is committed.
+    /// Returns the change that corrects the flag, if one is due. `is_committed`: the queues' whole state is committed.
     pub fn next_change(
         &mut self,
         topic: &Topic,
@@ -82,7 +82,7 @@ impl KeyOrder {
         Some(Change::TopicSetOrdered { topic: topic.id, is_ordered })
     }
 
-    /// True if there is no mark to set or to remove, unless a queue has order by key.
+    /// True if there is no flag to set or to clear, unless a queue has order by key.
     pub fn is_idle(&self) -> bool {
         self.need == Need::None
     }
