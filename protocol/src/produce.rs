@@ -56,6 +56,20 @@ impl Produce {
     /// Length of the control part. A multiple of 8, so it has no padding.
     pub const CONTROL_BYTES: usize = 16;
 
+    /// A first attempt, without a time limit, stage times or a check of delays.
+    #[must_use]
+    pub const fn new(partition: PartitionId, durability: Durability) -> Self {
+        Self {
+            partition,
+            timeout_ms: 0,
+            durability,
+            want_stages: false,
+            check_delays: false,
+            sent_before: false,
+            former: None,
+        }
+    }
+
     /// Length of header and control part together. The batch follows.
     pub const HEAD_BYTES: usize = FRAME_HEADER_BYTES + Self::CONTROL_BYTES;
 

@@ -80,15 +80,7 @@ pub fn batch(records: usize, record_bytes: usize) -> Vec<u8> {
 
 /// A produce frame. [`set_correlation`] sets its correlation.
 pub fn produce(partition: PartitionId, durability: Durability, batch: &[u8]) -> Vec<u8> {
-    let control = Produce {
-        partition,
-        timeout_ms: 0,
-        durability,
-        want_stages: false,
-        check_delays: false,
-        sent_before: false,
-        former: None,
-    };
+    let control = Produce::new(partition, durability);
     [&control.encode_head(0, batch.len())[..], batch].concat()
 }
 

@@ -277,15 +277,7 @@ impl Produces {
         let check_compressed = shard.settings.check_compressed;
         ProduceStep::Batch(BatchToAppend {
             number,
-            header: Produce {
-                partition,
-                timeout_ms,
-                durability,
-                want_stages: false,
-                check_delays: false,
-                sent_before: false,
-                former: None,
-            },
+            header: Produce { timeout_ms, ..Produce::new(partition, durability) },
             dialect: Dialect::Kafka {
                 check_compressed,
                 follows_unconfirmed,

@@ -174,15 +174,7 @@ pub fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) 
 
 /// A first attempt to produce, without a time limit or stage times.
 pub fn produce_head(partition: PartitionId, durability: Durability) -> Produce {
-    Produce {
-        partition,
-        timeout_ms: 0,
-        durability,
-        want_stages: false,
-        check_delays: false,
-        sent_before: false,
-        former: None,
-    }
+    Produce::new(partition, durability)
 }
 
 /// A produce frame.

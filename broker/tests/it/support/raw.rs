@@ -32,15 +32,8 @@ impl RawClient {
 
     /// Sends a batch without waiting for its acknowledgment.
     pub fn send_batch(&mut self, partition: PartitionId, batch: &[u8]) {
-        let produce = Produce {
-            partition,
-            timeout_ms: 30_000,
-            durability: Durability::QuorumDurable,
-            want_stages: false,
-            check_delays: false,
-            sent_before: false,
-            former: None,
-        };
+        let produce =
+            Produce { timeout_ms: 30_000, ..Produce::new(partition, Durability::QuorumDurable) };
         let request = [&produce.encode_head(2, batch.len()), batch].concat();
         self.0.write_all(&request).expect("sent");
     }

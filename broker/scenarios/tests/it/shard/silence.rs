@@ -34,15 +34,7 @@ fn query_appends_nothing_and_is_acknowledged_after_the_flush() {
     world.is_disk_held = true;
     world.send(first, &produce(partition, DURABLE, 1, &arrived));
     let second = world.client(0);
-    let again = Produce {
-        partition,
-        timeout_ms: 0,
-        durability: DURABLE,
-        want_stages: false,
-        check_delays: false,
-        sent_before: true,
-        former: None,
-    };
+    let again = Produce { sent_before: true, ..Produce::new(partition, DURABLE) };
     world.send(second, &again.encode_query(1, &arrived));
     world.send(second, &again.encode_query(2, &missing));
     world.send(second, &again.encode_query(3, b"short"));

@@ -358,15 +358,8 @@ impl ParticipantHandler<'_> {
         }
         let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
         let durability = Durability::QuorumDurable;
-        let produce = Produce {
-            partition,
-            timeout_ms: 0,
-            durability,
-            want_stages: false,
-            check_delays: true,
-            sent_before,
-            former: None,
-        };
+        let produce =
+            Produce { check_delays: true, sent_before, ..Produce::new(partition, durability) };
         let (batch, received_at) = (cx.memory.move_in(bytes.to_vec()), cx.now.monotonic);
         let new = NewBatch {
             caller: Caller::Broker,
