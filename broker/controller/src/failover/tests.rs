@@ -17,6 +17,23 @@ fn ms(millis: u64) -> Monotonic {
     Monotonic(0) + Nanos::from_millis(millis)
 }
 
+/// The answer of a replica that is not repairing, and has lost no files.
+fn fence_answered(
+    lane: LaneId,
+    epoch: Epoch,
+    readable_end: Position,
+    acked_bound: Position,
+) -> LaneReport {
+    LaneReport::FenceAnswered(FenceAnswer {
+        lane,
+        epoch,
+        readable_end,
+        acked_bound,
+        is_repairing: false,
+        has_lost_files: false,
+    })
+}
+
 fn stepped_down(lane: LaneId, epoch: u64) -> LaneReport {
     LaneReport::SteppedDown { lane, epoch: Epoch(epoch) }
 }
@@ -69,15 +86,7 @@ impl Cluster {
         let position = Position { epoch: Epoch(u64::from(end > 0)), end: Lsn(end) };
         let (readable_end, acked_bound) = (position, position);
         let (lane, epoch) = (LaneId(lane), Epoch(epoch));
-        let answer = FenceAnswer {
-            lane,
-            epoch,
-            readable_end,
-            acked_bound,
-            is_repairing: false,
-            has_lost_files: false,
-        };
-        self.report(from, LaneReport::FenceAnswered(answer), at);
+        self.report(from, fence_answered(lane, epoch, readable_end, acked_bound), at);
     }
 
     /// The leader of a lane reports that it serves.
@@ -370,15 +379,7 @@ fn fence_without_a_candidate_is_repeated_with_backoff() {
             let readable_end = Position { epoch: Epoch(1), end: Lsn(4) };
             let acked_bound = Position { epoch: Epoch(1), end: Lsn(9) };
             let epoch = Epoch(epoch);
-            let answer = FenceAnswer {
-                lane,
-                epoch,
-                readable_end,
-                acked_bound,
-                is_repairing: false,
-                has_lost_files: false,
-            };
-            cluster.report(from, LaneReport::FenceAnswered(answer), now);
+            cluster.report(from, fence_answered(lane, epoch, readable_end, acked_bound), now);
         }
         cluster.run(now);
         assert_eq!(cluster.leaders()[1], (epoch, 0));
