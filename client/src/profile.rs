@@ -351,7 +351,6 @@ mod tests {
         assert_eq!(read.to_toml().expose_secret(), text.expose_secret());
     }
 
-    /// Case A9, for profiles.
     #[test]
     fn errors_name_the_key_or_line_and_never_show_a_secret() {
         assert!(!format!("{:?}", full()).contains(SECRET));

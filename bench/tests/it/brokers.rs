@@ -108,7 +108,6 @@ fn secured_brokers_are_started_and_measured() {
     assert_eq!(result["shards"].as_array().unwrap().len(), 3);
 }
 
-/// Case T6, for the bench.
 #[test]
 fn running_broker_that_the_profile_does_not_vouch_for_gets_no_load() {
     let _machine = machine::shared();

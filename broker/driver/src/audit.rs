@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(lines.iter().map(|line| line.count).sum::<u64>(), 5_001);
     }
 
-    /// Case Q2: the writer takes nothing during a million denials.
+    /// The writer takes nothing during a million denials.
     #[test]
     fn lines_and_counts_add_up_after_a_million_denials_and_no_change_is_lost() {
         let log = AuditLog::default();

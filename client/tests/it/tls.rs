@@ -118,7 +118,7 @@ fn records_of_level_none_have_left_the_client_when_they_count_as_delivered() {
     assert!(consumer.poll(PATIENCE).unwrap().is_some());
 }
 
-/// Case T6: a server with another name, or another authority.
+/// A server with another name, or another authority.
 #[test]
 fn server_with_a_wrong_certificate_gets_no_byte_of_plaintext() {
     let authority = Authority::new();
@@ -135,7 +135,7 @@ fn server_with_a_wrong_certificate_gets_no_byte_of_plaintext() {
     }
 }
 
-/// Case T6: a server without TLS.
+/// A server without TLS.
 #[test]
 fn server_without_tls_gets_only_the_client_hello() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -69,7 +69,7 @@ fn sha_512_accepts_only_the_right_password_and_replaces_a_stale_cache() {
     }
 }
 
-/// Case A1: a replay, and right proofs over a wrong nonce or a wrong channel binding.
+/// A replay, and right proofs over a wrong nonce or a wrong channel binding.
 #[test]
 fn response_of_another_exchange_is_refused() {
     let replayed = server("fresh").finish(RESPONSE.as_bytes(), &PENCIL.verifier());
@@ -79,7 +79,7 @@ fn response_of_another_exchange_is_refused() {
     assert_eq!(finish_signed(&wrong_binding), Err(ScramError::ChannelBinding));
 }
 
-/// Case A2: kcat 1.7.1 repeats its nonce.
+/// kcat 1.7.1 repeats its nonce.
 #[test]
 fn only_the_clients_own_nonce_may_precede_the_nonce() {
     let with =
@@ -110,7 +110,7 @@ fn first_message_outside_the_grammar_is_refused() {
     }
 }
 
-/// Case A10: a server asks for too few or too many iterations, or skips its proof.
+/// A server asks for too few or too many iterations, or skips its proof.
 #[test]
 fn client_refuses_bad_challenges_and_a_missing_proof() {
     let respond =

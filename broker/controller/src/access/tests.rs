@@ -418,7 +418,7 @@ fn compare(table: &AccessTable, model: &Model, random: &mut Random) -> (usize, u
     (allowed, all.len() - allowed)
 }
 
-/// Case Z6: random changes of rules and roles, with snapshots and restarts.
+/// Random changes of rules and roles, with snapshots and restarts.
 #[test]
 fn every_decision_equals_that_of_a_scan_after_random_changes_and_restarts() {
     let (mut allowed, mut denied) = (0, 0);

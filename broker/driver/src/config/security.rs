@@ -234,7 +234,7 @@ mod tests {
         (format!("CORELOG_{}", key.replace('.', "_").to_uppercase()), value.to_owned())
     }
 
-    /// Case T7: each setting is missing or empty in turn, in the file and in the environment.
+    /// Each setting is missing or empty in turn, in the file and in the environment.
     #[test]
     fn missing_or_empty_setting_refuses_the_start() {
         assert_eq!(check(&file(SETTINGS), vec![]), Ok(()));
@@ -256,7 +256,7 @@ mod tests {
         }
     }
 
-    /// Case T7: a variable that a script has failed to fill does not switch off what the file asks for.
+    /// A variable that a script has failed to fill does not switch off what the file asks for.
     #[test]
     fn empty_variable_does_not_override_the_file() {
         for key in ["security.key", "tls.client_crl"] {

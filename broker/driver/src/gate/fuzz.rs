@@ -139,7 +139,6 @@ mod tests {
 
     use super::*;
 
-    /// Case T3.
     #[test]
     fn seeds_get_as_far_as_intended_and_damaged_ones_cause_no_panic() {
         let (seeds, request) = (seeds(), || Some(b"request".to_vec()));

@@ -358,7 +358,7 @@ fn key_updates_with_hardly_any_data_between_them_end_the_connection() {
     }
 }
 
-/// Case T3: each byte of a ClientHello is a record of its own, and each byte of these is sent alone.
+/// Each byte of a ClientHello is a record of its own, and each byte of these is sent alone.
 #[test]
 fn client_hello_in_fragments_of_one_byte_completes_the_handshake() {
     let fixture = Fixture::new();
@@ -374,7 +374,7 @@ fn client_hello_in_fragments_of_one_byte_completes_the_handshake() {
     assert_eq!(read_exactly(&mut Connection::new(fixture.admitted(0).0), 7), b"request");
 }
 
-/// Case T3: no damaged ClientHello ends the gate's thread, or keeps its connection open.
+/// No damaged ClientHello ends the gate's thread, or keeps its connection open.
 #[test]
 fn damaged_client_hellos_are_closed_and_the_gate_goes_on() {
     let (fixture, mut random) = (Fixture::new(), Random::new(1));
@@ -449,7 +449,7 @@ fn plaintext_reaches_a_shard_unread_only_with_plaintext_clients() {
     }
 }
 
-/// Case T6: the dialed address has a broker with another number, one with another key, and a server without TLS.
+/// The dialed address has a broker with another number, one with another key, and a server without TLS.
 #[test]
 fn dialing_broker_gets_a_link_only_to_the_broker_with_its_key_and_the_wanted_number() {
     let key = new_key();

@@ -71,7 +71,7 @@ fn tokens_of_all_four_algorithms_are_accepted() {
     assert_eq!(verify(&issuer.key_set(), &issuer.sign(&claims())), accepted);
 }
 
-/// Case A4: `alg: none`, HS256 keyed with the public key, and a foreign key.
+/// `alg: none`, HS256 keyed with the public key, and a foreign key.
 #[test]
 fn token_without_the_providers_signature_is_refused() {
     let issuer = TestIssuer::generate("a");
@@ -108,7 +108,7 @@ fn token_without_the_providers_signature_is_refused() {
     assert_eq!(verify(&keys, &token), Err(TokenError::UnknownKey));
 }
 
-/// Case A5: a well-signed token with a claim that is missing or wrong.
+/// A well-signed token with a claim that is missing or wrong.
 #[test]
 fn token_with_a_missing_or_wrong_claim_is_refused() {
     let issuer = TestIssuer::generate("a");

@@ -364,7 +364,6 @@ fn try_console_logins(broker: &Secured, token: &str, bad_tokens: &[String]) -> [
     [cookie.split_once('=').unwrap().1.into(), page_token.into()]
 }
 
-/// Case A9, and the audit lines of case H1.
 #[test]
 fn marked_secrets_reach_no_log_metric_audit_line_data_file_or_command_line() {
     let Some(broker) = Secured::start("trace") else { return };
@@ -437,7 +436,7 @@ fn marked_secrets_reach_no_log_metric_audit_line_data_file_or_command_line() {
     }
 }
 
-/// Case Q2, with a topic that takes no lines. `corelog_driver::audit` tests a million denials.
+/// With a topic that takes no lines. `corelog_driver::audit` tests a million denials.
 #[test]
 fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_up() {
     const ROUNDS: u64 = 30;
@@ -481,7 +480,7 @@ fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_u
     );
 }
 
-/// Case Q2, with the broker's log on a full disk: every write to `/dev/full` fails with `ENOSPC`.
+/// Every write to `/dev/full` fails with `ENOSPC`.
 #[test]
 fn denials_stop_no_producer_and_reach_the_topic_while_the_log_cannot_be_written() {
     const DENIALS: u64 = 200;

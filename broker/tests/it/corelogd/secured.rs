@@ -108,7 +108,7 @@ fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     }
 }
 
-/// Case T7: the key is missing, empty or unreadable after the cluster has been secured.
+/// The key is missing, empty or unreadable after the cluster has been secured.
 #[test]
 fn secured_cluster_keeps_its_records_and_never_starts_without_the_key() {
     let Some(directory) = real_directory() else { return };
@@ -164,7 +164,7 @@ fn address_beyond_loopback_without_a_key_is_refused_before_anything_is_created()
     assert!(!directory.path().join("data").exists());
 }
 
-/// Case T5: a symbolic link is swapped, and the new files have the modification time of the old ones. No signal is sent.
+/// A symbolic link is swapped, and the new files have the modification time of the old ones. No signal is sent.
 #[test]
 fn renewed_certificate_reaches_new_connections_and_breaks_no_open_one() {
     let Some(directory) = real_directory() else { return };

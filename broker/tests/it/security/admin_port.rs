@@ -158,7 +158,6 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> Answer {
     Answer { status: head[9..12].parse().unwrap(), head: head.into(), body: body.into() }
 }
 
-/// Case H2.
 #[test]
 fn without_a_login_only_the_login_page_and_one_word_probes_answer() {
     let Some(port) = Port::start() else { return };
@@ -180,7 +179,7 @@ fn without_a_login_only_the_login_page_and_one_word_probes_answer() {
     }
 }
 
-/// Case H2: the findings of a probe would name brokers and topics.
+/// The findings of a probe would name brokers and topics.
 #[test]
 fn probes_of_a_cluster_without_a_quorum_answer_with_one_word() {
     let Some(folder) = real_directory() else { return };
@@ -197,7 +196,7 @@ fn probes_of_a_cluster_without_a_quorum_answer_with_one_word() {
     }
 }
 
-/// Case H1, for the requests that the admin port has: a user gets only what its rules allow.
+/// A user gets only what its rules allow.
 #[test]
 fn weak_user_sees_only_its_own_topics_groups_and_queues() {
     let Some(port) = Port::start() else { return };
@@ -278,7 +277,7 @@ fn revoked_rule_and_ended_password_hold_for_the_next_request() {
     assert_eq!(port.get("/api/session", &cookie).status, 401, "the new user is another one");
 }
 
-/// Case H1: another site can neither log a browser in nor out.
+/// Another site can neither log a browser in nor out.
 #[test]
 fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
     let Some(port) = Port::start() else { return };
@@ -311,7 +310,6 @@ fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
     assert_eq!(port.get("/api/session", &cookie).status, 401);
 }
 
-/// Case A8.
 #[test]
 fn wrong_passwords_look_like_unknown_users_and_pause_no_open_session() {
     let Some(port) = Port::start() else { return };
@@ -331,7 +329,6 @@ fn wrong_passwords_look_like_unknown_users_and_pause_no_open_session() {
     }
 }
 
-/// Case H3.
 #[test]
 fn endless_body_is_refused_before_and_after_a_login() {
     let Some(port) = Port::start() else { return };
@@ -358,7 +355,6 @@ fn endless_body_is_refused_before_and_after_a_login() {
     }
 }
 
-/// Case T1.
 #[test]
 fn flood_from_one_address_does_not_close_the_probe_of_another() {
     let Some(port) = Port::start() else { return };
@@ -408,7 +404,6 @@ fn https_is_verified_by_the_profile_and_sets_a_secure_cookie() {
     assert!(answer.status == 200 && answer.head.contains("; Secure"), "{answer:?}");
 }
 
-/// Case A7.
 #[test]
 fn bearer_token_has_the_rights_of_its_own_principal_only() {
     let issuer = TestIssuer::generate("first");

@@ -145,7 +145,7 @@ fn client_without_tls_is_told_that_it_needs_a_profile() {
     assert!(error.to_string().contains("CORELOG_PROFILE"), "{error}");
 }
 
-/// Case T1: 5,000 sockets send nothing or half a ClientHello, on both ports.
+/// 5,000 sockets send nothing or half a ClientHello, on both ports.
 #[test]
 fn flood_of_unfinished_handshakes_is_closed_and_a_client_from_another_address_gets_in() {
     let Some((cluster, _directory)) = start(1, |config| config.network.preamble_ms_max = 2_000)
@@ -178,7 +178,7 @@ fn flood_of_unfinished_handshakes_is_closed_and_a_client_from_another_address_ge
     assert!(total(&cluster, "connections_opened") < 100, "the flood has reached no shard");
 }
 
-/// Case B1: a PeerHello with the right ids, from everybody but the broker that it names.
+/// A PeerHello with the right ids, from everybody but the broker that it names.
 #[test]
 fn peer_hello_without_the_certificate_of_that_broker_is_refused_and_the_real_link_stays() {
     let Some((cluster, _directory)) = start(3, |config| config.security.plaintext_clients = true)

@@ -10,7 +10,7 @@ use corelog_keys::testing::TestIssuer;
 
 use crate::support::small_broker;
 
-/// Case A6, for the client: a renewed token loses no record, and an expired one ends the retries.
+/// A renewed token loses no record, and an expired one ends the retries.
 #[test]
 fn producer_outlives_its_first_token_and_an_expired_one_is_refused() {
     let Some((folder, mut config)) = small_broker() else { return };

@@ -95,7 +95,7 @@ fn requests_wait_for_the_brokers_proof_and_the_session_names_the_principal() {
     assert!(!format!("{:?}", scene.engine).contains(PASSWORD));
 }
 
-/// Case A10: a server asks for too few or too many iterations. The client sends no proof.
+/// A server asks for too few or too many iterations. The client sends no proof.
 #[test]
 fn challenge_with_iterations_out_of_bounds_fails_at_once() {
     for iterations in ["i=1", "i=2147483648"] {
@@ -114,7 +114,7 @@ fn challenge_with_iterations_out_of_bounds_fails_at_once() {
     }
 }
 
-/// Case A10: a server skips the challenge, skips its proof, or forges it.
+/// A server skips the challenge, skips its proof, or forges it.
 #[test]
 fn broker_without_a_valid_proof_gets_no_request() {
     let forged = format!("v={}=", "A".repeat(43));

@@ -183,7 +183,7 @@ fn certificate_names_the_client_unless_it_uses_sasl() {
     assert!(may_list_rules(&mut world, idle));
 }
 
-/// Case A6: a client renews its token on the open connection (KIP-368).
+/// A client renews its token on the open connection (KIP-368).
 #[test]
 fn renewed_token_extends_the_session_of_the_same_principal() {
     let mut world = World::secured(1);

@@ -27,7 +27,7 @@ fn kafka_start(len: usize, key: i16) -> Vec<u8> {
     [&(len as u32).to_be_bytes()[..], &key.to_be_bytes()].concat()
 }
 
-/// Case T2: the largest lengths before a login.
+/// The largest lengths before a login.
 #[test]
 fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
     let mut world = World::secured(1);
@@ -50,7 +50,7 @@ fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
     }
 }
 
-/// Case T2: frames that never end, and logins that never go on.
+/// Frames that never end, and logins that never go on.
 #[test]
 fn unfinished_logins_hold_little_memory_and_end_after_five_seconds() {
     let mut world = World::secured(1);
@@ -72,7 +72,7 @@ fn unfinished_logins_hold_little_memory_and_end_after_five_seconds() {
     assert_eq!(world.counter(0, "connections_timed_out"), 4);
 }
 
-/// Case T2: a stranger asks without end, and does not read.
+/// A stranger asks without end, and does not read.
 #[test]
 fn kafka_client_gets_only_a_few_responses_before_its_login() {
     let mut world = World::secured(1);

@@ -126,7 +126,7 @@ fn connection_without_tls_may_use_only_scram_and_only_if_that_is_allowed() {
     }
 }
 
-/// Case A1: the messages of a successful exchange are replayed, on the same shard and on another.
+/// The messages of a successful exchange are replayed, on the same shard and on another.
 #[test]
 fn replayed_exchange_fails() {
     let mut world = World::secured(2);
@@ -147,7 +147,7 @@ fn replayed_exchange_fails() {
     assert_eq!(world.call(client, 3, &response).login(), Err(ErrorCode::AuthFailed));
 }
 
-/// Case A3: valid credentials with the authorization id `admin`.
+/// Valid credentials with the authorization id `admin`.
 #[test]
 fn authorization_id_of_another_user_fails_in_each_mechanism() {
     let mut world = with_shop(1);
@@ -165,7 +165,7 @@ fn authorization_id_of_another_user_fails_in_each_mechanism() {
     }
 }
 
-/// Case A7: a certificate with `CN=admin`, and a token with `sub=admin`.
+/// A certificate with `CN=admin`, and a token with `sub=admin`.
 #[test]
 fn certificate_or_token_named_admin_is_not_the_user_admin() {
     let mut world = World::secured(1);
@@ -192,7 +192,7 @@ fn transcript(world: &mut World, user: &str) -> (String, Vec<u8>) {
     (challenge, refusal.control)
 }
 
-/// Case A8: Java's tools choose a salt of 26 digits, and Kafka's documents suggest 8,192 iterations.
+/// Java's tools choose a salt of 26 digits, and Kafka's documents suggest 8,192 iterations.
 #[test]
 fn user_from_kafkas_tools_looks_like_some_of_the_unknown_names() {
     let mut world = with_shop(1);
@@ -220,7 +220,7 @@ fn user_from_kafkas_tools_looks_like_some_of_the_unknown_names() {
     assert!(like_java.iter().all(|(salt, _)| salt.starts_with("s=MW") && *salt != java.0));
 }
 
-/// Case A8: an unknown user and a wrong password.
+/// An unknown user and a wrong password.
 #[test]
 fn unknown_user_looks_like_a_wrong_password_on_every_broker() {
     let salt_of = |challenge: &str| challenge.split(',').nth(1).unwrap().to_owned();

@@ -21,7 +21,7 @@ fn delete_shop() -> AccessEdit {
     AccessEdit::DeleteUser { name: "shop".into() }
 }
 
-/// Case A6: a user is deleted under idle and waiting connections of both protocols, on every shard.
+/// A user is deleted under idle and waiting connections of both protocols, on every shard.
 #[test]
 fn deleted_user_loses_all_its_connections_and_others_keep_theirs() {
     let mut world = with_shop(2);
@@ -142,7 +142,7 @@ fn administrator_who_changes_the_own_password_gets_the_reply_before_the_close() 
     }
 }
 
-/// Case A6: a token or a certificate expires under an idle connection.
+/// A token or a certificate expires under an idle connection.
 #[test]
 fn session_ends_when_its_token_or_its_certificate_expires() {
     let mut world = with_shop(2);
@@ -170,7 +170,7 @@ fn session_ends_when_its_token_or_its_certificate_expires() {
     assert_eq!(log_in_once(&mut world, &expired).1, Err(ErrorCode::AuthFailed));
 }
 
-/// Case A6: a renewed token loses no record.
+/// A renewed token loses no record.
 #[test]
 fn batches_flow_while_a_token_is_renewed() {
     let mut world = World::secured(1);

@@ -177,13 +177,13 @@ fn assert_rates_hold(partitions: u32) {
     assert_eq!(application.assignments, 1, "the member has kept its partitions");
 }
 
-/// Case Q1: the user gets 0.9 to 1.1 of its quotas. Its group keeps its member, and no record is lost or doubled.
+/// The user gets 0.9 to 1.1 of its quotas. Its group keeps its member, and no record is lost or doubled.
 #[test]
 fn user_on_one_shard_gets_its_whole_quota_and_loses_nothing() {
     assert_rates_hold(1);
 }
 
-/// Case Q1, with the same load on all shards.
+/// With the same load on all shards.
 #[test]
 fn user_on_all_shards_gets_its_quota_only_once_and_loses_nothing() {
     assert_rates_hold(4);

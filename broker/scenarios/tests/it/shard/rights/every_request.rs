@@ -627,19 +627,18 @@ fn check_rights(samples_for: fn(Names) -> Vec<Sample>) {
     }
 }
 
-/// Case Z1: a request is denied without a change unless the user has each of its rights, and needs no others.
+/// A request is denied without a change unless the user has each of its rights, and needs no others.
 #[test]
 fn every_native_request_needs_exactly_its_rights() {
     check_rights(native_samples);
 }
 
-/// Case Z1, for Kafka's protocol.
 #[test]
 fn every_kafka_request_needs_exactly_its_rights() {
     check_rights(kafka_samples);
 }
 
-/// Case Z2: a denial does not tell whether a name exists, or could exist.
+/// A denial does not tell whether a name exists, or could exist.
 #[test]
 fn denials_are_equal_for_existing_missing_and_invalid_names() {
     assert_denials_ignore_names(&mut scene_with_group().0);

@@ -67,7 +67,7 @@ fn call_as_superuser(cluster: &mut Cluster, request: &impl Message) -> Frame {
     cluster.world(0).take_one(client)
 }
 
-/// Case Z5: follower fetch, through the shard that has the replica and through the other one.
+/// Follower fetch, through the shard that has the replica and through the other one.
 #[test]
 fn follower_serves_an_allowed_topic_and_keeps_a_denied_one_closed() {
     let mut secured = SecuredCluster::new();
@@ -99,7 +99,6 @@ fn follower_serves_an_allowed_topic_and_keeps_a_denied_one_closed() {
     }
 }
 
-/// Case Z2, without a quorum.
 #[test]
 fn denials_of_a_broker_without_a_quorum_are_equal_for_all_names() {
     let mut scene = SecuredCluster::new().into_scene();

@@ -58,7 +58,7 @@ fn assert_hides(
     }
 }
 
-/// Case Z3: lists.
+/// Lists.
 #[test]
 fn lists_of_both_protocols_have_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -98,7 +98,7 @@ fn lists_of_both_protocols_have_no_forbidden_name() {
     );
 }
 
-/// Case Z3: a group whose members have different rights.
+/// A group whose members have different rights.
 #[test]
 fn shared_group_tells_a_weak_member_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -119,7 +119,7 @@ fn shared_group_tells_a_weak_member_no_forbidden_name() {
     assert!(!contains(&stolen.control, "secret"));
 }
 
-/// Case Z3: the data of classic consumers names their topics.
+/// The data of classic consumers names their topics.
 #[test]
 fn description_of_a_classic_group_has_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -151,7 +151,7 @@ fn description_of_a_classic_group_has_no_forbidden_name() {
     assert_hides(&mut scene, weak, &GroupDescribe { group: "shop".into() }, "range");
 }
 
-/// Case Z3: reports cannot be filtered, so one rule that denies keeps them from a user.
+/// Reports cannot be filtered, so one rule that denies keeps them from a user.
 #[test]
 fn reports_are_denied_to_a_user_from_whom_any_name_is_hidden() {
     let mut scene = scene_with_weak_user();

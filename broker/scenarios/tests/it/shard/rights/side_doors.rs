@@ -33,7 +33,7 @@ fn scene_with_exception() -> Scene {
     scene
 }
 
-/// Case Z5: the native protocol. Each shard has one partition of each topic, and forwards the requests for the other.
+/// The native protocol. Each shard has one partition of each topic, and forwards the requests for the other.
 #[test]
 fn denied_topic_stays_closed_on_every_shard_and_to_groups_and_queues() {
     let mut scene = scene_with_exception();
@@ -77,7 +77,7 @@ fn denied_topic_stays_closed_on_every_shard_and_to_groups_and_queues() {
     assert_eq!(scene.stored(), before);
 }
 
-/// Case Z5: Kafka's topic ids.
+/// Kafka's topic ids.
 #[test]
 fn denied_topic_stays_closed_by_its_kafka_id() {
     const DENIED: KafkaError = KafkaError::TOPIC_AUTHORIZATION_FAILED;
@@ -118,7 +118,7 @@ fn denied_topic_stays_closed_by_its_kafka_id() {
     }
 }
 
-/// Case B2: Kafka's brokers fetch with a replica id. Here that gives no rights, and moves no high watermark.
+/// Kafka's brokers fetch with a replica id. Here that gives no rights, and moves no high watermark.
 #[test]
 fn kafka_fetch_with_a_replica_id_is_the_fetch_of_a_consumer() {
     let mut scene = scene_with_exception();
@@ -229,7 +229,7 @@ fn configure(
     )
 }
 
-/// Case Z4: a dead-letter topic that is forbidden from the start.
+/// A dead-letter topic that is forbidden from the start.
 #[test]
 fn queue_with_a_forbidden_dead_letter_topic_is_not_created() {
     let mut scene = Scene::new();
@@ -243,7 +243,7 @@ fn queue_with_a_forbidden_dead_letter_topic_is_not_created() {
     assert_eq!(scene.stored(), before);
 }
 
-/// Case Z4: the queue remembers its owner over a restart. Another user's rejection has only the owner's rights.
+/// The queue remembers its owner over a restart. Another user's rejection has only the owner's rights.
 #[test]
 fn dead_letter_waits_while_the_owner_of_its_queue_lacks_a_right() {
     let rights = [(Write, Topic, "dead"), (Create, Topic, "dead"), WORKER[0]];
@@ -309,7 +309,7 @@ fn dead_letter_counts(scene: &mut Scene, partition: PartitionId) -> (u64, u64, b
     (status.rejecting, status.rejected, has_topic)
 }
 
-/// Cases Z3 and Z4: the worker's own dead-letter topic is "orders.dead", and the queue has another one.
+/// The worker's own dead-letter topic is "orders.dead", and the queue has another one.
 #[test]
 fn worker_copies_a_queue_without_learning_or_writing_its_dead_letter_topic() {
     let mut scene = Scene::new();
@@ -340,7 +340,7 @@ fn worker_copies_a_queue_without_learning_or_writing_its_dead_letter_topic() {
     assert_eq!(dead_letter_counts(&mut scene, second), (0, 1, true));
 }
 
-/// Case Z4: partition 0 would refuse this topic.
+/// Partition 0 would refuse this topic.
 #[test]
 fn forbidden_dead_letter_topic_in_a_copy_of_a_queue_gets_no_letter() {
     let mut scene = Scene::new();
