@@ -109,7 +109,10 @@ pub fn cleaner(
         output.table(&columns, rows)?;
     }
     output.flush()?;
-    failures.into_iter().next().map_or(Ok(()), Err)
+    let mut failures = failures.into_iter();
+    let first = failures.next();
+    failures.for_each(|further| crate::failure::warn(output.json, &further.what));
+    first.map_or(Ok(()), Err)
 }
 
 fn cleaner_state(space: &SpaceReply) -> &'static str {
