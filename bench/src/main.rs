@@ -40,7 +40,7 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Harness(harness::Command),
-    /// See three brokers work, fail and recover: real messages, real sockets, a real disk
+    /// Measure a durable record beside the floor, kill brokers under load, and prove that nothing is lost
     Demo(OnDisk<demo::Arguments>),
     /// Measure the least that such a broker could cost on this machine
     Floor(OnDisk<floor::Arguments>),

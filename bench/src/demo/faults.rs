@@ -1,15 +1,14 @@
 //! The faults of the demo: one broker is killed and comes back, another one is killed, then all are.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corelog::{LaneId, PartitionPlace};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
-use indicatif::ProgressBar;
 
+use super::screen::Screen;
 use crate::brokers::Brokers;
 use crate::faults::{longest_outage, wait_for_service};
 use crate::harness::drivers::corelog::Corelog;
@@ -24,91 +23,77 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 /// has caught up. The next kill proves that nothing is missing.
 const CAUGHT_UP_BYTES: u64 = 128 << 10;
 
-/// The faults, and the time until the brokers recovered.
-#[derive(Clone, Debug, Default)]
-pub struct Events {
-    pub first: Kill,
-    /// Time from the restart of the first broker until it had caught up.
-    pub catch_up: Duration,
-    pub second: Kill,
-    /// Time from the start of all brokers until every partition acknowledged again.
-    pub restart: Duration,
-    /// Requests that reached the wrong core.
-    pub forwarded: u64,
-    /// Times in which partitions were without service.
-    pub outages: Vec<Range<u64>>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Kill {
-    pub broker: BrokerId,
-    /// Partitions that the broker led, of acknowledged levels.
-    pub led: usize,
-    /// Longest time between two acknowledgments of one of them.
-    pub outage: Duration,
-}
-
 /// Each topic has one level.
 fn level((topic, _): Partition) -> Durability {
     Durability::ALL[topic as usize]
 }
 
-/// Inflicts all faults. `load`: half of the time under load.
+/// Inflicts all faults, and prints a line for each. `load`: the time under load, besides the outages.
+///
+/// Returns the number of requests that reached the wrong core.
 pub fn inflict(
     run: &Run<'_>,
     brokers: &mut Brokers,
     driver: &Corelog,
-    bar: &ProgressBar,
+    screen: &Screen,
     load: Duration,
-) -> Result<Events> {
-    FaultSequence { run, brokers, driver, bar, events: Events::default() }.carry_out(load)
+) -> Result<u64> {
+    FaultSequence { run, brokers, driver, screen, forwarded: 0 }.carry_out(load)
 }
 
 struct FaultSequence<'a> {
     run: &'a Run<'a>,
     brokers: &'a mut Brokers,
     driver: &'a Corelog,
-    bar: &'a ProgressBar,
-    events: Events,
+    screen: &'a Screen,
+    /// Requests that reached the wrong core so far.
+    forwarded: u64,
 }
 
 impl FaultSequence<'_> {
-    fn carry_out(mut self, load: Duration) -> Result<Events> {
-        self.wait("under load", load * 3 / 4);
+    fn carry_out(mut self, load: Duration) -> Result<u64> {
+        self.wait("three brokers", load / 4);
         let busiest = self.leader_of_busiest_lane()?;
-        self.events.first = self.kill(busiest)?;
+        self.kill(busiest, &format!("broker {busiest}, the busiest leader"))?;
         // Read after the new leaders took over: bytes copied during that change do not count as missed.
         let before = self.copied_by_others(busiest)?;
-        self.wait("two of three brokers", load / 2);
+        self.wait("two of three brokers", load / 4);
 
-        self.bar.set_message(format!("broker {busiest} comes back"));
+        self.screen.show(&format!("broker {busiest} starts again"));
         let begin = Instant::now();
         self.brokers.start(self.index_of(busiest))?;
         self.wait_until_caught_up(busiest, before)?;
-        self.events.catch_up = begin.elapsed();
-        self.wait("three brokers again", load / 2);
+        self.say(
+            &format!("broker {busiest} starts again"),
+            "it has caught up after",
+            begin.elapsed(),
+        );
+        self.wait("three brokers again", load / 4);
 
         // While another broker is down, every quorum needs the restarted one.
         let members = self.brokers.members();
         let other = members.into_iter().map(|at| self.brokers.id(at)).find(|id| *id != busiest);
         let other = other.context("there is no other broker")?;
-        self.events.second = self.kill(other)?;
+        self.kill(other, &format!("broker {other}, so quorums need {busiest}"))?;
         self.wait("two others of three brokers", load / 8);
 
-        self.bar.set_message("all brokers killed");
-        self.events.forwarded += self.forwarded()?;
+        self.screen.show("all brokers killed");
+        self.forwarded += self.forwarded()?;
         let all = self.acknowledging()?.into_iter().map(|(partition, _)| partition);
         let all = all.collect::<Vec<_>>();
-        let from = self.run.now();
         let members = self.brokers.members();
         members.into_iter().try_for_each(|at| self.brokers.kill(at))?;
         let begin = Instant::now();
         self.brokers.start_all()?;
-        self.wait_for_service(&all, from)?;
-        self.events.restart = begin.elapsed();
-        self.wait("under load again", load / 8);
-        self.events.forwarded += self.forwarded()?;
-        Ok(self.events)
+        self.wait_for_service(&all)?;
+        self.say("all brokers, and a restart", "all partitions are back after", begin.elapsed());
+        self.wait("three brokers again", load / 8);
+        Ok(self.forwarded + self.forwarded()?)
+    }
+
+    fn say(&self, fault: &str, effect: &str, time: Duration) {
+        let millis = thousands(time.as_millis() as f64);
+        self.screen.say(&format!("   {fault:<32}{effect:<32}{millis:>6} ms"));
     }
 
     /// Partitions of topics with an acknowledged level.
@@ -129,30 +114,31 @@ impl FaultSequence<'_> {
         busiest.map(|((_, leader), _)| leader).context("no lane has a leader")
     }
 
-    /// Kills a broker, and waits until all partitions that it led have other leaders.
-    fn kill(&mut self, broker: BrokerId) -> Result<Kill> {
-        self.bar.set_message(format!("broker {broker} killed"));
-        self.events.forwarded += self.forwarded()?;
+    /// Kills a broker, and waits until all partitions that it led have other leaders. Prints the longest time between
+    /// two acknowledgments of one of them.
+    fn kill(&mut self, broker: BrokerId, fault: &str) -> Result<()> {
+        self.screen.show(&format!("broker {broker} killed"));
+        self.forwarded += self.forwarded()?;
         let led = self.acknowledging()?.into_iter().filter(|(_, place)| place.broker == broker);
         let led: Vec<_> = led.map(|(partition, _)| partition).collect();
         let from = self.run.now();
         self.brokers.kill(self.index_of(broker))?;
-        let until = self.wait_for_service(&led, from)?;
+        self.wait_for_service(&led)?;
+        let until = self.run.now();
         let results = self.run.results();
-        let outage = led.iter().filter_map(|partition| {
+        let outages = led.iter().filter_map(|partition| {
             let times = results.history.acknowledged_at(*partition, level(*partition));
             longest_outage(&times, from, until)
         });
-        Ok(Kill { broker, led: led.len(), outage: outage.max().unwrap_or_default() })
+        let outage = outages.max().unwrap_or_default();
+        drop(results);
+        self.say(fault, &format!("its {} partitions pause at most", led.len()), outage);
+        Ok(())
     }
 
-    /// Returns when all of these partitions were in service again.
-    fn wait_for_service(&mut self, partitions: &[Partition], from: u64) -> Result<u64> {
+    fn wait_for_service(&mut self, partitions: &[Partition]) -> Result<()> {
         let partitions: Vec<_> = partitions.iter().map(|at| (*at, level(*at))).collect();
-        wait_for_service(self.run, self.brokers, &partitions)?;
-        let until = self.run.now();
-        self.events.outages.push(from..until);
-        Ok(until)
+        wait_for_service(self.run, self.brokers, &partitions).map(drop)
     }
 
     /// Waits until the broker has copied as many bytes as its peers have since it was killed. Each lane has one leader
@@ -195,13 +181,12 @@ impl FaultSequence<'_> {
     }
 
     fn wait(&self, text: &str, time: Duration) {
-        let (start, before) = (Instant::now(), self.bar.position());
-        while start.elapsed() < time {
-            std::thread::sleep(Duration::from_millis(100).min(time));
-            self.bar.set_position(before + start.elapsed().as_millis() as u64);
-            let acknowledged = self.run.results().totals.acknowledged;
-            let count = thousands(acknowledged as f64);
-            self.bar.set_message(format!("{text}: {count} records acknowledged"));
+        const STEPS: u32 = 10;
+        for _ in 0..STEPS {
+            self.screen
+                .show(&format!("{text}: {} records sent", thousands(self.run.sent() as f64)));
+            std::thread::sleep(time / STEPS);
+            self.screen.advance((time / STEPS).as_millis() as u64);
         }
     }
 }

@@ -1,89 +1,87 @@
-//! `demo`: three brokers on a real disk, under open-loop load at every durability level. The leader of the busiest lane
-//! is killed, comes back and catches up; another broker is killed; then all are killed at once and start again. At the
-//! end every byte, order and offset is checked.
+//! `demo`: the first impression of Corelog, on one screen.
+//!
+//! 1. [`calm`] measures one durable record and the highest rate, beside what the machine allows.
+//! 2. [`faults`] kills brokers of a cluster under open-loop load at every durability level.
+//! 3. Every byte, order and offset is checked, and [`text`] prints the proof.
+//!
+//! With `--keep` the cluster then runs on ([`keep`]), with the traffic of a small [`shop`].
 
+mod calm;
 mod faults;
+mod keep;
+mod screen;
+mod shop;
 mod text;
 
 use std::path::Path;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 use corelog_protocol::Durability;
-use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::brokers::{Brokers, Program, base_config};
-use crate::conditions::{self, Watch};
+use crate::brokers::{Brokers, Program, all_cores, base_config};
+use crate::conditions;
 use crate::faults::examine;
-use crate::floor::{self, Mode, Options};
 use crate::harness::drivers::corelog::Corelog;
 use crate::harness::run::{Prepared, Progress};
 use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{History, Stream};
-use crate::load::{Outcome, Shape, Span};
+use crate::report::thousands;
 use crate::schedule::Plan;
+use screen::{Interrupt, Screen};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Take a quarter of the time
+    /// Take a third of the time. The figures are rougher
     #[arg(long)]
     quick: bool,
+    /// Leave the cluster running with sample traffic, for the web console and Kafka's clients. Ctrl-C ends it
+    #[arg(long)]
+    keep: bool,
 }
 
-/// Records per second over all producers, and in the floor.
+/// Records per second during the kills, over all producers.
 const PER_SECOND: f64 = 10_000.0;
 const RECORD_BYTES: usize = 100;
 const BROKERS: usize = 3;
-/// Beyond the length of the parts.
-const TIME_MAX: Duration = Duration::from_secs(90);
-
-/// Length of the parts.
-#[derive(Clone, Copy)]
-struct Times {
-    /// Length of each of the two measurements of the floor.
-    floor: Duration,
-    /// Half of the time under load.
-    load: Duration,
-}
-
-impl Times {
-    fn total(self) -> Duration {
-        self.floor * 2 + self.load * 2
-    }
-}
+/// The demo fails if its three parts take longer.
+const TIME_MAX: Duration = Duration::from_secs(180);
 
 /// Returns whether everything was proved.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    let (floor, load) = if arguments.quick { (1, 3) } else { (3, 12) };
-    let times = Times { floor: Duration::from_secs(floor), load: Duration::from_secs(load) };
-    println!("Corelog demo on {}", conditions::machine());
-    println!("data in {}", folder.display());
-    let bar = ProgressBar::new(times.total().as_millis() as u64);
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {percent:>3} %  {msg}") {
-        bar.set_style(style);
+    let (calm, load) = match arguments.quick {
+        true => (calm::Length::QUICK, Duration::from_secs(5)),
+        false => (calm::Length::FULL, Duration::from_secs(12)),
+    };
+    let interrupt = Interrupt::catch()?;
+    let screen = Screen::open(folder, TIME_MAX, &interrupt);
+    screen.say(&format!("Corelog demo on {}", conditions::machine()));
+
+    screen.say("\n1. Calm. Each record is flushed to the disk before it is acknowledged.");
+    screen.say(&text::calm(&calm::measure(&folder.join("calm"), calm, &screen)?));
+
+    // All brokers share the processors and the disk, so more shards would only wait for each other.
+    let mut config = base_config(all_cores().len().min(2));
+    config.log.lanes_per_shard = 1;
+    let mut brokers = Brokers::new(Program::Linked, &folder.join("brokers"), BROKERS, &config)?;
+    let is_proved = kill_and_prove(&mut brokers, load, &screen)?;
+    drop(screen);
+    if is_proved && arguments.keep {
+        keep::run(&mut brokers, &interrupt)?;
+    } else if is_proved {
+        println!("Next: `cargo demo --keep` leaves the cluster running, with its web console.");
     }
-    let limit = time_limit(times.total() + TIME_MAX, folder, &bar);
-    let result = run_in(folder, times, &bar);
-    drop(limit);
-    bar.finish_and_clear();
-    result
+    Ok(is_proved)
 }
 
-fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> Result<bool> {
-    let watch = Watch::start();
-    let floors = [
-        ("floor, in memory", floor(folder, Mode::Memory, times, bar)?),
-        ("floor, durable", floor(folder, Mode::Durable, times, bar)?),
-    ];
-    bar.set_message("starting three brokers");
-    // All brokers share the processors and the disk, so more shards would only wait for each other.
-    let shards = std::thread::available_parallelism().map_or(1, usize::from).min(2);
-    let mut config = base_config(shards);
-    config.log.lanes_per_shard = 1;
-    let mut brokers = Brokers::running(Program::Linked, &folder.join("brokers"), BROKERS, &config)?;
-
+/// Parts 2 and 3. The brokers are stopped afterwards. `load`: the time under load, besides the outages.
+fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Result<bool> {
+    let rate = thousands(PER_SECOND);
+    screen.say(&format!("\n2. Kills. Three brokers take {rate} records/s, and get SIGKILL."));
+    screen.begin_part(load.as_millis() as u64);
+    screen.show("starting three brokers");
+    brokers.start_all()?;
     let mut scenario = Scenario::new(Plan::Constant { per_second: PER_SECOND }, f64::INFINITY);
     scenario.messages =
         Messages { bytes: RECORD_BYTES, producers: 2, connections: 1, ..Messages::default() };
@@ -100,48 +98,19 @@ fn run_in(folder: &Path, times: Times, bar: &ProgressBar) -> Result<bool> {
         Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
     let history = History::new(std::process::id().into(), &streams)
         .promising(|level| level == Durability::QuorumDurable);
-    let (events, finished) = Prepared::new(&scenario, &driver, history)?
-        .run(Progress::Hidden, |run| {
-            faults::inflict(run, &mut brokers, &driver, bar, times.load)
-        })?;
+    let (forwarded, finished) = Prepared::new(&scenario, &driver, history)?
+        .run(Progress::Hidden, |run| faults::inflict(run, brokers, &driver, screen, load))?;
 
-    bar.set_message("reading everything back");
-    let table = text::table(&finished.results.history, &events, &floors, times.load * 2);
-    let conditions = watch.stop();
-    let (result, failures) = bar.suspend(|| examine(&driver, &mut brokers, finished))?;
-    bar.finish_and_clear();
-    println!("\n{table}");
-    println!(
-        "Latency is from the intended send time to the acknowledgment, open loop, {PER_SECOND}/s of {RECORD_BYTES} B over all levels, \
-         without records that were in flight during an outage. The load, a consumer and {BROKERS} brokers of {shards} shard(s) share \
-         processors and disk. The floor is a bare loop at the same rate, with its load on another core. {conditions}."
-    );
-    Ok(text::report(&result, &failures, &events))
-}
-
-fn floor(folder: &Path, mode: Mode, times: Times, bar: &ProgressBar) -> Result<Outcome> {
-    bar.set_message(format!("the floor, {}", mode.name()));
-    let mut options = Options::seconds(1.0);
-    options.span = Span { warm_up: times.floor / 4, measured: times.floor * 3 / 4 };
-    options.file_bytes = 64 << 20;
-    let shape = Shape { record_bytes: RECORD_BYTES, ..Shape::open("floor", 4, PER_SECOND) };
-    let outcome = floor::run_loop(folder, mode, &shape, &options)?;
-    bar.inc(times.floor.as_millis() as u64);
-    Ok(outcome)
-}
-
-/// Ends the process with a message and removes `folder`, unless the returned value is dropped in time.
-fn time_limit(time: Duration, folder: &Path, bar: &ProgressBar) -> Sender<()> {
-    let (end, ended) = channel();
-    let (folder, bar) = (folder.to_owned(), bar.clone());
-    std::thread::spawn(move || {
-        if ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout) {
-            let step = bar.message();
-            bar.finish_and_clear();
-            println!("FAILED: not done after {} s, during: {step}.", time.as_secs());
-            _ = std::fs::remove_dir_all(folder);
-            std::process::exit(1);
-        }
-    });
-    end
+    screen.say("\n3. Proof. All records are read back, through the leaders and from the disks.");
+    screen.begin_part(2);
+    let (result, mut failures) = examine(&driver, brokers, finished, |step| screen.step(step))?;
+    if forwarded != 0 {
+        failures.push(format!("{forwarded} requests reached the wrong core."));
+    }
+    screen.end_progress();
+    if !crate::faults::is_proved(&result, &failures) {
+        return Ok(crate::faults::report(&result, &failures));
+    }
+    screen.say(&text::proof(&result));
+    Ok(true)
 }

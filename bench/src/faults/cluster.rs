@@ -101,7 +101,8 @@ fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
             Ok(inflict_all(arguments, seed, run, &mut brokers, &driver, &mut faults))
         })?;
     print_outages(&finished.results.history, &scenario.partitions(), &faults);
-    let (result, mut failures) = examine(&driver, &mut brokers, finished)?;
+    let (result, mut failures) =
+        examine(&driver, &mut brokers, finished, |step| println!("{step}"))?;
     failures.extend(ended.err().map(|error| format!("{error:#}")));
     let is_good = report(&result, &failures) && result.disks >= BROKERS as u64;
     println!("{} faults.", faults.len());

@@ -23,11 +23,13 @@ const QUIET: Duration = Duration::from_secs(1);
 
 /// Reads all partitions through their leaders, stops the brokers, reads their disks, and checks everything.
 ///
-/// Returns also the failures of brokers that did not stop in good order.
+/// Returns also the failures of brokers that did not stop in good order. `announce` gets each of the two steps
+/// before it begins.
 pub fn examine(
     driver: &Corelog,
     brokers: &mut Brokers,
     finished: Finished,
+    announce: impl Fn(&str),
 ) -> Result<(CheckResult, Vec<String>)> {
     let Results { mut history, totals, .. } = finished.results;
     let mut errors: BTreeMap<String, u64> = BTreeMap::new();
@@ -37,7 +39,7 @@ pub fn examine(
     errors.iter().for_each(|(text, count)| println!("{count} times: {text}"));
     totals.failures.iter().for_each(|(text, count)| println!("{count} sends failed: {text}"));
 
-    println!("reading everything through the leaders");
+    announce("reading everything through the leaders");
     let places = driver.partitions()?;
     let partitions: Vec<Partition> = places.keys().copied().collect();
     let last = read_everything(driver, &partitions, history.content())?;
@@ -45,7 +47,7 @@ pub fn examine(
     std::thread::sleep(Duration::from_secs(1));
     let failures = brokers.stop_all()?;
 
-    println!("reading the disks of the stopped brokers");
+    announce("reading the disks of the stopped brokers");
     let known = places.iter().map(|(partition, place)| (place.partition, *partition)).collect();
     let (mut disks, mut unread) = (Vec::new(), Vec::new());
     for at in brokers.members() {
@@ -93,7 +95,13 @@ fn read_everything(
     Ok(reading)
 }
 
-/// Prints the result of a run. Returns whether nothing is wrong, and something was acknowledged.
+/// Whether nothing is wrong, and something was acknowledged.
+pub fn is_proved(result: &CheckResult, failures: &[String]) -> bool {
+    let acknowledged = result.counts(Durability::QuorumDurable).acknowledged;
+    result.is_clean() && failures.is_empty() && acknowledged > 0
+}
+
+/// Prints the result of a run. Returns [`is_proved`].
 pub fn report(result: &CheckResult, failures: &[String]) -> bool {
     let mut table = Table::new(
         "level | sent | acknowledged | refused | outcome unknown | of these stored | acknowledged, lost",
@@ -103,7 +111,11 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
         let of = result.counts(level);
         let numbers = [of.sent, of.acknowledged, of.refused, of.unknown, of.unknown_found, of.lost]
             .map(count);
-        let [sent, acknowledged, refused, unknown, found, lost] = numbers;
+        let [sent, mut acknowledged, refused, unknown, found, mut lost] = numbers;
+        if !level.is_acknowledged() {
+            // The history counts these records as acknowledged once the client has sent them.
+            (acknowledged, lost) = ("-".into(), "-".into());
+        }
         table.row([level.name().into(), sent, acknowledged, refused, unknown, found, lost]);
     }
     print!("\n{table}");
@@ -124,9 +136,8 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
     for reason in &result.unread {
         println!("UNKNOWN, since not everything was read: {reason}");
     }
-    let is_empty = result.counts(Durability::QuorumDurable).acknowledged == 0;
-    if is_empty {
+    if result.counts(Durability::QuorumDurable).acknowledged == 0 {
         println!("FAILED: nothing was acknowledged, so nothing is proved.");
     }
-    result.is_clean() && failures.is_empty() && !is_empty
+    is_proved(result, failures)
 }

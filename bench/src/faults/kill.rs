@@ -74,7 +74,7 @@ let start = brokers.start(0)?;
             scenario.partitions().into_iter().map(|at| (at, Durability::QuorumDurable)).collect();
         wait_for_service(run, &mut brokers, &all).map(drop)
     })?;
-    let (result, failures) = examine(&driver, &mut brokers, finished)?;
+    let (result, failures) = examine(&driver, &mut brokers, finished, |step| println!("{step}"))?;
     let is_good = report(&result, &failures);
     println!("{} cycles; longest start {} ms.", arguments.cycles, longest.as_millis());
     if is_good {

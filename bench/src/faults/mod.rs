@@ -22,7 +22,7 @@ use crate::harness::run::Run;
 use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{Partition, Stream};
 use crate::schedule::Plan;
-pub use examine::{examine, report};
+pub use examine::{examine, is_proved, report};
 
 /// The longest time between two acknowledgments around a fault. `times`: of acknowledgments, ascending; all ns.
 pub fn longest_outage(times: &[u64], from: u64, until: u64) -> Option<Duration> {

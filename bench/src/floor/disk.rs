@@ -88,6 +88,30 @@ pub fn run(folder: &Path, options: &Options) -> io::Result<Device> {
         .join()?
 }
 
+/// Fills a new file of `file_bytes` in the largest pieces, and flushes it. Returns bytes per second, with the flush.
+///
+/// The file's space is reserved and not zero-filled, like that of a new segment under a large load.
+pub fn new_file_rate(folder: &Path, file_bytes: u64, core: usize) -> io::Result<f64> {
+    const BYTES: usize = SIZES[SIZES.len() - 1];
+    let folder = folder.to_owned();
+    executor(core)
+        .spawn(move || async move {
+            probe(&folder).await?;
+            let path = folder.join("new.data");
+            let file = Rc::new(DmaFile::create(&path).await?);
+            file.pre_allocate(file_bytes, false).await?;
+            let start = Instant::now();
+            let written = write_while(&file, BYTES, file_bytes, |bytes| bytes < file_bytes).await?;
+            file.fdatasync().await?;
+            let rate = written as f64 / start.elapsed().as_secs_f64();
+            let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
+            file.close().await?;
+            fs::remove_file(path)?;
+            io::Result::Ok(rate)
+        })?
+        .join()?
+}
+
 async fn commits(file: &DmaFile, options: &Options) -> io::Result<Latencies> {
     let mut latencies = Latencies::default();
     let mut buffer = file.alloc_dma_buffer(BLOCK);
@@ -110,28 +134,35 @@ async fn commits(file: &DmaFile, options: &Options) -> io::Result<Latencies> {
 }
 
 async fn sequential(file: &Rc<DmaFile>, bytes: usize, options: &Options) -> io::Result<f64> {
+    let start = Instant::now();
+    let is_wanted = |_| start.elapsed() < options.span.measured;
+    let written = write_while(file, bytes, options.file_bytes, is_wanted).await?;
+    let elapsed = start.elapsed();
+    file.fdatasync().await?;
+    Ok(written as f64 / elapsed.as_secs_f64())
+}
+
+/// Writes pieces of `bytes` round the file, with [`DEPTH`] in flight. `is_wanted` gets the bytes that were ordered so
+/// far. Returns the bytes that were written, when all writes are complete.
+async fn write_while(
+    file: &Rc<DmaFile>,
+    bytes: usize,
+    file_bytes: u64,
+    is_wanted: impl Fn(u64) -> bool,
+) -> io::Result<usize> {
     let mut buffer = file.alloc_dma_buffer(bytes);
     buffer.as_bytes_mut().fill(7);
     let buffer = Rc::new(buffer);
     let mut in_flight = VecDeque::new();
-    let mut position = 0;
-    let mut written = 0;
-    let start = Instant::now();
-    while start.elapsed() < options.span.measured {
-        while in_flight.len() < DEPTH {
-            let (file, buffer) = (file.clone(), buffer.clone());
+    let (mut ordered, mut written) = (0, 0);
+    loop {
+        while in_flight.len() < DEPTH && is_wanted(ordered) {
+            let (file, buffer, position) = (file.clone(), buffer.clone(), ordered % file_bytes);
             let write = async move { file.write_rc_at(buffer, position).await };
             in_flight.push_back(glommio::spawn_local(write));
-            position = (position + bytes as u64) % options.file_bytes;
+            ordered += bytes as u64;
         }
-        if let Some(oldest) = in_flight.pop_front() {
-            written += oldest.await?;
-        }
+        let Some(oldest) = in_flight.pop_front() else { return Ok(written) };
+        written += oldest.await?;
     }
-    let elapsed = start.elapsed();
-    for write in in_flight {
-        write.await?;
-    }
-    file.fdatasync().await?;
-    Ok(written as f64 / elapsed.as_secs_f64())
 }

@@ -17,6 +17,7 @@ use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::brokers::all_cores;
 use crate::conditions::{self, Conditions, Watch};
 use crate::latency::Latencies;
 use crate::load::{self, Outcome, Shape, Span};
@@ -31,10 +32,11 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// Cores 0 and 1; on a machine with one core, both have core 0.
+    /// The first and the last core that this process may use. The brokers of a cluster take theirs from the first on.
     pub fn choose() -> Self {
-        let count = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { broker: 0, load: usize::from(count > 1) }
+        let cores = all_cores();
+        let core = |core: Option<&usize>| core.copied().unwrap_or(0);
+        Self { broker: core(cores.first()), load: core(cores.last()) }
     }
 }
 
@@ -209,6 +211,7 @@ mod tests {
         let device = disk::run(folder.path(), &options).unwrap();
         assert!(device.commit.count() > 0);
         assert!(device.bandwidth.iter().all(|(_, rate)| *rate > 0.0));
+        assert!(disk::new_file_rate(folder.path(), 8 << 20, options.cores.broker).unwrap() > 0.0);
         assert!(echo::run(&options).unwrap().count() > 0);
     }
 }

@@ -2,6 +2,7 @@
 //! since one needs chromium and the other a quiet machine.
 
 mod brokers;
+mod demo;
 mod freeze;
 mod idle_topics;
 #[cfg(feature = "kafka")]

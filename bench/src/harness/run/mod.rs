@@ -80,9 +80,14 @@ impl Run<'_> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Messages that were sent so far.
+    pub fn sent(&self) -> u64 {
+        self.sent_count.load(Ordering::SeqCst)
+    }
+
     /// Messages without an answer.
     pub fn in_flight(&self) -> u64 {
-        self.sent_count.load(Ordering::SeqCst).saturating_sub(self.deliveries.count())
+        self.sent().saturating_sub(self.deliveries.count())
     }
 
     fn has_reached(&self, phase: Phase) -> bool {

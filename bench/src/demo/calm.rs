@@ -1,0 +1,133 @@
+//! The calm part of the demo: one durable record and the highest rate, on one broker and on three.
+//!
+//! The comparison is like for like. The floor and each broker have one core, and the same bare client sends them the
+//! same frames from the same core. They are measured in turns, so that a disturbance of the machine affects all of them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::BROKERS;
+use super::screen::Screen;
+use crate::brokers::{Brokers, Program, base_config};
+use crate::conditions::Watch;
+use crate::floor::{self, Mode, Options, disk};
+use crate::latency::median;
+use crate::load::{self, Outcome, Shape, Span};
+use crate::rounds::Subject;
+
+/// 4 MiB in flight: enough to keep a lane's writes going while earlier ones are flushed.
+const BATCHES: Shape = Shape {
+    records_per_batch: 64,
+    record_bytes: 1024,
+    ..Shape::closed("4 connections x 16 in flight, 64 x 1 KiB", 4, 16)
+};
+
+#[derive(Clone, Copy)]
+pub struct Length {
+    rounds: u64,
+    /// Length of one measurement.
+    seconds: f64,
+    /// On a fast disk, a measurement of the rate is shortened so that it writes about this much.
+    bytes_max: u64,
+}
+
+impl Length {
+    pub const FULL: Self = Self { rounds: 3, seconds: 0.7, bytes_max: 256 << 20 };
+    pub const QUICK: Self = Self { rounds: 1, seconds: 0.2, bytes_max: 32 << 20 };
+}
+
+/// One figure of the machine alone, of one broker, and of three brokers on the same disk.
+#[derive(Clone, Copy, Debug)]
+pub struct Compared {
+    pub machine: f64,
+    pub one: f64,
+    pub three: f64,
+}
+
+/// Medians over the rounds.
+#[derive(Clone, Copy, Debug)]
+pub struct Figures {
+    pub p50_nanos: Compared,
+    pub p99_nanos: Compared,
+    /// Bytes of the records' values, each counted once.
+    pub bytes_per_second: Compared,
+    pub steal_percent: f64,
+}
+
+impl Compared {
+    fn median(rounds: &[Self]) -> Self {
+        let of = |figure: fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
+        Self {
+            machine: of(|round| round.machine),
+            one: of(|round| round.one),
+            three: of(|round| round.three),
+        }
+    }
+}
+
+/// Creates `folder` for the data, and removes it afterwards.
+pub fn measure(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
+    // The start, and six measurements in each round.
+    screen.begin_part(1 + length.rounds * 6);
+    screen.step("starting one broker, and a cluster of three");
+    std::fs::create_dir_all(folder)?;
+    let figures = measure_in(folder, length, screen)?;
+    std::fs::remove_dir_all(folder)?;
+    Ok(figures)
+}
+
+fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
+    let options = Options { file_bytes: 32 << 20, ..Options::seconds(length.seconds) };
+    disk::prepare(folder, options.file_bytes)?;
+    let (one, three) = (start(folder, 1)?, start(folder, BROKERS)?);
+    let send = |step: &str, subject: &Subject, shape: &Shape, span: Span| {
+        screen.step(step);
+        load::run_beside(shape, &subject.target, span, options.cores.load)
+    };
+
+    let watch = Watch::start();
+    // Latencies come first: the disk may still be busy for a while after a large load.
+    let (mut p50, mut p99) = (Vec::new(), Vec::new());
+    for _ in 0..length.rounds {
+        let (shape, span) = (&Shape::ONE_AT_A_TIME, options.span);
+        screen.step("one record at a time: the floor");
+        let machine = floor::run_loop(folder, Mode::Durable, shape, &options)?;
+        let one = send("one record at a time: one broker", &one, shape, span)?;
+        let three = send("one record at a time: three brokers", &three, shape, span)?;
+        let at = |quantile| {
+            let nanos = |outcome: &Outcome| outcome.latencies.at(quantile) as f64;
+            Compared { machine: nanos(&machine), one: nanos(&one), three: nanos(&three) }
+        };
+        p50.push(at(0.5));
+        p99.push(at(0.99));
+    }
+
+    let mut rates = Vec::new();
+    for _ in 0..length.rounds {
+        screen.step("highest rate: the disk");
+        let machine = disk::new_file_rate(folder, length.bytes_max, options.cores.broker)?;
+        let measured = Duration::from_secs_f64(length.bytes_max as f64 / machine);
+        let measured = measured.min(options.span.measured);
+        let span = Span { warm_up: measured / 4, measured };
+        let rate = |outcome: Outcome| outcome.value_bytes as f64 / outcome.seconds;
+        let one = rate(send("highest rate: one broker", &one, &BATCHES, span)?);
+        let three = rate(send("highest rate: three brokers", &three, &BATCHES, span)?);
+        rates.push(Compared { machine, one, three });
+    }
+    Ok(Figures {
+        p50_nanos: Compared::median(&p50),
+        p99_nanos: Compared::median(&p99),
+        bytes_per_second: Compared::median(&rates),
+        steal_percent: watch.stop().steal_percent,
+    })
+}
+
+/// Starts brokers of one shard, with a topic of one partition.
+fn start(folder: &Path, count: usize) -> Result<Subject> {
+    let mut config = base_config(1);
+    config.log.lanes_per_shard = 1;
+    let folder = folder.join(format!("{count}-brokers"));
+    Subject::new(Brokers::running(Program::Linked, &folder, count, &config)?, 1)
+}

@@ -1,0 +1,121 @@
+//! The demo's terminal: finished lines, and one line of progress below them. A watchdog ends the demo at Ctrl-C or
+//! after its time limit, and removes its files.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+use std::{fs, io, process, thread};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+/// How often a waiting thread looks for an interrupt.
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The exit code that shells give a program which Ctrl-C has ended.
+const EXIT_INTERRUPTED: i32 = 130;
+
+/// Whether the demo should end: after Ctrl-C, SIGTERM, or the end of its terminal.
+#[derive(Clone, Default)]
+pub struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// From now on these signals no longer end the process.
+    pub fn catch() -> io::Result<Self> {
+        let interrupt = Self::default();
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, Arc::clone(&interrupt.0))?;
+        }
+        Ok(interrupt)
+    }
+
+    pub fn raise(&self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    pub fn is_raised(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+pub struct Screen {
+    /// Hidden unless stderr is a terminal.
+    bar: ProgressBar,
+    /// The watchdog ends when this is dropped.
+    _watchdog: Sender<()>,
+}
+
+impl Screen {
+    /// Until the screen is dropped, an interrupt or the end of `time_max` removes `folder` and ends the process.
+    pub fn open(folder: &Path, time_max: Duration, interrupt: &Interrupt) -> Self {
+        let style = ProgressStyle::with_template("   {bar:20} {wide_msg}");
+        let bar = ProgressBar::new(1).with_style(style.expect("the template is valid"));
+        let (watchdog, dropped) = channel();
+        let (folder, watched, interrupt) = (folder.to_owned(), bar.clone(), interrupt.clone());
+        let limit = Instant::now() + time_max;
+        thread::spawn(move || {
+            while dropped.recv_timeout(LOOK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if interrupt.is_raised() {
+                    watched.finish_and_clear();
+                    exit(&folder, EXIT_INTERRUPTED);
+                }
+                if Instant::now() > limit {
+                    let (seconds, step) = (time_max.as_secs(), watched.message());
+                    watched.finish_and_clear();
+                    println!("FAILED: not done after {seconds} s, during: {step}.");
+                    exit(&folder, 1);
+                }
+            }
+        });
+        Self { bar, _watchdog: watchdog }
+    }
+
+    /// Prints lines that stay.
+    pub fn say(&self, text: &str) {
+        self.bar.suspend(|| println!("{text}"));
+    }
+
+    /// Empties the bar, for a part of this length in any unit.
+    pub fn begin_part(&self, length: u64) {
+        self.bar.set_position(0);
+        self.bar.set_length(length);
+    }
+
+    /// Replaces the text beside the bar.
+    pub fn show(&self, text: &str) {
+        self.bar.set_message(text.to_owned());
+    }
+
+    pub fn advance(&self, length: u64) {
+        self.bar.inc(length);
+    }
+
+    /// Shows the next step of a part whose length is its number of steps.
+    pub fn step(&self, text: &str) {
+        self.advance(1);
+        self.show(text);
+    }
+
+    pub fn end_progress(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        self.end_progress();
+    }
+}
+
+/// Removes the folder, and ends the process with its brokers.
+fn exit(folder: &Path, code: i32) -> ! {
+    // The brokers still run, and may create a file in a folder that was just emptied.
+    for _ in 0..10 {
+        if fs::remove_dir_all(folder).is_ok() {
+            break;
+        }
+    }
+    process::exit(code)
+}
