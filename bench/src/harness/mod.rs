@@ -56,6 +56,8 @@ pub enum Command {
     Compare(compare::Arguments),
     /// Run a scenario against Corelog's native port, its Kafka port and your Kafka, and write one report
     BesideKafka(beside_kafka::Arguments),
+    /// Draw stored results of `beside-kafka` as one chart
+    Chart(beside_kafka::chart::Arguments),
     /// Repeat a stored run, and report for each figure whether it is the same
     ///
     /// Exits with 0 if every message was verified and no figure differs, else with 1: also if the figures differ only
@@ -110,6 +112,7 @@ pub fn run(command: Command) -> Result<bool> {
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
         Command::BesideKafka(arguments) => beside_kafka::run(&arguments),
+        Command::Chart(arguments) => beside_kafka::chart::run(&arguments).map(|()| true),
         Command::Verify(arguments) => verify::run(&arguments),
         Command::Page { result, out } => {
             let out = out.unwrap_or_else(|| result.join("report.html"));

@@ -206,10 +206,27 @@ impl Session {
     }
 
     pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
+        self.measure_and_keep_driver(scenario, progress).map(|(measured, _)| measured)
+    }
+
+    /// Measures without showing progress, and deletes the topics afterwards.
+    pub fn measure_and_delete(&mut self, scenario: &Scenario) -> Result<Measured> {
+        let (measured, driver) = self.measure_and_keep_driver(scenario, Progress::Hidden)?;
+        driver.delete_topics()?;
+        Ok(measured)
+    }
+
+    fn measure_and_keep_driver(
+        &mut self,
+        scenario: &Scenario,
+        progress: Progress,
+    ) -> Result<(Measured, Box<dyn Driver>)> {
         self.seed += 1;
         os::pin_to_any(&self.load_cores)?;
         let driver = self.driver(scenario)?;
-        run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, progress)
+        let measured =
+            run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, progress)?;
+        Ok((measured, driver))
     }
 
     pub fn folder(&self) -> &Path {

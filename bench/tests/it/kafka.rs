@@ -59,6 +59,9 @@ fn one_scenario_runs_against_both_ports_and_a_given_kafka_broker_with_one_report
         assert!(page.contains(name) && printed.contains(name));
     }
     assert!(!page.contains(&address), "a report names no host");
+    let client = corelog::Client::builder().address(other.address()).connect().unwrap();
+    let topics = client.admin().list_topics().unwrap();
+    assert!(topics.iter().all(|topic| !topic.name.starts_with("bench-")), "{topics:?}");
 }
 
 #[test]

@@ -2,22 +2,32 @@
 //!
 //! All sides run all the time and are measured in turns, so that a disturbance by the machine affects all of them.
 
+pub mod chart;
+
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use corelog_protocol::Durability;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::drivers::About;
 use super::host::Host;
 use super::outcome::is_disturbed;
-use super::run::{Measured, Progress};
+use super::run::Measured;
 use super::scenario::{self, Scenario};
 use super::target::{Kind, Session, Target};
 use super::{compare, floors, folder, page, results_folder, unix_seconds};
 use crate::latency::{median, show};
 use crate::report::{Table, thousands};
+
+const RESULT_FILE: &str = "beside-kafka.json";
+/// Name of the side that leaves flushes to Kafka's own settings.
+const AS_CONFIGURED: &str = "Kafka, as configured";
+
+/// Time for a broker to remove the files of deleted topics.
+const DELETION_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -26,6 +36,9 @@ pub struct Arguments {
     /// Addresses of the Kafka to compare with (default: only Corelog's two ports)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     kafka: Vec<String>,
+    /// Describes that Kafka in the report, as in "Kafka 4.4.0 on three hosts"
+    #[arg(long, value_name = "TEXT", requires = "kafka")]
+    kafka_label: Option<String>,
     /// Native addresses of a Corelog that already runs (default: start brokers as the scenario says)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]
     corelog: Vec<String>,
@@ -56,9 +69,9 @@ struct Side {
     result: SideResult,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct SideResult {
-    name: &'static str,
+    name: String,
     about: About,
     brokers: String,
     /// Every message of every round was acknowledged and verified, also in the warm-up.
@@ -67,9 +80,10 @@ struct SideResult {
 }
 
 /// The figures of one measurement.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct Round {
     is_disturbed: bool,
+    steal_percent: f64,
     acknowledged: u64,
     per_second: f64,
     /// Response times, or service times in a closed loop.
@@ -83,7 +97,7 @@ struct Round {
     curve: Vec<(f64, u64)>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct Report {
     scenario: Scenario,
     began_unix_seconds: u64,
@@ -112,7 +126,11 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let at = (round + turn) % sides.len();
             let Side { session, scenario, result } = &mut sides[at];
             eprintln!("round {round} of {}: {}", arguments.rounds, result.name);
-            let measured = session.measure(scenario, Progress::Hidden).context(result.name)?;
+            let measured = session.measure_and_delete(scenario);
+            let measured = measured.with_context(|| result.name.clone())?;
+            // The next side must not pay for the deletion of these files, or for their dirty pages.
+            std::thread::sleep(DELETION_TIME);
+            rustix::fs::sync();
             result.is_verified &= measured.checked.is_clean() && measured.totals.failed == 0;
             if round > 0 {
                 result.rounds.push(Round::of(scenario, &measured));
@@ -126,7 +144,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         compare::quiet(rounds().filter(|round| round.is_disturbed).count(), rounds().count());
     let report = Report { scenario, began_unix_seconds, host, quiet, sides };
     let out = arguments.out.clone().unwrap_or_else(|| results_folder("beside-kafka"));
-    folder::write_report(&out, "beside-kafka.json", &report, &report.page())?;
+    folder::write_report(&out, RESULT_FILE, &report, &report.page())?;
     println!("{}\n\n{}\n{}", report.quiet, report.scenario.title, report.table());
     report.notes().iter().for_each(|note| println!("{note}"));
     println!("{}\n{}", report.verification(), out.join("report.html").display());
@@ -144,7 +162,8 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
         let session = Session::start(&target, &scenario).context(name)?;
         let about = session.driver(&scenario).context(name)?.about();
         let brokers = session.label.text.clone();
-        let result = SideResult { name, about, brokers, is_verified: true, rounds: Vec::new() };
+        let result =
+            SideResult { name: name.into(), about, brokers, is_verified: true, rounds: Vec::new() };
         Ok(Side { session, scenario, result })
     };
     let level = scenario.messages.level;
@@ -161,7 +180,10 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
     }
     let in_memory =
         if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
-    sides.push(start("Kafka, as configured", Kind::Kafka, &arguments.kafka, in_memory)?);
+    sides.push(start(AS_CONFIGURED, Kind::Kafka, &arguments.kafka, in_memory)?);
+    if let Some(label) = &arguments.kafka_label {
+        sides[2..].iter_mut().for_each(|side| side.result.brokers.clone_from(label));
+    }
     Ok(sides)
 }
 
@@ -172,6 +194,7 @@ impl Round {
         let millions = measured.checked.total().sent.max(1) as f64 / 1e6;
         Self {
             is_disturbed: is_disturbed(scenario, &measured.conditions),
+            steal_percent: measured.conditions.steal_percent,
             acknowledged: totals.acknowledged,
             per_second: measured.per_second(scenario),
             p50_ns: times.at(0.5),
@@ -184,14 +207,20 @@ impl Round {
 }
 
 impl SideResult {
+    /// A figure of all rounds that have it, ascending.
+    fn sorted(&self, figure: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
+        let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
+        values.sort_by(f64::total_cmp);
+        values
+    }
+
     /// The median of a figure over the rounds, and its range. Each is empty if there are too few values.
     fn cells(
         &self,
         figure: fn(&Round) -> Option<f64>,
         show: fn(f64) -> String,
     ) -> (String, String) {
-        let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
-        values.sort_by(f64::total_cmp);
+        let values = self.sorted(figure);
         match values[..] {
             [] => (String::new(), String::new()),
             [only] => (show(only), String::new()),
@@ -213,7 +242,7 @@ impl Report {
 
     /// Rows for each figure, and one column for each side.
     fn table(&self) -> Table {
-        let names: Vec<_> = self.sides.iter().map(|side| side.name).collect();
+        let names: Vec<_> = self.sides.iter().map(|side| side.name.as_str()).collect();
         let mut table = Table::new(&format!("| {}", names.join(" | ")));
         let mut add = |name: &str, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String| {
             let (medians, ranges): (Vec<_>, Vec<_>) =
@@ -256,8 +285,12 @@ impl Report {
     }
 
     fn verification(&self) -> String {
-        let failed: Vec<_> =
-            self.sides.iter().filter(|side| !side.is_verified).map(|side| side.name).collect();
+        let failed: Vec<_> = self
+            .sides
+            .iter()
+            .filter(|side| !side.is_verified)
+            .map(|side| side.name.as_str())
+            .collect();
         match failed.is_empty() {
             true => "Every message was verified on every side.".into(),
             false => format!(
@@ -279,7 +312,7 @@ impl Report {
         body += &page::table(&self.table());
         body = page::paragraphs(body, &self.notes());
         let last_rounds =
-            self.sides.iter().filter_map(|side| Some((side.name, side.rounds.last()?)));
+            self.sides.iter().filter_map(|side| Some((side.name.as_str(), side.rounds.last()?)));
         let count = last_rounds.clone().map(|(_, round)| round.acknowledged).max().unwrap_or(0);
         let curves = last_rounds.map(|(name, round)| (name, &round.curve[..]));
         let chart = page::percentiles_of_sides(self.time_name(), count, curves);

@@ -183,6 +183,13 @@ impl Driver for Corelog {
         self.topics.set(Arc::new(topics)).map_err(|_| anyhow!("topics are created once"))
     }
 
+    fn delete_topics(&self) -> Result<()> {
+        for name in &self.topics()?.names {
+            self.client.admin().delete_topic(name)?;
+        }
+        Ok(())
+    }
+
     fn producer(&self, _: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
         let topics = Arc::clone(self.topics()?);
         let prepared = self.senders.lock().unwrap_or_else(PoisonError::into_inner).pop();

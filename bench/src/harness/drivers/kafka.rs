@@ -56,8 +56,8 @@ pub struct Kafka {
     messages: Messages,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
-    /// Name of the run's first topic.
-    first_topic: OnceLock<String>,
+    /// The run's topics, once they exist.
+    plan: OnceLock<TopicPlan>,
     /// Clients for the next producers, connected before the run begins.
     senders: Mutex<Vec<ThreadedProducer<Reports>>>,
 }
@@ -86,7 +86,7 @@ impl Kafka {
             messages: scenario.messages.clone(),
             replicas: scenario.broker.count.min(REPLICAS_MAX),
             admin,
-            first_topic: OnceLock::new(),
+            plan: OnceLock::new(),
             senders: Mutex::default(),
         })
     }
@@ -209,7 +209,23 @@ impl Driver for Kafka {
         let senders = (0..self.messages.clients()).map(|_| self.sender(plan));
         let senders = senders.collect::<Result<Vec<_>>>()?;
         self.senders.lock().unwrap_or_else(PoisonError::into_inner).extend(senders);
-        self.first_topic.set(plan.name(0)).map_err(|_| anyhow!("topics are created once"))
+        self.plan.set(plan.clone()).map_err(|_| anyhow!("topics are created once"))
+    }
+
+    fn delete_topics(&self) -> Result<()> {
+        let plan = self.plan.get().context("there are no topics yet")?;
+        let mut names = topic_names(plan);
+        names.push(warm_up_topic(plan));
+        let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
+        for names in names.chunks(CREATION_SIZE_MAX) {
+            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            let results = self.admin.delete_topics(&names, &options);
+            for result in futures_lite::future::block_on(results)? {
+                result
+                    .map_err(|(name, code)| anyhow!("the topic {name} was not deleted: {code}"))?;
+            }
+        }
+        Ok(())
     }
 
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>> {
@@ -228,6 +244,10 @@ impl Driver for Kafka {
             .set("auto.offset.reset", "error");
         if get_rdkafka_version().0 >= VERSION_WITH_FETCH_BACKOFF {
             config.set("fetch.queue.backoff.ms", "1");
+        } else {
+            // A queue of 1 GiB is rarely full.
+            config.set("queued.max.messages.kbytes", "1048576");
+            config.set("queued.min.messages", "10000000");
         }
         let consumer: BaseConsumer = config.create()?;
         consumer.fetch_metadata(None, TIMEOUT)?;
@@ -245,8 +265,8 @@ impl Driver for Kafka {
     }
 
     fn leader(&self) -> Result<Option<BrokerId>> {
-        let name = self.first_topic.get().context("there are no topics yet")?;
-        let metadata = self.admin.inner().fetch_metadata(Some(name), TIMEOUT)?;
+        let name = self.plan.get().context("there are no topics yet")?.name(0);
+        let metadata = self.admin.inner().fetch_metadata(Some(&name), TIMEOUT)?;
         let mut partitions = metadata.topics().iter().flat_map(MetadataTopic::partitions);
         let first = partitions.find(|partition| partition.id() == 0);
         Ok(first.and_then(|partition| u32::try_from(partition.leader()).ok()).map(BrokerId))
@@ -323,8 +343,14 @@ impl Reader for Receiver {
         if let Some(partitions) = self.unassigned.take() {
             self.consumer.assign(&partitions)?;
         }
-        for _ in 0..READ_MAX {
+        // The records of one poll get the time of the first call of `take`, so all must have arrived before it.
+        let mut messages = Vec::new();
+        while messages.len() < READ_MAX {
             let Some(message) = self.consumer.poll(timeout).transpose()? else { break };
+            messages.push(message);
+            timeout = Duration::ZERO;
+        }
+        for message in &messages {
             let topic = self.numbers.get(message.topic());
             take(Record {
                 topic: *topic.with_context(|| format!("{} was not assigned", message.topic()))?,
@@ -333,7 +359,6 @@ impl Reader for Receiver {
                 key: message.key(),
                 value: message.payload(),
             });
-            timeout = Duration::ZERO;
         }
         Ok(())
     }

@@ -35,6 +35,11 @@ pub trait Driver: Send + Sync {
     /// Called once, before producers and readers are asked for.
     fn make_topics(&self, topics: &TopicPlan) -> Result<()>;
 
+    /// Deletes the topics of [`Self::make_topics`], after the run.
+    fn delete_topics(&self) -> Result<()> {
+        anyhow::bail!("the driver {} cannot delete topics", self.about().name)
+    }
+
     /// A new client. The outcomes of its messages go to `deliveries`.
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;
 

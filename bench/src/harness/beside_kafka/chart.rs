@@ -1,0 +1,202 @@
+//! Draws stored results of `beside-kafka` as one SVG file: a group of bars for each figure, and the machine below.
+//!
+//! The picture is narrow, so that it stays legible on a phone. It paints its own background, light or dark, so that it
+//! is legible on a page of either kind.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+
+use super::{RESULT_FILE, Report, Round};
+use crate::harness::page::escape;
+use crate::latency::{median, show};
+use crate::report::thousands;
+
+#[derive(Args, Debug)]
+pub struct Arguments {
+    /// Folders of the results, from one machine
+    #[arg(required = true)]
+    results: Vec<PathBuf>,
+    /// File for the chart
+    #[arg(long, default_value = "chart.svg")]
+    out: PathBuf,
+}
+
+/// All lengths are in pixels.
+const WIDTH: u32 = 500;
+const MARGIN: u32 = 14;
+const BAR_LEFT: f64 = 164.0;
+/// Leaves room for the figure behind the longest bar.
+const BAR_LENGTH_MAX: f64 = 234.0;
+const ROW_HEIGHT: u32 = 20;
+/// Characters of a line of the notes.
+const NOTE_LENGTH_MAX: usize = 72;
+
+const STYLE: &str = "\
+svg { --back: #ffffff; --edge: #d1d9e0; --ink: #1f2328; --soft: #59636e; --own: #0969da; --other: #d4760a; }
+@media (prefers-color-scheme: dark) {
+  svg { --back: #0d1117; --edge: #3d444d; --ink: #f0f6fc; --soft: #a6adb7; --own: #4493f8; --other: #e3963e; }
+}
+text { font: 14px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: var(--ink); }
+.back { fill: var(--back); stroke: var(--edge); }
+.load { font-size: 15px; font-weight: 700; }
+.best { font-weight: 700; }
+.soft { font-size: 13px; fill: var(--soft); }
+.own { fill: var(--own); stroke: var(--own); }
+.other { fill: var(--other); stroke: var(--other); }
+.unflushed { fill-opacity: 0.2; }
+.range { stroke: var(--ink); }
+";
+
+/// One group of bars.
+struct Figure {
+    name: &'static str,
+    is_lower_better: bool,
+    /// Gets the bytes of a message too.
+    of: fn(&Round, usize) -> Option<f64>,
+    show: fn(f64) -> String,
+}
+
+const LATENCIES: [Figure; 3] = [
+    latency("until the acknowledgment, median", |round, _| Some(round.p50_ns as f64)),
+    latency("until the acknowledgment, p99", |round, _| Some(round.p99_ns as f64)),
+    latency("until a consumer has it, median", |round, _| Some(round.end_to_end_p50_ns? as f64)),
+];
+
+const RATE: [Figure; 1] = [Figure {
+    name: "acknowledged",
+    is_lower_better: false,
+    of: |round, bytes| Some(round.per_second * bytes as f64 / 1e6),
+    show: |megabytes| format!("{} MB/s", thousands(megabytes)),
+}];
+
+const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Figure {
+    Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let reports = arguments.results.iter().map(|folder| read(folder));
+    let reports = reports.collect::<Result<Vec<_>>>()?;
+    let machine = reports[0].host.describe();
+    ensure!(
+        reports.iter().all(|report| report.host.describe() == machine),
+        "the results are from different machines: draw a chart for each"
+    );
+    let mut picture = Picture { body: String::new(), y: 0 };
+    reports.iter().for_each(|report| picture.add_load(report));
+    picture.add_notes(&reports);
+    std::fs::write(&arguments.out, picture.finish())
+        .with_context(|| arguments.out.display().to_string())?;
+    println!("{}", arguments.out.display());
+    Ok(())
+}
+
+fn read(folder: &Path) -> Result<Report> {
+    let path = folder.join(RESULT_FILE);
+    let name = || path.display().to_string();
+    let report: Report =
+        serde_json::from_slice(&std::fs::read(&path).with_context(name)?).with_context(name)?;
+    ensure!(report.is_verified(), "{}: {}", name(), report.verification());
+    Ok(report)
+}
+
+struct Picture {
+    body: String,
+    /// Baseline of the last line.
+    y: u32,
+}
+
+impl Picture {
+    fn add_line(&mut self, height: u32, class: &str, text: &str) {
+        self.y += height;
+        self.add_text(f64::from(MARGIN), class, text);
+    }
+
+    fn add_text(&mut self, x: f64, class: &str, text: &str) {
+        let (y, text) = (self.y, escape(text));
+        _ = writeln!(self.body, r#"<text x="{x:.0}" y="{y}" class="{class}">{text}</text>"#);
+    }
+
+    /// An open loop sets the rate, and a closed loop has no response time. So each has its own figures.
+    fn add_load(&mut self, report: &Report) {
+        self.y += 8;
+        self.add_line(22, "load", &report.scenario.title);
+        let figures = if report.scenario.schedule.is_open() { &LATENCIES[..] } else { &RATE };
+        figures.iter().for_each(|figure| self.add_bars(report, figure));
+    }
+
+    fn add_bars(&mut self, report: &Report, figure: &Figure) {
+        let better = if figure.is_lower_better { "shorter" } else { "longer" };
+        self.add_line(23, "soft", &format!("{} ({better} is better)", figure.name));
+        let of = |round: &Round| (figure.of)(round, report.scenario.messages.bytes);
+        let rounds: Vec<_> = report.sides.iter().map(|side| side.sorted(of)).collect();
+        let medians: Vec<_> = rounds.iter().cloned().map(median).collect();
+        let better = if figure.is_lower_better { f64::min } else { f64::max };
+        let best = medians.iter().copied().reduce(better);
+        // One wild round must not shrink all bars, so its range is cut at the edge.
+        let highest = rounds.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
+        let edge = highest.min(1.3 * medians.iter().copied().fold(f64::MIN_POSITIVE, f64::max));
+        let length = |value: f64| value.min(edge) / edge * BAR_LENGTH_MAX;
+        for ((side, rounds), median) in report.sides.iter().zip(&rounds).zip(medians) {
+            let (Some(&low), Some(&high)) = (rounds.first(), rounds.last()) else { continue };
+            self.add_line(ROW_HEIGHT, "side", &side.name);
+            let color = if side.name.starts_with("Corelog") { "own" } else { "other" };
+            let fill = if side.name == super::AS_CONFIGURED { " unflushed" } else { "" };
+            let (top, middle) = (self.y - 12, self.y - 5);
+            let (bar, from, to) = (length(median), BAR_LEFT + length(low), BAR_LEFT + length(high));
+            _ = writeln!(
+                self.body,
+                r#"<rect x="{BAR_LEFT}" y="{top}" width="{bar:.1}" height="14" class="{color}{fill}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
+            );
+            let weight = if Some(median) == best { "best" } else { "value" };
+            self.add_text(to + 6.0, weight, &(figure.show)(median));
+        }
+    }
+
+    fn add_notes(&mut self, reports: &[Report]) {
+        let sides = || reports.iter().flat_map(|report| &report.sides);
+        let rounds = || sides().flat_map(|side| &side.rounds);
+        let fewest = sides().map(|side| side.rounds.len()).min().unwrap_or(0);
+        let steal = rounds().map(|round| round.steal_percent).fold(0.0, f64::max);
+        let mut notes =
+            vec![format!("Medians of {fewest} rounds in turns. Thin lines show their range.")];
+        if let Some(kafka) = sides().find(|side| side.name == super::AS_CONFIGURED) {
+            notes.insert(
+                0,
+                "Hollow bars: by default Kafka acknowledges without a flush to the disk.".into(),
+            );
+            notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
+        }
+        let host = &reports[0].host;
+        let kernel = host.kernel.split('-').next().unwrap_or_default();
+        let kind = match host.hypervisor {
+            true => format!("A virtual machine with up to {steal:.0} % of steal"),
+            false => "The machine".to_owned(),
+        };
+        notes.push(format!(
+            "{kind}: {} x {}, {:.0} GiB, Linux {}, {}.",
+            host.cores, host.processor, host.memory_gib, kernel, host.file_system
+        ));
+        self.y += 12;
+        for line in notes.iter().flat_map(|note| textwrap::wrap(note, NOTE_LENGTH_MAX)) {
+            self.add_line(17, "soft", &line);
+        }
+    }
+
+    fn finish(self) -> String {
+        let (height, body) = (self.y + MARGIN, self.body);
+        format!(
+            r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img">
+<title>Corelog beside Kafka</title>
+<style>
+{STYLE}</style>
+<rect x="0.5" y="0.5" width="{}" height="{}" rx="6" class="back"/>
+{body}</svg>
+"#,
+            WIDTH - 1,
+            height - 1
+        )
+    }
+}
