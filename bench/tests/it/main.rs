@@ -4,6 +4,7 @@
 mod brokers;
 mod demo;
 mod freeze;
+mod front_page;
 mod idle_topics;
 #[cfg(feature = "kafka")]
 mod kafka;

@@ -1,0 +1,204 @@
+//! The project's README: its figures are those of stored results, and its links reach every document.
+//! `.ci/readme` runs its commands.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use regex_lite::Regex;
+use serde_json::Value;
+
+use crate::support::{bench, succeeds};
+
+/// The loads of the chart, in its order.
+const LOADS: [&str; 3] = ["latency", "throughput", "partitions"];
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    let path = repository().join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+fn documents() -> BTreeSet<PathBuf> {
+    let listed = succeeds(Command::new("git").args(["ls-files", "*.md"]).current_dir(repository()));
+    listed.lines().map(|path| repository().join(path)).collect()
+}
+
+/// A document without its blocks of code.
+fn prose(document: &Path) -> String {
+    Regex::new(r"(?ms)^ *```.*?^ *```$").unwrap().replace_all(&read(document), "").into_owned()
+}
+
+/// A link or a picture that points into the repository.
+struct Link {
+    file: PathBuf,
+    /// Empty if the link names no heading.
+    anchor: String,
+}
+
+fn links(document: &Path) -> Vec<Link> {
+    let (pattern, text) = (Regex::new(r"\]\(([^)#\s]*)#?([^)\s]*)\)").unwrap(), prose(document));
+    let mut links = Vec::new();
+    for found in pattern.captures_iter(&text).filter(|found| !found[1].contains("://")) {
+        let file = match &found[1] {
+            "" => document.to_owned(),
+            path => document.parent().unwrap().join(path),
+        };
+        links.push(Link { file: file.canonicalize().unwrap_or(file), anchor: found[2].to_owned() });
+    }
+    links
+}
+
+/// The anchors that GitHub gives the headings of a document.
+fn anchors(document: &Path) -> Vec<String> {
+    let is_kept = |letter: &char| letter.is_alphanumeric() || " -_".contains(*letter);
+    let anchor = |heading: &str| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase();
+        title.chars().filter(is_kept).collect::<String>().replace(' ', "-")
+    };
+    prose(document).lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+#[test]
+fn links_of_all_documents_lead_to_files_and_headings() {
+    let (mut count, mut broken) = (0, Vec::new());
+    for document in documents() {
+        for Link { file, anchor } in links(&document) {
+            count += 1;
+            if !file.exists() || !anchor.is_empty() && !anchors(&file).contains(&anchor) {
+                broken.push(format!("{}: {}#{anchor}", document.display(), file.display()));
+            }
+        }
+    }
+    assert!(count > 100, "only {count} links were recognized");
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn every_document_is_within_two_clicks_of_the_readme() {
+    let documents = documents();
+    let mut reached = BTreeSet::from([repository().join("README.md")]);
+    assert!(documents.is_superset(&reached));
+    for _click in 0..2 {
+        let next = reached.iter().flat_map(|document| links(document)).map(|link| link.file);
+        let next: Vec<_> = next.filter(|file| documents.contains(file)).collect();
+        reached.extend(next);
+    }
+    let missed: Vec<_> = documents.difference(&reached).collect();
+    assert!(missed.is_empty(), "link these from a page that the README links: {missed:#?}");
+}
+
+fn stored_folder(load: &str) -> PathBuf {
+    repository().join("bench/results/beside-kafka").join(load)
+}
+
+fn stored(load: &str) -> Value {
+    serde_json::from_str(&read(stored_folder(load).join("beside-kafka.json"))).unwrap()
+}
+
+fn median(load: &str, side: &str, figure: &str) -> f64 {
+    let result = stored(load);
+    let side = result["sides"].as_array().unwrap().iter().find(|found| found["name"] == side);
+    let rounds = side.unwrap()["rounds"].as_array().unwrap();
+    let mut values: Vec<f64> = rounds.iter().map(|round| round[figure].as_f64().unwrap()).collect();
+    assert!(values.len() >= 3 && values.len() % 2 == 1, "store 3, 5 or more rounds");
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+#[test]
+fn chart_is_drawn_from_the_stored_results() {
+    let folder = tempfile::tempdir().unwrap();
+    let drawn = folder.path().join("chart.svg");
+    succeeds(bench(&["chart", "--out"]).arg(&drawn).args(LOADS.map(stored_folder)));
+    assert!(
+        read(drawn) == read("bench/results/beside-kafka/chart.svg"),
+        "draw it again with `corelog-bench chart`"
+    );
+}
+
+#[test]
+fn stored_results_are_those_of_the_loads_that_the_command_runs() {
+    for load in LOADS {
+        let scenario = read(format!("bench/scenarios/beside-kafka/{load}.toml"));
+        let scenario: Value = toml::from_str(&scenario).unwrap();
+        let measured = &stored(load)["scenario"];
+        for table in ["schedule", "messages", "topics"] {
+            for (key, value) in scenario[table].as_object().into_iter().flatten() {
+                let used = &measured[table][key];
+                assert!(used.as_f64() == value.as_f64(), "{load}: {key} is {value}, was {used}");
+            }
+        }
+        assert_eq!(measured["title"], scenario["title"]);
+        assert_eq!(measured["seconds"].as_f64(), scenario["seconds"].as_f64());
+    }
+}
+
+/// The sides with the same client.
+const CORELOG: &str = "Corelog, Kafka port";
+const FLUSHING: &str = "Kafka, flushing";
+const NOT_FLUSHING: &str = "Kafka, as configured";
+
+/// The rows of the README's table. The best figure of each row is bold.
+fn rows_from_results() -> Vec<String> {
+    let row =
+        |name: String, figures: [f64; 3], best: fn(f64, f64) -> f64, show: fn(f64) -> String| {
+            let best = figures.into_iter().reduce(best).unwrap();
+            let cells = figures.map(|figure| match figure == best {
+                true => format!("**{}**", show(figure)),
+                false => show(figure),
+            });
+            format!("| {name} | {} |", cells.join(" | "))
+        };
+    let figures = |load, figure, factor: f64| {
+        [CORELOG, FLUSHING, NOT_FLUSHING].map(|side| median(load, side, figure) * factor)
+    };
+    let micros = figures("latency", "p50_ns", 1e-3);
+    let name = "a single record, median".to_owned();
+    let mut rows = vec![row(name, micros, f64::min, |micros| format!("{micros:.0} µs"))];
+    for load in ["throughput", "partitions"] {
+        let scenario = &stored(load)["scenario"];
+        let name = format!("highest rate, {} partitions", scenario["topics"]["partitions"]);
+        let bytes = scenario["messages"]["bytes"].as_f64().unwrap();
+        let rates = figures(load, "per_second", bytes / 1e6);
+        rows.push(row(name, rates, f64::max, |rate| format!("{rate:.0} MB/s")));
+    }
+    rows
+}
+
+/// The README's other figures, as their sources have them.
+fn facts() -> Vec<String> {
+    let found = |path: &str, pattern: &str| {
+        let (text, pattern) = (read(path), Regex::new(pattern).unwrap());
+        pattern.captures(&text).unwrap_or_else(|| panic!("{path} lacks {pattern}"))[1].to_owned()
+    };
+    let (host, defaults) = (&stored("latency")["host"], corelog_broker::config::Config::default());
+    vec![
+        format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
+        found("tuning/cli/src/inspect/system.rs", r"install (Linux [\d.]+)"),
+        found("Cargo.toml", r#"license = "(.*)""#),
+        found("bench/beside-kafka", r"(Java \d+)"),
+        found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),
+        format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
+        // `.ci/readme` connects to Kafka's port, and finds the console's address in the broker's log.
+        format!("ports {} and 9092", defaults.listen.port()),
+        "<http://127.0.0.1:9420/>".to_owned(),
+    ]
+}
+
+#[test]
+fn every_figure_of_the_readme_has_a_source() {
+    let text = prose(Path::new("README.md"));
+    let mut text = Regex::new(r"\]\([^)]*\)").unwrap().replace_all(&text, "]").into_owned();
+    for expected in rows_from_results().into_iter().chain(facts()) {
+        assert!(text.contains(&expected), "the README lacks: {expected}");
+        text = text.replace(&expected, "");
+    }
+    let has_figure = |line: &&str| line.contains(|letter: char| letter.is_ascii_digit());
+    let unchecked: Vec<_> = text.lines().filter(has_figure).collect();
+    assert!(unchecked.is_empty(), "give this test a source for the figures in {unchecked:#?}");
+}
