@@ -187,6 +187,7 @@ fn facts() -> Vec<String> {
         // `.ci/readme` connects to Kafka's port, and finds the console's address in the broker's log.
         format!("ports {} and 9092", defaults.listen.port()),
         "<http://127.0.0.1:9420/>".to_owned(),
+        found("broker/monitoring/README.md", r"(ssh -L \S+)"),
     ]
 }
 

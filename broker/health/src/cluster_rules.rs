@@ -144,7 +144,9 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
     }
     Some(match lanes.all(has_spare_broker) {
         true => {
-            format!("copy its replicas to the other brokers with `corelog cluster remove {id}`")
+            format!(
+                "copy its replicas to the other brokers, and remove it for good, with `corelog cluster remove {id}`"
+            )
         }
         false => format!(
             "start a new broker with `join = true`, and then run `corelog cluster remove {id} --onto NEW`"

@@ -20,8 +20,8 @@ use super::{Site, lock, overview};
 /// Lines in a graph of several topics, groups or queues.
 const LINES_MAX: usize = 5;
 const MOMENTS_MAX: usize = 5;
-/// Without the parameter `minutes`, a graph has the shortest of these spans that covers the history.
-const SPANS_MINUTES: [u64; 4] = [2, 5, 15, 60];
+/// A graph spans at least two minutes.
+const SLOTS_MIN: u64 = 2 * SLOTS_PER_MINUTE;
 const SLOTS_PER_MINUTE: u64 = 60_000 / SLOT_MS;
 
 /// The graphs of the cluster, or of the core, topic, group or queue that the parameters name.
@@ -64,10 +64,8 @@ pub fn graphs(site: &Site, request: &Request) -> Result<Value, HttpError> {
 fn span(history: &History, minutes: Option<u64>) -> Range<Slot> {
     let end = history.end();
     let known = history.cluster().iter().next().map_or(0, |(first, _)| end - first);
-    let fitting = SPANS_MINUTES.into_iter().find(|minutes| minutes * SLOTS_PER_MINUTE >= known);
-    let count =
-        minutes.or(fitting).map_or(SLOTS, |minutes| minutes.saturating_mul(SLOTS_PER_MINUTE));
-    end.saturating_sub(count.clamp(2, SLOTS))..end
+    let count = minutes.map_or(known, |minutes| minutes.saturating_mul(SLOTS_PER_MINUTE));
+    end.saturating_sub(count.clamp(SLOTS_MIN, SLOTS))..end
 }
 
 fn add_busiest(answer: &mut Value, lines: &Lines, history: &History, view: &View) {

@@ -46,9 +46,14 @@ pub fn groups(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Va
     });
     let all = all.ok_or(HttpError::Pending)?;
     let (rights, filter) = (viewer.rights(), request.text("filter"));
+    let reads_filter = |ranked: &RankedGroup| {
+        ranked.topics.as_ref().is_some_and(|topics| topics.contains_key(filter))
+            && rights.on_topic(Describe, filter)
+    };
     let found: Vec<_> = all
         .iter()
-        .filter(|it| it.group.name.contains(filter) && rights.on_group(Describe, &it.group.name))
+        .filter(|ranked| ranked.group.name.contains(filter) || reads_filter(ranked))
+        .filter(|ranked| rights.on_group(Describe, &ranked.group.name))
         .collect();
     let rows = request.page(&found)?.iter().map(|&ranked| {
         let mut ranked = ranked.clone();
@@ -92,11 +97,20 @@ pub fn group(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
     });
     let mut topics: Vec<&str> = lags.iter().map(|lag| &*lag.partition.topic).collect();
     topics.dedup();
+    let view = site.view()?;
+    let partitions: u32 = topics
+        .iter()
+        .filter_map(|topic| view.topic(topic))
+        .map(|topic| topic.settings.partitions)
+        .sum();
+    // A partition without an owner is unlisted if it has no committed offset.
+    let unlisted = (partitions as usize).saturating_sub(lags.len());
+    let unknown = unlisted + lags.iter().filter(|lag| lag.lag.is_none()).count();
     let lag = lags.iter().map(Lag::from).fold(Lag::default(), Lag::and);
     Ok(json!({
         "state": group.state.to_string(), "lag": lag.records, "lag_seconds": lag.time.as_secs(),
         "kind": kind_name(&group.protocol_type),
-        "topics": topics, "actions": actions::allowed(site, viewer, Target::Group(name)),
+        "unknown_partitions": unknown, "topics": topics, "actions": actions::allowed(site, viewer, Target::Group(name)),
         "members": members.collect::<Value>(), "total": found.len(), "rows": rows.collect::<Value>(),
     }))
 }

@@ -94,8 +94,8 @@ impl Action for ResetGroup {
         }
         if let members @ 1.. = session.admin.describe_group(&self.group)?.members.len() {
             let members = counted(members as u64, "member");
-            preview.notes.push(format!(
-                "The group has {members}, so the reset will be refused. Stop them first."
+            preview.refusal = Some(format!(
+                "The group has {members}. Stop its consumers first. Remove only members that have crashed: the others join again."
             ));
         }
         let row = |reset: &Reset| json!({ "partition": reset.partition.partition, "from": reset.from.map(|from| from.0), "to": reset.to.0 });

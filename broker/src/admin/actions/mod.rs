@@ -48,6 +48,8 @@ impl Context<'_> {
 #[derive(Default)]
 struct Preview {
     command: CommandLine,
+    /// The reason for which the cluster would refuse the action now.
+    refusal: Option<String>,
     /// Sentences about the data or the progress that cannot be brought back.
     destroys: Vec<String>,
     /// Sentences about other consequences.
@@ -88,10 +90,10 @@ pub fn answer(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, 
 fn handle<A: Action>(context: &Context<'_>, request: &Request) -> Result<Value, HttpError> {
     let action: A = request.json()?;
     if !request.text("preview").is_empty() {
-        let Preview { command, destroys, notes, rows } = action.preview(context)?;
+        let Preview { command, refusal, destroys, notes, rows } = action.preview(context)?;
         let command = command.text(context.site.broker_address()?);
         return Ok(
-            json!({ "command": command, "destroys": destroys, "notes": notes, "rows": rows }),
+            json!({ "command": command, "refusal": refusal, "destroys": destroys, "notes": notes, "rows": rows }),
         );
     }
     let session = context.site.clients.open_for_action(context.viewer, ACTION_TIMEOUT)?;

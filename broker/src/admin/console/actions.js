@@ -6,6 +6,7 @@ import { address, h, notice, select, setValue, table, update, valueOf, visible }
 import { count } from "./units.js";
 
 const TYPING_PAUSE_MS = 250;
+const REFRESH_MS = 3000;
 const POLICIES = { delete: "delete: by age and size", compact: "compact: keep the latest of each key", "compact,delete": "compact and delete", queue: "queue: keep until finished" };
 
 const input = (label, name, attributes = {}) => h("label", label, h("input", { name, autocomplete: "off", spellcheck: "false", ...attributes }));
@@ -34,6 +35,7 @@ const ACTIONS = {
     title: ({ topic }) => `Produce to ${topic}`,
     form: () => [
       h("div.pair", input("Key", "key", { placeholder: "none" }), number("Partition", "partition", { placeholder: "by key" })),
+      h("p.muted", "Keys are placed as by Java's client. The default of librdkafka and confluent-kafka differs: enter the partition then."),
       area("Value", "value", 5),
       area("Headers", "headers", 2, "name=value, one per line"),
       h("label.check", h("input", { name: "tombstone", type: "checkbox" }), "Send a null value (a tombstone)"),
@@ -88,7 +90,8 @@ export const commandBox = (command, label = "The same on the command line") => h
   h("div.line", h("span.muted", label), h("button.push.copy", { type: "button" }, "Copy")),
   h("pre", { tabindex: 0, role: "group", "aria-label": label }, command));
 
-const previewParts = ({ command, destroys, notes, rows }) => [
+const previewParts = ({ command, refusal, destroys, notes, rows }) => [
+  refusal && h("p.notice.degraded", refusal),
   destroys.map((text) => h("p.notice.critical", text)),
   notes.map((text) => h("p.notice.degraded", text)),
   rows.length > 0 && h("div.scrolls", { tabindex: 0, role: "group", "aria-label": "New offsets" }, table(rows, "", {
@@ -132,7 +135,12 @@ class Dialog {
     body.addEventListener("submit", (event) => (event.preventDefault(), this.#run()));
     for (const type of ["input", "change"]) this.#inputs.addEventListener(type, () => this.#onInput(TYPING_PAUSE_MS));
     this.#confirmation.addEventListener("input", () => this.#enable());
-    this.#element.addEventListener("close", () => this.#element.remove());
+    // Members, lags and jobs change while the dialog is open.
+    const refresh = setInterval(() => this.#isRunning || this.#loadPreview(), REFRESH_MS);
+    this.#element.addEventListener("close", () => {
+      clearInterval(refresh);
+      this.#element.remove();
+    });
     this.#element.append(body);
     document.body.append(this.#element);
     this.#element.showModal();
@@ -177,7 +185,7 @@ class Dialog {
       : await post(`api/action?name=${this.#name}&preview=1`, values).catch((error) => error);
     if (JSON.stringify(values) !== JSON.stringify(this.#values())) return;
     update(this.#preview, answer.command ? previewParts(answer) : notice("hint", answer.message));
-    this.#previewed = answer.command ? JSON.stringify(values) : null;
+    this.#previewed = answer.command && !answer.refusal ? JSON.stringify(values) : null;
     this.#submit.classList.toggle("danger", answer.destroys?.length > 0);
     this.#enable();
   }

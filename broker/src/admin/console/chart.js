@@ -5,7 +5,7 @@
 // `blank` is the text for a chart without values.
 
 import { address, h, update } from "./dom.js";
-import { clock, rate } from "./units.js";
+import { clock, percent, rate } from "./units.js";
 
 const HEIGHT = 100;
 const WIDTH = 1000;
@@ -25,7 +25,7 @@ function scale({ lines, format, isLatency }) {
     const ticks = Array.from({ length: high - low + 1 }, (_, index) => 10 ** (high - index));
     return { ticks, height: (value) => (Math.log10(Math.max(1, value)) - low) / (high - low) };
   }
-  const highest = Math.max(2, ...known);
+  const highest = Math.max(format === percent ? 100 : 2, ...known);
   const unit = format === rate ? 1024 ** Math.floor(Math.log2(highest) / 10) : 1;
   const power = unit * 10 ** Math.floor(Math.log10(highest / unit));
   const top = [1, 2, 4, 6, 8, 10].map((factor) => factor * power).find((top) => top >= highest);

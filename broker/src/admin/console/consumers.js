@@ -25,10 +25,10 @@ const renderGroups = ({ rows, total }) => [
 
 export const groups = {
   title: () => "Consumer groups",
-  panels: () => [{ controls: () => filter("Name contains") }, { api: "groups", name: "the groups", refreshMs: 3000, render: renderGroups }],
+  panels: () => [{ controls: () => filter("Part of a name, or a topic") }, { api: "groups", name: "the groups", refreshMs: 3000, render: renderGroups }],
 };
 
-function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, total, actions }, { name: group }) {
+function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, total, actions, unknown_partitions }, { name: group }) {
   const ofMember = actions.filter((action) => action === "remove-member");
   const ofGroup = actions.filter((action) => !ofMember.includes(action));
   return [
@@ -46,6 +46,7 @@ function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, tot
       Action: ofMember.length > 0 && ((member) => actionButtons(ofMember, { group, member: member.id })),
     }),
     h("h2", "Partitions"),
+    unknown_partitions > 0 && notice("degraded", `Partitions without a committed offset: ${count(unknown_partitions)}. The lag leaves out their records.`),
     table(rows, "The group has no partitions.", {
       Partition: ({ topic, partition, committed }) => link(`${topic}/${partition}`, "topic", { topic, partition, from: "oldest", offset: committed ?? 0 }),
       "#Committed": (row) => count(row.committed),

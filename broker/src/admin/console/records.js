@@ -88,7 +88,8 @@ class Scan {
     }
     const isWhole = this.#state === "complete" && !failed_partitions;
     if (this.#query.text) {
-      return `${count(this.#shown)} found · searched ${isWhole ? "all" : `${count(total - unread)} of`} ${count(total)} offsets, ${bytes(read)}`;
+      const hint = isWhole && !this.#shown ? ". The search compares bytes: case and JSON escapes matter." : "";
+      return `${count(this.#shown)} found · searched ${isWhole ? "all" : `${count(total - unread)} of`} ${count(total)} offsets, ${bytes(read)}${hint}`;
     }
     if (!this.#shown) return isWhole ? "No records from this position on." : "";
     return `${count(this.#shown)} shown${isWhole ? " · no further records" : ""}`;
@@ -120,7 +121,7 @@ export const recordPanels = () => [
       control("Search (Enter)", h("input.wide", { name: "text", type: "search", maxlength: 1000 })),
       control("In", select("in", PLACES)),
       control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "all" })),
-      control("Order", select("from", START), { offset: "", time: "" }),
+      control("Read", select("from", START), { offset: "", time: "" }),
       control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { from: "oldest", time: "" }),
       control("Appended since (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { from: "oldest", offset: "" }),
       control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),

@@ -88,7 +88,8 @@ const TABS = {
 function tabs({ topic, tab: current = "" }) {
   const allowed = Object.entries(TABS).filter(([, { right }]) => !right || session.rights[right]);
   return h("nav.tabs", { "aria-label": "Parts of the topic" },
-    allowed.map(([tab, { label }]) => h("a", { href: address("topic", { topic, tab }), "aria-current": tab === current && "page" }, label)));
+    allowed.map(([tab, { label }]) => h("a", { href: address("topic", { topic, tab }), "aria-current": tab === current && "page" }, label)),
+    link("Groups", "groups", { filter: topic }));
 }
 
 export const topic = {

@@ -180,6 +180,10 @@ impl Actor<'_> {
         let mut member = other.join(config).unwrap();
         member.recv_blocking(PATIENCE).unwrap().unwrap();
         drop((member, other));
+        self.open("group?name={}", "Reset offsets", &[]);
+        self.scene.browser.sees(".preview", "Stop its consumers first");
+        assert_eq!(self.scene.browser.text("dialog button:disabled"), "Reset offsets");
+        self.scene.browser.click("Cancel");
         self.open("group?name={}", "Remove", &[]);
         self.finish("remove-member", "loses its partitions", "Removed member");
         assert_eq!(admin.describe_group(ATTACK).unwrap().members, []);

@@ -95,6 +95,8 @@ fn views_follow_the_rights_of_their_user_and_report_a_lost_quorum() {
         browser.sees("#content", view.admin);
         browser.check_page(view.name);
     }
+    browser.visit("groups?filter=orders");
+    browser.sees("tbody", ATTACK_SHOWN);
     browser.visit("graphs");
     browser.sees(".keys", ATTACK_SHOWN);
     browser.click_on(".plot.opens");

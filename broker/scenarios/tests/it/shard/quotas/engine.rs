@@ -183,7 +183,7 @@ fn user_on_one_shard_gets_its_whole_quota_and_loses_nothing() {
     assert_rates_hold(1);
 }
 
-/// With the same load on all shards.
+/// All shards have the same load.
 #[test]
 fn user_on_all_shards_gets_its_quota_only_once_and_loses_nothing() {
     assert_rates_hold(4);
