@@ -1,5 +1,5 @@
 //! Compares two brokers, or one broker with two settings. Both run all the time and are measured in turns, in
-//! alternating order, so that every disturbance by the machine affects both.
+//! alternating order, so that a slow change of the machine affects both.
 
 use std::path::PathBuf;
 
@@ -186,7 +186,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 pub(super) fn quiet(disturbed: usize, all: usize) -> String {
     match disturbed * 5 > all {
         true => format!(
-            "DISTURBED by the machine in {disturbed} of {all} measurements: a small difference cannot be found."
+            "DISTURBED by the machine in {disturbed} of {all} measurements: the sides run at different times, so disturbed figures cannot be compared."
         ),
         false => format!("Quiet machine in all but {disturbed} of {all} measurements."),
     }

@@ -181,7 +181,10 @@ impl Session {
         } else {
             let addresses =
                 target.broker.iter().map(|name| resolve(name)).collect::<Result<Vec<_>>>()?;
-            let text = format!("{} address(es) that were given", addresses.len());
+            let text = match addresses.len() {
+                1 => "the address that was given".to_owned(),
+                count => format!("the {count} addresses that were given"),
+            };
             let label = Label { origin: Origin::Given, text, settings: String::new() };
             (None, addresses, label)
         };

@@ -1,6 +1,7 @@
 //! Runs one scenario against Corelog's native port, Corelog's Kafka port and other Kafka brokers, and writes one report.
 //!
-//! All sides run all the time and are measured in turns, so that a disturbance by the machine affects all of them.
+//! The sides are measured in turns, so that a slow change of the machine affects all of them. A short disturbance
+//! affects only one side, so disturbed figures cannot be compared.
 
 pub mod chart;
 
@@ -25,6 +26,8 @@ use crate::report::{Table, thousands};
 const RESULT_FILE: &str = "beside-kafka.json";
 /// Name of the side that leaves flushes to Kafka's own settings.
 const AS_CONFIGURED: &str = "Kafka, as configured";
+/// Note for a result that has neither medians nor ranges.
+const ONE_ROUND: &str = "One round only, so it is unknown how much the figures vary.";
 
 /// Time for a broker to remove the files of deleted topics.
 const DELETION_TIME: Duration = Duration::from_millis(500);
@@ -125,7 +128,10 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         for turn in 0..sides.len() {
             let at = (round + turn) % sides.len();
             let Side { session, scenario, result } = &mut sides[at];
-            eprintln!("round {round} of {}: {}", arguments.rounds, result.name);
+            match round {
+                0 => eprintln!("warm-up: {}", result.name),
+                _ => eprintln!("round {round} of {}: {}", arguments.rounds, result.name),
+            }
             let measured = session.measure_and_delete(scenario);
             let measured = measured.with_context(|| result.name.clone())?;
             // The next side must not pay for the deletion of these files, or for their dirty pages.
@@ -269,9 +275,12 @@ impl Report {
     /// How to read the table, and what an acknowledgment of each side means.
     fn notes(&self) -> Vec<String> {
         let rounds = self.sides.first().map_or(0, |side| side.rounds.len());
-        let mut notes = vec![format!(
-            "Median of {rounds} round(s) in turns, with the lowest and the highest value."
-        )];
+        let mut notes = vec![match rounds {
+            1 => ONE_ROUND.to_owned(),
+            _ => format!(
+                "Medians of {rounds} rounds in turns, with the lowest and the highest value."
+            ),
+        }];
         for SideResult { name, about, brokers, .. } in &self.sides {
             notes.push(format!(
                 "{name}: {} {}, {brokers}. An acknowledgment means {}.",
