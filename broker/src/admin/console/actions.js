@@ -19,8 +19,8 @@ const target = (label) => (label.classList.add("target"), label);
 const settings = (configHint) => [
   h("div.pair", number("Partitions", "partitions", { min: 1 }), choice("Policy", "policy", POLICIES)),
   h("div.pair",
-    input("Keep for", "retention", { placeholder: "such as 12h, 7d or forever" }),
-    input("Keep per partition", "retention_bytes", { placeholder: "such as 10GiB or unlimited" })),
+    input("Keep for", "retention", { placeholder: "12h, 7d, forever" }),
+    input("Keep per partition", "retention_bytes", { placeholder: "10GiB, unlimited" })),
   area(`Other configs, with Kafka's names${configHint}`, "configs", 2, "max.message.bytes=2000000"),
 ];
 

@@ -9,6 +9,8 @@ import { clock, percent, rate } from "./units.js";
 
 const HEIGHT = 100;
 const WIDTH = 1000;
+/** The axis of a shorter span also shows seconds. */
+const SHORT_SPAN_MS = 240000;
 const KEY_STEPS = { ArrowLeft: -1, ArrowRight: 1, ArrowDown: -1, ArrowUp: 1, PageDown: -6, PageUp: 6, Home: -Infinity, End: Infinity };
 
 /** The latest data of the charts, by title. */
@@ -65,7 +67,7 @@ function parts(spec) {
           ticks.map((tick) => h("line.grid", { x1: 0, x2: WIDTH, y1: y(tick), y2: y(tick) })),
           lines.map((line, number) => h(`path.color-${number}`, { d: outline(line.values, x, y) })),
           chosen != null && h("line.cursor", { x1: x(chosen), x2: x(chosen), y1: 0, y2: HEIGHT }))),
-      h("div.times", [0, Math.round(last / 2), last].map((index) => h("span", timeAt(index).slice(0, 5))))),
+      h("div.times", [0, Math.round(last / 2), last].map((index) => h("span", timeAt(index).slice(0, last * stepMs < SHORT_SPAN_MS ? 8 : 5))))),
     h("ul.keys", lines.map((line, number) => h(`li.color-${number}`, h("span", line.label.cloneNode?.(true) ?? line.label), h("strong", format(line.values[index]))))),
   ];
 }

@@ -36,7 +36,8 @@ function show() {
   const key = JSON.stringify([name, title, query.tab]);
   shown.stop?.abort();
   if (shown.key !== key) layOut(title, panels, key);
-  for (const input of content.querySelectorAll(".controls [name]:not(:focus)")) setValue(input, query[input.name]);
+  // These two inputs change the address while the user is still typing.
+  for (const input of content.querySelectorAll(".controls [name]:not([name=filter]:focus, [name=time]:focus)")) setValue(input, query[input.name]);
   for (const tab of document.querySelectorAll("header nav a")) tab.ariaCurrent = tab.hash === `#${page.section ?? name}` ? "page" : null;
   shown.stop = new AbortController();
   panels.forEach((panel, index) => start(panel, shown.elements[index], query, shown.stop.signal));

@@ -91,6 +91,7 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
 
     browser.visit("topic?topic=samples&from=live&text=new");
     browser.sees(".scan", "Live · 0 new");
+    assert_eq!(browser.evaluate("document.querySelector('[name=in]').value"), "");
     // The tail may still be looking up the ends of the partitions.
     until(
         || (send(sample.partition(1).value("new")), browser.text("summary")).1,
