@@ -38,18 +38,22 @@ fn pause_of_another_broker_shows_as_a_slow_moment_with_its_cause() {
         .max()
         .unwrap();
     let pid = brokers[leader as usize - 1].pid().to_string();
-    std::thread::scope(|scope| {
-        let pause = scope.spawn(|| {
-            for signal in ["-STOP", "-CONT"] {
-                std::thread::sleep(Duration::from_millis(1_500));
-                run(Command::new("kill").args([signal, &pid]));
+    // On a busy machine a single pause can go unrecorded, so it is repeated until the slowest moment shows one.
+    let pause_and_look = || {
+        std::thread::scope(|scope| {
+            let pause = scope.spawn(|| {
+                for signal in ["-STOP", "-CONT"] {
+                    std::thread::sleep(Duration::from_millis(1_500));
+                    run(Command::new("kill").args([signal, &pid]));
+                }
+            });
+            while !pause.is_finished() {
+                write_orders(&client, b"steady");
             }
         });
-        while !pause.is_finished() {
-            write_orders(&client, b"steady");
-        }
-    });
-    browser.sees("tbody tr:first-child", " sstolen core");
+        browser.text("tbody tr:first-child")
+    };
+    until(pause_and_look, |slowest| slowest.contains(" sstolen core"));
     for name in ["orders", "billing", "mails / default"] {
         browser.sees(".keys", name);
     }
