@@ -69,7 +69,7 @@ impl Scans {
         id
     }
 
-    /// Keeps a scan under its present id, because its step has not begun.
+    /// Keeps a scan under its present id. Drops one without an id, which no request could name.
     pub(super) fn store(&self, scan: Scan) {
         if scan.id.is_none() {
             return;
