@@ -73,6 +73,16 @@ fn wait_until_it_leads(client: &Client, topic: &str, at: usize) {
     });
 }
 
+/// Waits until each lane is served by its preferred leader, so that no further transfer is due.
+fn wait_for_preferred_leaders(client: &Client) -> ClusterStatusReply {
+    eventually(|| {
+        let status = client.admin().cluster().map_err(|error| format!("{error:?}"))?;
+        let is_settled =
+            status.lanes.iter().all(|lane| lane.is_serving && lane.leader == lane.preferred());
+        if is_settled { Ok(status) } else { Err(format!("{status:?}")) }
+    })
+}
+
 const LEVELS: [Durability; 4] = [
     Durability::LeaderMemory,
     Durability::LeaderDurable,
@@ -141,7 +151,7 @@ fn carry_out(client: &Client, operation: &Operation) -> ClusterStatusReply {
 fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
     let Some((mut cluster, _directory)) = start(3) else { return };
     under_load(&mut cluster, &LEVELS, |_, client| {
-        (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
+        wait_for_preferred_leaders(client);
         for _ in 0..2 {
             for lane in eventually(|| client.admin().cluster()).lanes {
                 let others = lane.replicas.iter().map(|replica| replica.broker);
@@ -173,7 +183,7 @@ fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
             carry_out(client, &Operation::Undrain { broker: next });
         }
         // Lanes return to their preferred leaders.
-        (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
+        wait_for_preferred_leaders(client);
     });
     cluster.stop();
 }
@@ -182,7 +192,7 @@ fn transfers_and_drains_lose_no_records_and_cause_no_errors() {
 fn reassignment_loses_no_records_and_causes_no_errors() {
     let Some((mut cluster, _directory)) = start(4) else { return };
     under_load(&mut cluster, &LEVELS, |cluster, client| {
-        (0..4).for_each(|at| wait_until_it_leads(client, "level-0", at));
+        wait_for_preferred_leaders(client);
         let mut changed = Vec::new();
         for lane in eventually(|| client.admin().cluster()).lanes {
             let mut replicas: Vec<_> = lane.replicas.iter().map(|it| it.broker).collect();
@@ -247,7 +257,7 @@ fn leads(status: &ClusterStatusReply) -> Vec<usize> {
 fn adding_and_removing_brokers_loses_no_records_and_causes_no_errors() {
     let Some((mut cluster, _directory)) = start(3) else { return };
     under_load(&mut cluster, &LEVELS, |cluster, client| {
-        (0..3).for_each(|at| wait_until_it_leads(client, "level-0", at));
+        wait_for_preferred_leaders(client);
         assert_eq!(cluster.join().expect("it starts"), 3);
         let (first, fourth) = (BrokerId(1), BrokerId(4));
         wait_until_it_has_joined(client, fourth);
@@ -285,13 +295,15 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
     let Some((cluster, _directory)) = start(3) else { return };
     let client = client(&cluster);
     eventually(|| client.admin().create_topic("t", PARTITIONS));
-    (0..3).for_each(|at| wait_until_it_leads(&client, "t", at));
+    // A broker that starts late gets its lanes one by one. Until then, the brokers lead different numbers of lanes.
+    let status = wait_for_preferred_leaders(&client);
     let info = eventually(|| client.admin().describe_topic("t"));
-    let busy: Vec<u32> = (0..PARTITIONS)
-        .filter(|at| info.places[*at as usize].broker == info.places[0].broker)
-        .collect();
-    let lanes: Vec<_> = busy.iter().map(|at| info.places[*at as usize].lane).collect();
-    assert_eq!((lanes.len(), lanes[0] == lanes[1]), (2, false), "{info:?}");
+    let lane_of = |partition: u32| info.places[partition as usize].lane;
+    let leader_of = |partition| status.lane(lane_of(partition)).and_then(|lane| lane.leader);
+    let busy: Vec<u32> =
+        (0..PARTITIONS).filter(|&partition| leader_of(partition) == leader_of(0)).collect();
+    let lanes: Vec<_> = busy.iter().copied().map(lane_of).collect();
+    assert!(matches!(lanes[..], [first, second] if first != second), "{info:?} {status:?}");
     let is_over = Arc::new(AtomicBool::new(false));
     let producers: Vec<_> = busy
         .iter()
