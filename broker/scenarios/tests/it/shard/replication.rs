@@ -357,6 +357,26 @@ fn pause_of_the_core_is_recorded_only_if_a_batch_may_have_waited_for_it() {
 }
 
 #[test]
+fn pause_of_the_core_is_recorded_although_the_answer_comes_after_the_next_sample() {
+    let (mut cluster, partition) = begun();
+    let sample = |cluster: &mut Cluster, stolen_ms| {
+        let (elapsed, stolen) =
+            (Nanos::from_millis(100 + stolen_ms), Nanos::from_millis(stolen_ms));
+        let sample = CoreSample { elapsed, stolen, ..CoreSample::default() };
+        cluster.world(0).tell(0, Event::CoreSampled(sample));
+    };
+    (1..3).for_each(|follower| cluster.world(follower).is_disk_held = true);
+    sample(&mut cluster, 300);
+    cluster.pass(Nanos::from_millis(20));
+    send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    cluster.pass(Nanos::from_millis(80));
+    sample(&mut cluster, 0);
+    cluster.world(1).release_disk();
+    cluster.run();
+    assert_eq!(slowest_request(&mut cluster, 0).coincided(Disturbance::StolenCore) / 1_000, 300);
+}
+
+#[test]
 fn quorum_memory_is_acknowledged_before_any_replica_writes() {
     let (mut cluster, partition) = begun();
     let before = has(&cluster, 0);

@@ -30,7 +30,7 @@ use crate::lanes::leaderless::RETRY_WITHIN;
 use crate::lanes::pending::PendingAck;
 use crate::step::event::CoreSample;
 
-/// After a pause, the shard reads a waiting request within this time.
+/// After a pause, the shard reads a waiting request within this time, or within a tenth of a longer pause.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -45,8 +45,26 @@ pub(crate) struct Recorder {
     answered_at: Option<Monotonic>,
     /// First and last refusal for lack of memory since then.
     refusals: Option<(Monotonic, Monotonic)>,
-    /// Time and pause of the latest sample, if its period had no request. Requests may have waited in their sockets meanwhile.
-    idle_pause: Option<(Monotonic, Nanos)>,
+    idle_pause: Option<IdlePause>,
+}
+
+/// A pause of the core in a period without answers. Requests may have waited in their sockets meanwhile.
+#[derive(Clone, Copy, Debug)]
+struct IdlePause {
+    sampled_at: Monotonic,
+    length: Nanos,
+}
+
+impl IdlePause {
+    /// A long pause leaves overdue timers and messages, which the shard may handle before the request.
+    fn may_have_delayed(self, appended_at: Monotonic) -> bool {
+        appended_at - self.sampled_at < READ_WITHIN.max(Nanos(self.length.0 / 10))
+    }
+
+    /// The answer to a delayed request can take several samples. So a pause is kept for as long as it has lasted.
+    fn outweighs(self, later: Self) -> bool {
+        self.length > later.length && later.sampled_at - self.sampled_at < self.length
+    }
 }
 
 impl Recorder {
@@ -92,10 +110,10 @@ impl Recorder {
         if outcome == SlowOutcome::Acknowledged {
             self.histograms.record(stages, Nanos(in_broker));
         }
-        if let Some((sampled_at, pause)) = self.idle_pause.take()
-            && pending.appended_at - sampled_at < READ_WITHIN
+        if let Some(pause) = self.idle_pause.take()
+            && pause.may_have_delayed(pending.appended_at)
         {
-            self.record_pause(now, pause);
+            self.record_pause(now, pause.length);
         }
         let leaderless = lane.take_election_time(pending.appended_at);
         let total = Nanos(in_broker + leaderless.0);
@@ -135,11 +153,12 @@ impl Recorder {
         let period = self.core.on_sample(now, sample);
         self.slowest.ended_after(period.start).for_each(|entry| period.add_to(entry));
         // Stage times begin when the shard reads a request, so they miss a pause before the read.
-        self.idle_pause = None;
         if self.answered_at > Some(period.start) {
             self.record_pause(now, period.pause);
         } else {
-            self.idle_pause = Some((now, period.pause));
+            let latest = IdlePause { sampled_at: now, length: period.pause };
+            let earlier = self.idle_pause.filter(|earlier| earlier.outweighs(latest));
+            self.idle_pause = earlier.or(Some(latest));
         }
     }
 
