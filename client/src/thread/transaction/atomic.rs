@@ -16,6 +16,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Brokers forget idle producers first, so a producer id is not used again after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A lane recognizes a retry for at least a day. Half of that is left for a jump of the broker's clock.
+const RETRY_AGE_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// A producer id is retired once it has a sequence in so many partitions.
 const PARTITIONS_MAX: usize = 4_096;
 
@@ -56,6 +58,7 @@ pub(super) struct AtomicCommit {
     route: Route,
     write: TransactionMessage,
     jobs: Vec<Job>,
+    retry_until: SystemTime,
 }
 
 /// The producer ids of a client that have no write in flight, the last used one last.
@@ -136,7 +139,8 @@ impl AtomicWrite {
         id.number += 1;
         write.atomic_number = id.number;
         let (write, jobs) = (TransactionMessage::Write(write), parts.take_jobs());
-        Ok(Some(AtomicCommit { inner, id, route, write, jobs }))
+        let retry_until = SystemTime::now() + RETRY_AGE_MAX;
+        Ok(Some(AtomicCommit { inner, id, route, write, jobs, retry_until }))
     }
 }
 
@@ -147,7 +151,8 @@ impl AtomicCommit {
 
     /// Dropped jobs are released. That is safe with an unknown outcome too: the release or the write finds the lease ended.
     pub async fn run(self, sent_before: bool) -> Result<(), TransactionError> {
-        let answer = Requests::new(&self.inner).change(&self.route, &self.write, sent_before).await;
+        let requests = Requests::new(&self.inner).retry_until(self.retry_until);
+        let answer = requests.change(&self.route, &self.write, sent_before).await;
         match answer.map(Verdict::Committed).or_else(Verdict::of_failure) {
             Ok(Verdict::Committed(_)) => {
                 self.jobs.into_iter().for_each(Job::forget);
@@ -191,5 +196,26 @@ impl AtomicId {
             number,
             used_at: Instant::now(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_that_a_lane_may_have_forgotten_is_not_sent_again() {
+        let builder = Client::builder().address("127.0.0.1:1");
+        let client = builder.delivery_timeout(Duration::from_millis(50)).connect_lazy().unwrap();
+        let resolve = |retry_until| {
+            let (inner, id) = (Arc::clone(&client.inner), AtomicId::draw());
+            let route = Route { topic: "orders".into(), partition: 0 };
+            let write = TransactionMessage::Write(Default::default());
+            let commit = AtomicCommit { inner, id, route, write, jobs: Vec::new(), retry_until };
+            block_on_commit(&client.inner, commit.run(true))
+        };
+        let now = SystemTime::now();
+        assert!(matches!(resolve(now + RETRY_AGE_MAX), Err(TransactionError::Unknown(_))));
+        assert!(matches!(resolve(now - IDLE_MAX), Err(TransactionError::Indeterminate(_))));
     }
 }

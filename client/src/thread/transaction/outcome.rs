@@ -59,6 +59,7 @@ impl PendingCommit {
     }
 
     /// Repeats the commit, for at most the client's delivery timeout. The transaction takes effect at most once.
+    /// An atomic write is not repeated after 12 hours, since its lane may have forgotten it.
     ///
     /// # Errors
     /// [`TransactionError::Aborted`], [`TransactionError::Indeterminate`], or [`TransactionError::Unknown`] again.

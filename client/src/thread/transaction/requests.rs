@@ -4,7 +4,7 @@ use super::Identity;
 use crate::engine::{AdminReply, AdminRequest};
 use crate::thread::async_admin::WRONG_KIND;
 use crate::thread::{AsyncAdmin, Inner};
-use crate::{Error, ErrorCode};
+use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
 use corelog_protocol::message::{
@@ -13,7 +13,7 @@ use corelog_protocol::message::{
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -42,6 +42,8 @@ pub(super) struct Requests {
     inner: Arc<Inner>,
     /// None: too far away for the clock.
     deadline: Option<Instant>,
+    /// No request that is in doubt is repeated after this time. Unlike `Instant`, it passes while the host is suspended.
+    retry_until: Option<SystemTime>,
 }
 
 impl Route {
@@ -62,7 +64,12 @@ impl Requests {
     }
 
     pub fn within(inner: &Arc<Inner>, patience: Duration) -> Self {
-        Self { inner: Arc::clone(inner), deadline: Instant::now().checked_add(patience) }
+        let deadline = Instant::now().checked_add(patience);
+        Self { inner: Arc::clone(inner), deadline, retry_until: None }
+    }
+
+    pub fn retry_until(self, time: SystemTime) -> Self {
+        Self { retry_until: Some(time), ..self }
     }
 
     pub fn inner(&self) -> &Arc<Inner> {
@@ -98,6 +105,11 @@ impl Requests {
     ) -> Result<AdminReply, Failure> {
         let mut attempts = 0;
         loop {
+            if is_in_doubt && self.retry_until.is_some_and(|end| SystemTime::now() > end) {
+                let message = "the write is too old to be repeated safely".into();
+                let refusal = Refusal { message, ..Refusal::new(ErrorCode::DuplicateForgotten) };
+                return Err(Failure { error: Error::Refused(refusal), is_in_doubt });
+            }
             let mut request = build(is_in_doubt);
             if attempts > 0 {
                 request.on_refused();
