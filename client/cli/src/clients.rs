@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use corelog::{BrokerId, ClientConnection};
 use corelog_tools::clients::{connection_json, protocol_name};
-use corelog_tools::units::bytes;
+use corelog_tools::units::{bytes, duration};
 
 use crate::context::Context;
 use crate::failure::{Failure, warn};
@@ -77,7 +77,7 @@ fn row(broker: BrokerId, connection: &ClientConnection) -> Vec<String> {
         shown(&connection.principal),
         protocol_name(connection).into(),
         shown(&connection.name),
-        humantime::format_duration(Duration::from_secs(connection.age_ms / 1_000)).to_string(),
+        duration(Duration::from_secs(connection.age_ms / 1_000)),
         bytes(Some(connection.bytes_in)),
         bytes(Some(connection.bytes_out)),
     ]

@@ -1,10 +1,9 @@
 //! Disk space: `corelog cleaner`, and the sizes in `status` and `topic list`. Each broker knows only its own disks.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply, TopicId};
-use corelog_tools::units::{bytes, count};
+use corelog_tools::units::{bytes, count, rough_duration};
 use serde_json::{Value, json};
 
 use crate::arguments::CleanerAction;
@@ -170,16 +169,14 @@ pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<(), Failur
     output.table(&columns, rows)
 }
 
-/// Says when the disk will be full: `in 3days at 1.0 GiB per hour`.
+/// Says when the disk will be full: `in 3 days at 1.0 GiB per hour`.
 fn forecast(space: &DirectorySpace) -> String {
     let seconds = match space.seconds_until_full() {
         _ if space.free == 0 => return "now".to_owned(),
         None => return "not growing".to_owned(),
         Some(seconds) => seconds,
     };
-    // The largest unit is precise enough for an estimate.
-    let time = humantime::format_duration(Duration::from_secs(seconds)).to_string();
-    let time = time.split(' ').next().unwrap_or_default();
+    let time = rough_duration(seconds);
     format!("in {time} at {} per hour", bytes(Some(space.growth_per_hour.unsigned_abs())))
 }
 
@@ -192,7 +189,7 @@ mod tests {
         let text = |free, growth_per_hour| {
             forecast(&DirectorySpace { free, growth_per_hour, ..Default::default() })
         };
-        assert_eq!(text(80 << 30, 1 << 30), "in 3days at 1.0 GiB per hour");
+        assert_eq!(text(80 << 30, 1 << 30), "in 3 days at 1.0 GiB per hour");
         assert_eq!([text(1, 0), text(1, -5), text(0, 0)], ["not growing", "not growing", "now"]);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog::{Admin, Brokers, StatusReply};
-use corelog_tools::units::{bytes, count};
+use corelog_tools::units::{bytes, count, duration};
 use serde_json::{Map, Value, json};
 
 use crate::arguments::Status;
@@ -98,7 +98,7 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
     output.line(&format!(
         "broker {}, up {}: connections {}, partitions {}, records in {}, requests forwarded {}",
         context.broker,
-        humantime::format_duration(uptime),
+        duration(uptime),
         count(status.total("connections").unwrap_or(0)),
         count(status.total("partitions").unwrap_or(0)),
         count(status.total("records_in").unwrap_or(0)),

@@ -8,7 +8,7 @@ use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
 use corelog_tools::causes::{
     Advice, Ranked, SHARE_MIN, causes_of, longest_stage, rank, slow_from_us,
 };
-use corelog_tools::units::span;
+use corelog_tools::units::{duration, span};
 use serde_json::{Map, Value, json};
 
 use crate::context::Context;
@@ -50,7 +50,7 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         let requests: Vec<_> = requests.iter().map(request_json).collect();
         return output.json(&json!({ "slowest_us": slowest_us, "over_us": over_us, "causes": causes, "requests": requests }));
     }
-    let last = humantime::format_duration(command.last);
+    let last = duration(command.last);
     if slowest_us.is_none() {
         return output.line(&format!("No produce request was answered in the last {last}."));
     }

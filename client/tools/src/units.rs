@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 
+const DAY_SECONDS: u64 = 24 * 3_600;
+
 /// Retention time, ms. 0: unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Age {
@@ -128,11 +130,32 @@ pub fn disk(text: &str) -> Result<(u32, u16), String> {
     numbers.ok_or_else(|| "write the numbers of the broker and of its disk, as in 2/1".into())
 }
 
-/// Formats a retention time: `7days`, or "forever".
+/// Formats a duration so that [`span`] reads it back: `500ms`, `1h 30m`, `90 days`, `1 day 12h`.
+///
+/// Days are the largest unit. Months and years have no whole number of days, so they would leave odd remainders.
+pub fn duration(time: Duration) -> String {
+    let days = time.as_secs() / DAY_SECONDS;
+    let rest = time - Duration::from_secs(days * DAY_SECONDS);
+    let (rest_text, unit) =
+        (humantime::format_duration(rest), if days == 1 { "day" } else { "days" });
+    match days {
+        0 => rest_text.to_string(),
+        _ if rest.is_zero() => format!("{days} {unit}"),
+        _ => format!("{days} {unit} {rest_text}"),
+    }
+}
+
+/// Formats an estimated duration in its largest unit: `3 days`, `5h`.
+pub fn rough_duration(seconds: u64) -> String {
+    let unit = [DAY_SECONDS, 3_600, 60].into_iter().find(|unit| seconds >= *unit).unwrap_or(1);
+    duration(Duration::from_secs(seconds - seconds % unit))
+}
+
+/// Formats a retention time: `7 days`, or "forever".
 pub fn age(ms: Option<u64>) -> String {
     match ms {
         None => "forever".into(),
-        Some(ms) => humantime::format_duration(Duration::from_millis(ms)).to_string(),
+        Some(ms) => duration(Duration::from_millis(ms)),
     }
 }
 
@@ -190,6 +213,17 @@ mod tests {
         assert!(separator("").is_err());
         assert_eq!(header("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert!(header("a").is_err());
+    }
+
+    #[test]
+    fn durations_are_formatted_in_days_at_most_and_can_be_read_back() {
+        for text in ["0s", "500ms", "1h 30m", "1 day 12h", "90 days", "400 days"] {
+            assert_eq!(span(text).map(duration).as_deref(), Ok(text));
+        }
+        assert_eq!(
+            [59, 3_599, 100 * DAY_SECONDS - 1].map(rough_duration),
+            ["59s", "59m", "99 days"]
+        );
     }
 
     #[test]

@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Subcommand;
 use corelog::access::{AccessChangeReply, Principal};
 use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
-use corelog_tools::units::span;
+use corelog_tools::units::{duration, span};
 use serde_json::{Value, json};
 
 use super::client_file::{ClientFile, FileOptions};
@@ -78,7 +78,7 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
                 admin.rotate_user(&name, password, keep.unwrap_or_default())
             })?;
             let old = match keep {
-                Some(time) => format!("ends in {}", humantime::format_duration(time)),
+                Some(time) => format!("ends in {}", duration(time)),
                 None => "has ended".into(),
             };
             output.progress().say(format!("user {name} has a new password; the old one {old}"));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, Operation, Standing, bytes_left};
-use corelog_tools::units::bytes;
+use corelog_tools::units::{bytes, duration};
 
 use super::{brokers_text, listed};
 use crate::output::{Output, Progress};
@@ -73,11 +73,11 @@ impl Meter {
     }
 
     /// Estimates from the progress so far, or from the allowed rate while there is none.
-    fn time_left(&self, left: u64, status: &ClusterStatusReply) -> humantime::FormattedDuration {
+    fn time_left(&self, left: u64, status: &ClusterStatusReply) -> String {
         let (done, seconds) = (self.peak.0 - left, self.peak.1.elapsed().as_secs());
         let measured = done.checked_div(seconds).filter(|rate| *rate > 0);
         let rate = measured.unwrap_or(u64::MAX).min(status.copy_bytes_per_second).max(1);
-        humantime::format_duration(Duration::from_secs(left.div_ceil(rate)))
+        duration(Duration::from_secs(left.div_ceil(rate)))
     }
 }
 

@@ -14,6 +14,7 @@ use corelog::{
 };
 use corelog_protocol::batch::Delays;
 use corelog_protocol::message::EditAction;
+use corelog_tools::units::duration;
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};
@@ -407,7 +408,7 @@ fn settings_json(it: &QueueSettings) -> Value {
 }
 
 fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
-    let time = |ms: u32| humantime::format_duration(Duration::from_millis(ms.into())).to_string();
+    let time = |ms: u32| duration(Duration::from_millis(ms.into()));
     let lines = [
         ("lease", format!("{}, at most {} per partition", time(it.lease_ms), it.leases_max)),
         (

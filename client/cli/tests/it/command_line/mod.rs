@@ -74,7 +74,7 @@ fn topic_commands_create_list_describe_alter_and_delete() {
     assert!(host.ok(&["topic", "list"], "").starts_with("no topics yet"));
     let printed =
         host.ok(&["topic", "create", "orders", "--partitions", "3", "--retention", "7d"], "");
-    assert_eq!(printed, "created topic orders with 3 partitions, records kept 7days\n");
+    assert_eq!(printed, "created topic orders with 3 partitions, records kept 7 days\n");
     let again = ["topic", "create", "orders", "--if-missing"];
     assert!(host.ok(&again, "").starts_with("topic orders exists already"));
     host.ok(&["topic", "create", "another"], "");
@@ -367,7 +367,7 @@ fn silent_server_fails_at_the_timeout() {
 #[test]
 fn trim_deletes_the_oldest_records_and_sizes_are_shown() {
     let Some(host) = Host::start() else { return };
-    assert!(host.ok(&["topic", "create", "t"], "").ends_with("records kept 30days\n"));
+    assert!(host.ok(&["topic", "create", "t"], "").ends_with("records kept 30 days\n"));
     host.ok(&["produce", "t"], &format!("a\nb\n{}\n", "c".repeat(5_000)));
     let size = host.json(&["topic", "list", "--json"], "")[0]["disk_bytes"].as_u64();
     assert!(size > Some(5_000) && size < Some(6_000), "{size:?}");
@@ -392,7 +392,7 @@ fn compacted_topic_needs_keys_and_is_consumed_to_its_end() {
     assert_eq!(host.run(&[&create[..], &["--retention", "1d"]].concat()).code, Some(1));
     let printed = host.ok(&create, "");
     assert!(
-        printed.ends_with("forever, compacted by key after 0s to 1s, tombstones kept 1day\n"),
+        printed.ends_with("forever, compacted by key after 0s to 1s, tombstones kept 1 day\n"),
         "{printed}"
     );
     let refused = host.feed(&["produce", "t"], b"value\n");
