@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use corelog::Offset;
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 
@@ -22,6 +23,13 @@ pub struct Bytes {
 /// Bytes given as text, with the escapes `\t`, `\n`, `\r`, `\0`, `\xFF` and `\\`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Text(pub Vec<u8>);
+
+/// The position of a job in its topic. A parsed offset is below `u64::MAX`.
+#[derive(Clone, Copy, Debug)]
+pub struct JobPlace {
+    pub partition: u32,
+    pub offset: Offset,
+}
 
 /// Parses a duration: `500ms`, `10s`, `1h 30m`, `7d`.
 pub fn span(text: &str) -> Result<Duration, String> {
@@ -121,6 +129,17 @@ pub fn partition(text: &str) -> Result<(String, u32), String> {
     let parts = text.rsplit_once('/').filter(|(topic, _)| !topic.is_empty());
     let parts = parts.and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
     parts.ok_or_else(|| "use TOPIC/NUMBER, as in orders/0".into())
+}
+
+/// Parses `PARTITION:OFFSET`. Also reads a job's receipt, which has the lease as a third part.
+pub fn job_place(text: &str) -> Result<JobPlace, String> {
+    let mut parts = text.split(':');
+    let mut parse = || {
+        let partition = parts.next()?.parse().ok()?;
+        let offset = parts.next()?.parse().ok().filter(|offset| *offset < u64::MAX)?;
+        Some(JobPlace { partition, offset: Offset(offset) })
+    };
+    parse().ok_or_else(|| "use PARTITION:OFFSET, as in 0:17".into())
 }
 
 /// Parses `BROKER/DISK`.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use corelog::Offset;
 use corelog::queue::DeadLetters;
+use corelog_tools::units::{JobPlace, job_place};
 use serde::Deserialize;
 
 use super::{Action, CommandLine, Context, Preview, counted};
@@ -79,7 +80,7 @@ impl Action for ReleaseJobs {
 
     fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let (partitions, offsets): (Range<u32>, _) = match place(&self.job)? {
-            Some((partition, offset)) => {
+            Some(JobPlace { partition, offset }) => {
                 (partition..partition.saturating_add(1), offset..Offset(offset.0.saturating_add(1)))
             }
             None => (
@@ -123,7 +124,10 @@ impl Action for RedriveJobs {
 
     fn run(&self, OpenClient { admin, .. }: &OpenClient) -> Result<String, HttpError> {
         let chosen = DeadLetters {
-            places: place(&self.letter)?.into_iter().collect(),
+            places: place(&self.letter)?
+                .iter()
+                .map(|place| (place.partition, place.offset))
+                .collect(),
             reason: Some(self.reason.clone()).filter(|reason| !reason.is_empty()),
             ..DeadLetters::default()
         };
@@ -140,14 +144,7 @@ impl Action for RedriveJobs {
     }
 }
 
-/// Parses `PARTITION:OFFSET`. `None` if the text is empty.
-fn place(text: &str) -> Result<Option<(u32, Offset)>, HttpError> {
-    let numbers = text
-        .split_once(':')
-        .and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
-    match numbers {
-        Some((partition, offset)) => Ok(Some((partition, Offset(offset)))),
-        None if text.is_empty() => Ok(None),
-        None => Err(HttpError::Input("use PARTITION:OFFSET, as in 0:42".into())),
-    }
+/// Parses an optional field with `PARTITION:OFFSET`.
+fn place(text: &str) -> Result<Option<JobPlace>, HttpError> {
+    (!text.is_empty()).then(|| job_place(text).map_err(HttpError::Input)).transpose()
 }

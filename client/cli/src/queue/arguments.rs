@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use corelog::Offset;
 use corelog::queue::{DeadLetters, QueueConfig, QueueSettings, Receipt};
-use corelog_tools::units::{Bytes, span};
+use corelog_tools::units::{Bytes, JobPlace, job_place, span};
 
 use crate::arguments::Produce;
 use crate::place::time_of;
@@ -115,13 +114,6 @@ pub struct Name {
     /// Name of the queue. Each queue of a topic gets every job.
     #[arg(long, default_value = "default", value_name = "NAME")]
     pub queue: String,
-}
-
-/// The position of a job in its topic.
-#[derive(Clone, Copy, Debug)]
-pub struct JobPlace {
-    pub partition: u32,
-    pub offset: Offset,
 }
 
 /// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
@@ -269,15 +261,4 @@ impl Settings {
 
 fn millis(text: &str) -> Result<u32, String> {
     span(text)?.as_millis().try_into().map_err(|_| "use at most 49 days".into())
-}
-
-/// Also reads a receipt, which has the lease as a third part.
-fn job_place(text: &str) -> Result<JobPlace, String> {
-    let mut parts = text.split(':');
-    let mut parse = || {
-        let partition = parts.next()?.parse().ok()?;
-        let offset = parts.next()?.parse().ok().filter(|offset| *offset < u64::MAX)?;
-        Some(JobPlace { partition, offset: Offset(offset) })
-    };
-    parse().ok_or_else(|| "use PARTITION:OFFSET, as in 0:17".into())
 }

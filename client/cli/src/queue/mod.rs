@@ -14,7 +14,7 @@ use corelog::{
 };
 use corelog_protocol::batch::Delays;
 use corelog_protocol::message::EditAction;
-use corelog_tools::units::duration;
+use corelog_tools::units::{JobPlace, duration};
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};
@@ -23,7 +23,7 @@ use crate::failure::{Exit, Failure};
 use crate::group::print;
 use crate::output::Output;
 pub use arguments::QueueCommand;
-use arguments::{Answer, JobPlace, Name, Receive};
+use arguments::{Answer, Name, Receive};
 
 pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
     let admin = || context.connect().map(|client| context.admin(&client));
