@@ -39,15 +39,18 @@ impl Broker {
             AuditWriter::start(config.cluster.broker_id(), driver.address(), keyring, audit)
         });
         let audit_writer = audit_writer.transpose().map_err(StartError::thread)?;
-        if let Some(port) = &admin_port {
-            let is_https = driver.keyring().is_some() && !port.address.ip().is_loopback();
-            tracing::info!(
-                "admin port at {}://{}/",
-                if is_https { "https" } else { "http" },
-                port.address
-            );
+        let broker = Self { admin_port, driver, audit_writer };
+        if let Some(url) = broker.console_url() {
+            tracing::info!("admin port at {url}");
         }
-        Ok(Self { admin_port, driver, audit_writer })
+        Ok(broker)
+    }
+
+    /// The URL of the web console, as in `http://127.0.0.1:9420/`. `None` if the admin port is switched off.
+    pub fn console_url(&self) -> Option<String> {
+        let address = self.admin_address()?;
+        let is_https = self.driver.keyring().is_some() && !address.ip().is_loopback();
+        Some(format!("{}://{address}/", if is_https { "https" } else { "http" }))
     }
 
     /// Address of the probes, the metrics and the console. `None` if the admin port is switched off.

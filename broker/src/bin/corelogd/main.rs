@@ -170,8 +170,9 @@ fn main() {
     let shards = if broker.shards() == 1 { "shard" } else { "shards" };
     let status =
         format!("corelogd listens on {} with {} {shards}.", broker.address(), broker.shards());
-    let status: Vec<String> =
-        [status].into_iter().chain(kafka_line(broker.kafka_addresses())).collect();
+    let mut status = vec![status];
+    status.extend(kafka_line(broker.kafka_addresses()));
+    status.extend(console_line(&broker));
     serve(&config, &status, &signal, || {
         reload_keys([&broker]);
         reload();
@@ -267,6 +268,10 @@ fn kafka_line(addresses: &[SocketAddr]) -> Option<String> {
     (!addresses.is_empty()).then(|| format!("Kafka clients are served on {}.", addresses.join(",")))
 }
 
+fn console_line(broker: &Broker) -> Option<String> {
+    broker.console_url().map(|url| format!("The web console is at {url}"))
+}
+
 /// Prints a line to stdout, and ignores a closed pipe.
 fn say(line: &str) {
     _ = writeln!(std::io::stdout(), "{line}");
@@ -290,6 +295,7 @@ fn run_local_cluster(
     if cluster.admin_profile().is_some() {
         status.push(format!("Log in with CORELOG_PROFILE={}", folder.join(PROFILE_FILE).display()));
     }
+    status.extend(cluster.brokers().iter().flatten().find_map(console_line));
     serve(config, &status, &signal, || {
         reload_keys(cluster.brokers().iter().flatten());
         reload();
