@@ -29,7 +29,6 @@ use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_protocol::produce::{Produce, ProduceAck};
 use corelog_protocol::{Durability, ErrorCode};
-use corelog_sim::scene::produce_head;
 
 use crate::tape::{Script, Tape, repair_body, repair_frame};
 use corelog_api::transaction::CommitMessage;
@@ -63,7 +62,7 @@ pub fn frame(input: &[u8]) {
 }
 
 pub fn frame_seeds() -> Vec<Vec<u8>> {
-    let plain = produce_head(PartitionId(7), Durability::QuorumDurable);
+    let plain = Produce::new(PartitionId(7), Durability::QuorumDurable);
     let mut two = Produce { want_stages: true, ..plain }.encode_head(1, 0).to_vec();
     Hello::new("me").encode(2, &mut two);
     let preamble = Preamble { shard: ShardId(3) }.encode();

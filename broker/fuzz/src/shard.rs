@@ -18,7 +18,7 @@ use corelog_protocol::message::{
 use corelog_protocol::produce::Produce;
 use corelog_shard::Shard;
 use corelog_shard::event::Event;
-use corelog_sim::scene::{Client, World, frame, produce_head};
+use corelog_sim::scene::{Client, World, frame};
 
 use crate::tape::{Script, Tape, repair_body, repair_frame};
 
@@ -205,7 +205,7 @@ impl Play {
         let client = self.client(tape);
         let (partition, timeout_ms) = (self.partition(tape), u32::from(tape.u16()));
         let level = Durability::ALL[tape.below(Durability::ALL.len())];
-        let mut produce = Produce { timeout_ms, ..produce_head(partition, level) };
+        let mut produce = Produce { timeout_ms, ..Produce::new(partition, level) };
         let flags = tape.u8();
         (produce.want_stages, produce.sent_before) = (flags & 1 != 0, flags & 2 != 0);
         let mut builder = BatchBuilder::new(1 << 20, 1 << 10);

@@ -5,7 +5,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{PreviousSequence, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::scene::{Client, World, batch_of, produce_head, produce_with};
+use super::scene::{Client, World, batch_of, produce_with};
 use super::sweep::Checked;
 
 const DURABLE: Durability = Durability::QuorumDurable;
@@ -43,7 +43,7 @@ impl Story {
         let head = Produce {
             sent_before: before.is_some(),
             former: before.flatten(),
-            ..produce_head(partition, DURABLE)
+            ..Produce::new(partition, DURABLE)
         };
         self.world.send(self.client, &produce_with(head, correlation, &batch));
     }

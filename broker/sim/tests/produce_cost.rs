@@ -22,7 +22,7 @@ use corelog_protocol::produce::Produce;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
 use corelog_shard::{SecurityConfig, Shard, ShardConfig};
-use corelog_sim::scene::{batch, produce_head, produce_with, security, topic_create};
+use corelog_sim::scene::{batch, produce_with, security, topic_create};
 
 /// An allocator that counts the allocations of each thread.
 struct Counting;
@@ -250,7 +250,7 @@ fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rou
     let batch = batch(&"x".repeat(100), 1);
     let frames = |conn: &Conn| -> Vec<u8> {
         let partition = PartitionId(1 + conn.index % 2);
-        let produce = Produce { timeout_ms: 1_000, ..produce_head(partition, level) };
+        let produce = Produce { timeout_ms: 1_000, ..Produce::new(partition, level) };
         (0..in_flight as u64).flat_map(|at| produce_with(produce, at, &batch)).collect()
     };
     let inputs: Vec<Vec<u8>> = conns.iter().map(frames).collect();
@@ -308,7 +308,7 @@ fn batch_larger_than_the_receive_buffer_does_not_allocate_in_steady_state() {
     let conn = rig.connect(0);
     let create = Encoder::new().encode(&topic_create("cost", 1), 2).to_vec();
     rig.receive_in_pieces(conn, &create);
-    let head = produce_head(PartitionId(1), Durability::LeaderDurable);
+    let head = Produce::new(PartitionId(1), Durability::LeaderDurable);
     let frame = produce_with(head, 3, &batch(&"x".repeat(1024), 64));
     // Warm-up: the tail cache fills, and segments reach their full size.
     for _ in 0..2 * BATCHES {
@@ -350,7 +350,7 @@ fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {
     let certificate =
         Transport::ClientCertificate { name: "CN=shop".into(), expires_at: Wall(i64::MAX) };
     let conn = rig.connect_with(1, certificate);
-    let head = produce_head(PartitionId(1), Durability::QuorumDurable);
+    let head = Produce::new(PartitionId(1), Durability::QuorumDurable);
     let frame = produce_with(head, 4, &batch(&"x".repeat(100), 1));
     // The first round is the warm-up.
     for _ in 0..2 {

@@ -172,11 +172,6 @@ pub fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) 
     bytes
 }
 
-/// A first attempt to produce, without a time limit or stage times.
-pub fn produce_head(partition: PartitionId, durability: Durability) -> Produce {
-    Produce::new(partition, durability)
-}
-
 /// A produce frame.
 pub fn produce(
     partition: PartitionId,
@@ -184,7 +179,7 @@ pub fn produce(
     correlation: u64,
     batch: &[u8],
 ) -> Vec<u8> {
-    produce_with(produce_head(partition, durability), correlation, batch)
+    produce_with(Produce::new(partition, durability), correlation, batch)
 }
 
 pub fn produce_with(produce: Produce, correlation: u64, batch: &[u8]) -> Vec<u8> {

@@ -22,9 +22,7 @@ use corelog_shard::event::Event;
 use corelog_shard::test_access::Intervention;
 use corelog_shard::{Shard, ShardConfig};
 use corelog_testkit::SimMemory;
-pub use frames::{
-    Frame, batch, batch_of, codes, frame, produce, produce_head, produce_with, topic_create,
-};
+pub use frames::{Frame, batch, batch_of, codes, frame, produce, produce_with, topic_create};
 pub use kafka::{kafka_fetch, kafka_produce};
 pub use links::{CLIENT_ADDRESS, Client, Dial, Link};
 pub use login::{ADMIN, PASSWORD, respond, security, token, verifier};

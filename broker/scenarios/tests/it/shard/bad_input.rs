@@ -11,11 +11,12 @@ use corelog_protocol::message::{
     FETCH_PARTITIONS_MAX, Fetch, FetchPartition, Hello, OffsetSearch, Offsets, OffsetsQuery,
     TopicDescribe, TopicList, TopicListReply,
 };
+use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::conversation::forged;
 use super::data::{fetch_of, records};
-use super::world::{Client, World, batch, codes, frame, produce, produce_head};
+use super::world::{Client, World, batch, codes, frame, produce};
 
 /// Changes a batch, and corrects its checksum.
 fn forged_batch(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
@@ -236,7 +237,7 @@ fn corrupt_and_invalid_batches_get_different_errors() {
 #[test]
 fn produce_with_an_out_of_range_enum_is_malformed() {
     let (mut world, client, partition) = world_with_topic();
-    let produce = produce_head(partition, Durability::QuorumDurable);
+    let produce = Produce::new(partition, Durability::QuorumDurable);
     for (at, value) in [(8, 5), (8, 255), (9, 4), (15, 1)] {
         let mut control = produce.encode();
         control[at] = value;

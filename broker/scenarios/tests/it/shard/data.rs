@@ -14,9 +14,7 @@ use corelog_protocol::message::{
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
-use super::world::{
-    Client, Frame, World, batch, codes, produce, produce_head, produce_with, topic_create,
-};
+use super::world::{Client, Frame, World, batch, codes, produce, produce_with, topic_create};
 
 /// Creates a topic on one shard, and a client of that shard.
 pub fn world_with_topic(partitions: u32) -> (World, Client, Vec<PartitionId>) {
@@ -86,7 +84,7 @@ fn batch_is_acknowledged_exactly_at_its_durability_level() {
 fn ack_contains_stage_times_on_request() {
     let (mut world, client, partitions) = world_with_topic(1);
     let wish =
-        Produce { want_stages: true, ..produce_head(partitions[0], Durability::LeaderDurable) };
+        Produce { want_stages: true, ..Produce::new(partitions[0], Durability::LeaderDurable) };
     world.is_disk_held = true;
     world.send(client, &produce_with(wish, 1, &batch("x", 1)));
     world.pass(Nanos::from_millis(5));
@@ -409,7 +407,7 @@ fn deadline_before_the_flush_is_reported_once_as_unknown_outcome() {
     let (mut world, client, partitions) = world_with_topic(1);
     let wish = |timeout_ms| Produce {
         timeout_ms,
-        ..produce_head(partitions[0], Durability::QuorumDurable)
+        ..Produce::new(partitions[0], Durability::QuorumDurable)
     };
     world.is_disk_held = true;
     world.send(client, &produce_with(wish(500), 1, &batch("x", 1)));

@@ -5,7 +5,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{PartitionPlace, Status, StatusReply};
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
-use corelog_sim::scene::{World, batch_of, produce_head, produce_with};
+use corelog_sim::scene::{World, batch_of, produce_with};
 
 fn default_broker() -> World {
     World::with(2, |config| {
@@ -16,7 +16,7 @@ fn default_broker() -> World {
 
 /// The producer's first batch.
 fn frame(partition: PartitionId, producer: u64, sent_before: bool) -> Vec<u8> {
-    let head = Produce { sent_before, ..produce_head(partition, Durability::QuorumDurable) };
+    let head = Produce { sent_before, ..Produce::new(partition, Durability::QuorumDurable) };
     produce_with(head, producer, &batch_of((producer, 0, 0), "", 1))
 }
 

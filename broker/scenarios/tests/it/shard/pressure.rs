@@ -9,7 +9,7 @@ use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::data::fetch_of;
-use super::world::{Client, World, batch, produce, produce_head, produce_with};
+use super::world::{Client, World, batch, produce, produce_with};
 
 fn world(memory_bytes: usize, clients: usize) -> (World, Vec<Client>, PartitionId) {
     let mut world = World::with(1, move |config| {
@@ -96,7 +96,7 @@ fn batch_waiting_for_space_expires_at_its_deadline() {
     let (mut world, clients, partition) = world(256 << 20, 3);
     fill_pipeline(&mut world, clients[0], partition);
     let wish =
-        |timeout_ms| Produce { timeout_ms, ..produce_head(partition, Durability::QuorumDurable) };
+        |timeout_ms| Produce { timeout_ms, ..Produce::new(partition, Durability::QuorumDurable) };
     world.send(clients[1], &produce_with(wish(3_000), 1, &batch("in vain", 1)));
     world.send(clients[2], &produce_with(wish(60_000), 2, &batch("patient", 1)));
     world.pass(Nanos::from_secs(2));
