@@ -110,7 +110,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: corelogd
-          image: corelog:0.2.0
+          image: corelog:0.3.0
           args: [--config, /etc/corelog/corelogd.toml]
           env:
             - name: CORELOG_CLUSTER_ID
