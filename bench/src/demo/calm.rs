@@ -14,8 +14,8 @@ use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::Watch;
 use crate::floor::{self, Mode, Options, disk};
 use crate::latency::median;
-use crate::load::{self, Outcome, Shape, Span};
-use crate::rounds::Subject;
+use crate::load::{self, Outcome, Shape, Span, Target};
+use crate::rounds::{Subject, TOPIC};
 
 /// 4 MiB in flight: enough to keep a lane's writes going while earlier ones are flushed.
 const BATCHES: Shape = Shape {
@@ -23,6 +23,10 @@ const BATCHES: Shape = Shape {
     record_bytes: 1024,
     ..Shape::closed("4 connections x 16 in flight, 64 x 1 KiB", 4, 16)
 };
+
+const REPEATS_MAX: usize = 5;
+/// Usual time until all brokers know a new leader.
+const ELECTION_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub struct Length {
@@ -84,7 +88,7 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     let (one, three) = (start(folder, 1)?, start(folder, BROKERS)?);
     let send = |step: &str, subject: &Subject, shape: &Shape, span: Span| {
         screen.step(step);
-        load::run_beside(shape, &subject.target, span, options.cores.load)
+        send_to_leader(subject, |target| load::run_beside(shape, target, span, options.cores.load))
     };
 
     let watch = Watch::start();
@@ -122,6 +126,22 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         bytes_per_second: Compared::median(&rates),
         steal_percent: watch.stop().steal_percent,
     })
+}
+
+/// Repeats a measurement that has failed, at the current leader. The bare client follows no change of leaders, which a
+/// broker that starts late, or a stall of the machine, can cause.
+fn send_to_leader(subject: &Subject, send: impl Fn(&Target) -> Result<Outcome>) -> Result<Outcome> {
+    let Target { partitions, level, .. } = &subject.target;
+    let addresses = subject.brokers.addresses();
+    let attempt = || send(&Target::create(&addresses, TOPIC, partitions.len() as u32, *level)?);
+    for _ in 0..REPEATS_MAX {
+        match attempt() {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => tracing::info!("repeating a measurement: {error:#}"),
+        }
+        std::thread::sleep(ELECTION_TIME);
+    }
+    attempt()
 }
 
 /// Starts brokers of one shard, with a topic of one partition.

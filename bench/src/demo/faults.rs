@@ -146,8 +146,9 @@ impl FaultSequence<'_> {
     fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         loop {
-            let own = self.counter(broker, "copy_bytes_in")?;
+            // The load goes on. In the other order, the peers would gain all that arrives between the two readings.
             let missed = self.copied_by_others(broker)?.saturating_sub(before);
+            let own = self.counter(broker, "copy_bytes_in")?;
             if own > 0 && own + CAUGHT_UP_BYTES >= missed {
                 return Ok(());
             }
