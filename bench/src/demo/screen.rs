@@ -1,7 +1,7 @@
 //! The demo's terminal: finished lines, and one line of progress below them. A watchdog ends the demo at Ctrl-C or
 //! after its time limit, and removes its files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -43,6 +43,8 @@ impl Interrupt {
 pub struct Screen {
     /// Hidden unless stderr is a terminal.
     bar: ProgressBar,
+    folder: PathBuf,
+    interrupt: Interrupt,
     /// The watchdog ends when this is dropped.
     _watchdog: Sender<()>,
 }
@@ -54,6 +56,8 @@ impl Screen {
         let bar = ProgressBar::new(1).with_style(style.expect("the template is valid"));
         let (watchdog, dropped) = channel();
         let (folder, watched, interrupt) = (folder.to_owned(), bar.clone(), interrupt.clone());
+        let screen =
+            Self { bar, folder: folder.clone(), interrupt: interrupt.clone(), _watchdog: watchdog };
         let limit = Instant::now() + time_max;
         thread::spawn(move || {
             while dropped.recv_timeout(LOOK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -69,7 +73,7 @@ impl Screen {
                 }
             }
         });
-        Self { bar, _watchdog: watchdog }
+        screen
     }
 
     /// Prints lines that stay.
@@ -106,6 +110,10 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         self.end_progress();
+        // The watchdog removes the files first. The errors that this causes must not replace the exit code.
+        if self.interrupt.is_raised() {
+            exit(&self.folder, EXIT_INTERRUPTED);
+        }
     }
 }
 

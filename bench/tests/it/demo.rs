@@ -129,9 +129,8 @@ fn ctrl_c_during_a_measurement_removes_the_data() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut demo = Demo::start(folder.path());
     let entries = || folder.path().read_dir().unwrap().flatten();
-    wait_until("a broker has data", || {
-        entries().any(|entry| entry.path().join("calm/1-brokers/1/data").exists())
-    });
+    demo.word_after("the busiest leader");
+    assert_eq!(entries().count(), 1);
     assert_eq!(demo.press_ctrl_c(), Some(130));
     assert_eq!(entries().count(), 0);
 }
