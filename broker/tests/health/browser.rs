@@ -103,12 +103,26 @@ impl Browser {
         self.post("/execute/sync", &json!({ "script": format!("return {expression}"), "args": [] }))
     }
 
+    /// Evaluates an expression without side effects. A script fails if the page is replaced meanwhile, as after a login.
+    fn read(&self, expression: &str) -> Value {
+        let script = json!({ "script": format!("return {expression}"), "args": [] });
+        let answer = until(|| self.ask("POST", "/execute/sync", &script), |it| it.status == 200);
+        answer.json()["value"].take()
+    }
+
+    /// A panel or the banner that appears moves the elements below it, so that a click can miss.
+    fn wait_until_laid_out(&self) {
+        let is_loading = "/Loading…/.test(document.querySelector('#content')?.textContent) || \
+            !!(document.querySelector('#banner:empty') && document.querySelector('nav [href=\"#health\"]:not([hidden])'))";
+        until(|| self.read(is_loading), |is_loading| *is_loading == false);
+    }
+
     /// The text of all matching elements, one per line.
     pub fn text(&self, selector: &str) -> String {
         let texts = format!(
             "[...document.querySelectorAll({selector:?})].map(it => it.textContent).join('\\n')"
         );
-        self.evaluate(&texts).as_str().unwrap().into()
+        self.read(&texts).as_str().unwrap().into()
     }
 
     #[track_caller]
@@ -119,11 +133,13 @@ impl Browser {
     /// Clicks the first element with exactly this text.
     #[track_caller]
     pub fn click(&self, text: &str) {
+        self.wait_until_laid_out();
         self.act("xpath", &format!("//body//*[text()='{text}']"), "click", &json!({}));
     }
 
     #[track_caller]
     pub fn click_on(&self, selector: &str) {
+        self.wait_until_laid_out();
         self.act("css selector", selector, "click", &json!({}));
     }
 

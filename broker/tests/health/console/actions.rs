@@ -72,7 +72,7 @@ impl Actor<'_> {
         until(|| browser.text("dialog button.primary:enabled"), |text| !text.is_empty());
         if self.way == Way::Dialog {
             browser.check_page(name);
-            browser.click_on("dialog button.primary");
+            browser.click_on("dialog button.primary:enabled");
             return browser.sees("#result", result);
         }
         let profile = broker.folder.path().join("admin.profile");
@@ -83,8 +83,9 @@ impl Actor<'_> {
             program("corelog").parent().unwrap().display(),
             std::env::var("PATH").unwrap()
         );
+        let command = until(|| browser.text(".command pre"), |command| !command.is_empty());
         run(Command::new("bash")
-            .args(["-c", &browser.text(".command pre")])
+            .args(["-c", &command])
             .env("PATH", path)
             .env("CORELOG_PROFILE", profile));
         browser.press(&ESCAPE.to_string());
@@ -278,6 +279,7 @@ fn keyboard_alone_finds_a_topic_and_produces_to_it() {
     let (browser, mut brokers) = (Browser::start(), prepared::<1>());
     start(&mut brokers).admin().create_topic("samples", 1).unwrap();
     browser.open(brokers[0].admin);
+    browser.sees("main", "Brokers up");
     browser.tab_to("Topics");
     browser.press(&ENTER.to_string());
     browser.sees("h1:focus", "Topics");

@@ -38,7 +38,7 @@ fn pause_of_another_broker_shows_as_a_slow_moment_with_its_cause() {
         .max()
         .unwrap();
     let pid = brokers[leader as usize - 1].pid().to_string();
-    // On a busy machine a single pause can go unrecorded, so it is repeated until the slowest moment shows one.
+    // On a busy machine a single pause can go unrecorded, so it is repeated until a slow moment shows one.
     let pause_and_look = || {
         std::thread::scope(|scope| {
             let pause = scope.spawn(|| {
@@ -51,14 +51,18 @@ fn pause_of_another_broker_shows_as_a_slow_moment_with_its_cause() {
                 write_orders(&client, b"steady");
             }
         });
-        browser.text("tbody tr:first-child")
+        // Other causes may have made a slower moment.
+        browser.evaluate(
+            "[...document.querySelectorAll('tbody tr')].find(row => row.textContent.includes(' sstolen core'))\
+             ?.querySelector('a').getAttribute('href')",
+        )
     };
-    until(pause_and_look, |slowest| slowest.contains(" sstolen core"));
+    let moment = until(pause_and_look, serde_json::Value::is_string);
     for name in ["orders", "billing", "mails / default"] {
         browser.sees(".keys", name);
     }
     browser.check_page("graphs-under-load");
-    browser.click_on("tbody a");
+    browser.click_on(&format!("tbody a[href={moment}]"));
     browser.sees(".finding", "stolen core");
     browser.sees(".finding", &format!("on broker {leader}"));
     browser.sees(".command", "corelog why-slow --last");

@@ -99,7 +99,7 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
     );
     send(sample.value("other"));
     send(sample.value("newest"));
-    browser.sees("details:first-child", "0:64");
+    browser.sees("summary strong", "0:64");
     assert!(!browser.text("summary").contains("other"));
     client
         .admin()
@@ -107,9 +107,9 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
         .unwrap();
     send(sample.partition(2).value("in a new partition"));
     browser.sees("details:first-child", "2:0");
-    browser.check_page("tail");
     browser.click("Stop");
     browser.sees(".scan", "Stopped");
+    browser.check_page("tail");
     browser.assert_no_script_errors();
 }
 

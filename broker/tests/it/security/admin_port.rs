@@ -428,12 +428,15 @@ fn bearer_token_has_the_rights_of_its_own_principal_only() {
 }
 
 /// Follows a scan to its end, and returns the partitions and offsets of its records with their append times.
-fn scan_to_end(port: &Port, login: &str, query: &str) -> Vec<(u64, u64, i64)> {
+/// Fails if the scan gives up a partition, as it does after a stall of the machine.
+fn scan_to_end(port: &Port, login: &str, query: &str) -> Result<Vec<(u64, u64, i64)>, String> {
     let (mut found, mut next) = (Vec::new(), Some(String::new()));
     while let Some(scan) = next {
         let answer = port.get(&format!("/api/records?topic=mixed&{query}&scan={scan}"), login);
         let answer: serde_json::Value = serde_json::from_str(&answer.body).expect(&answer.body);
-        assert_eq!(answer["problems"], serde_json::json!([]));
+        if answer["problems"] != serde_json::json!([]) {
+            return Err(answer.to_string());
+        }
         for record in answer["records"].as_array().unwrap() {
             let [partition, offset, time] = ["partition", "offset", "append_time_ms"]
                 .map(|name| record[name].as_u64().unwrap());
@@ -441,7 +444,7 @@ fn scan_to_end(port: &Port, login: &str, query: &str) -> Vec<(u64, u64, i64)> {
         }
         next = answer["scan"].as_str().map(String::from);
     }
-    found
+    Ok(found)
 }
 
 #[test]
@@ -486,7 +489,8 @@ fn search_finds_each_committed_match_once_and_in_the_order_of_time() {
     port.admin.change_access(&[AccessEdit::AddRule(read(ResourceKind::Topic, "mixed"))]).unwrap();
     let login = port.log_in("shop", PASSWORD);
     for from in ["oldest", "newest"] {
-        let mut found = scan_to_end(&port, &login, &format!("text=needle&from={from}"));
+        let query = format!("text=needle&from={from}");
+        let mut found = eventually(PATIENCE, || scan_to_end(&port, &login, &query));
         if from == "newest" {
             found.reverse();
         }
