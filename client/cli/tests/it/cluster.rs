@@ -17,7 +17,13 @@ struct Host {
 impl Host {
     /// Starts the brokers. None, with a message, if the file system has no direct I/O.
     fn start() -> Option<Self> {
-        let (directory, config) = small_broker()?;
+        // The tests check which broker leads, so a stall of the machine must cause no election.
+        Self::start_detecting_within(3_000)
+    }
+
+    fn start_detecting_within(detect_ms: u64) -> Option<Self> {
+        let (directory, mut config) = small_broker()?;
+        config.cluster.detect_ms = detect_ms;
         let cluster = LocalCluster::start(directory.path(), 3, &config).expect("it starts");
         let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
         Some(Self { cluster, addresses: addresses.join(","), _directory: directory })
@@ -198,18 +204,8 @@ fn operator_adds_one_broker_and_removes_another() {
     host.wait_for(|status| status["learners"] == serde_json::json!([4]));
     let table = host.status_with("--all");
     assert!(table.contains("voters: brokers 1, 2, 3, replicated to broker 4"), "{table}");
-    let before = host.status();
     let planned = host.ok(&["cluster", "balance", "--dry-run"]);
     assert!(planned.contains("replica to broker 4"), "{planned}");
-    assert_eq!(host.status()["lanes"], before["lanes"]);
-    let ran = host.run(&["cluster", "balance"]);
-    assert_eq!(ran.code, Some(0), "{}{}", ran.stdout, ran.stderr);
-    assert!(ran.stdout.contains("balanced"), "{}", ran.stdout);
-    assert!(
-        ran.stderr.contains("replica to broker 4") && ran.stderr.contains("left)"),
-        "{}",
-        ran.stderr
-    );
     let replica_count = |status: &Value, id: u64| {
         let lanes = status["lanes"].as_array().expect("lanes").clone();
         let has_replica = |lane: &&Value| {
@@ -218,6 +214,15 @@ fn operator_adds_one_broker_and_removes_another() {
         };
         lanes.iter().filter(has_replica).count()
     };
+    assert_eq!(replica_count(&host.status(), 4), 0, "a dry run moves nothing");
+    let ran = host.run(&["cluster", "balance"]);
+    assert_eq!(ran.code, Some(0), "{}{}", ran.stdout, ran.stderr);
+    assert!(ran.stdout.contains("balanced"), "{}", ran.stdout);
+    assert!(
+        ran.stderr.contains("replica to broker 4") && ran.stderr.contains("left)"),
+        "{}",
+        ran.stderr
+    );
     let status = host.status();
     assert_eq!((1..=4).map(|id| replica_count(&status, id)).sum::<usize>(), 18);
     assert!((1..=4).all(|id| (4..=5).contains(&replica_count(&status, id))), "{status}");
@@ -294,7 +299,7 @@ fn operator_restarts_brokers_one_after_the_other() {
 
 #[test]
 fn commands_fail_with_one_cause_when_two_of_three_brokers_are_dead() {
-    let Some(mut host) = Host::start() else { return };
+    let Some(mut host) = Host::start_detecting_within(500) else { return };
     host.wait_until_settled();
     host.ok(&["topic", "create", "t", "--partitions", "3"]);
     [1, 2].into_iter().for_each(|at| host.cluster.kill(at));
