@@ -32,8 +32,9 @@ impl RawClient {
 
     /// Sends a batch without waiting for its acknowledgment.
     pub fn send_batch(&mut self, partition: PartitionId, batch: &[u8]) {
+        // The deadline counts from the arrival, so it must cover all earlier batches too, on a core that other tests share.
         let produce =
-            Produce { timeout_ms: 30_000, ..Produce::new(partition, Durability::QuorumDurable) };
+            Produce { timeout_ms: 300_000, ..Produce::new(partition, Durability::QuorumDurable) };
         let request = [&produce.encode_head(2, batch.len()), batch].concat();
         self.0.write_all(&request).expect("sent");
     }
