@@ -22,7 +22,7 @@ const EXIT_INTERRUPTED: i32 = 130;
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// From now on these signals no longer end the process.
+    /// Catches SIGINT, SIGTERM and SIGHUP: they raise the interrupt instead of ending the process.
     pub fn catch() -> io::Result<Self> {
         let interrupt = Self::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -50,7 +50,8 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// Until the screen is dropped, an interrupt or the end of `time_max` removes `folder` and ends the process.
+    /// Starts the watchdog, which runs until the screen is dropped. At an interrupt or after `time_max`, it removes
+    /// `folder` and ends the process.
     pub fn open(folder: &Path, time_max: Duration, interrupt: &Interrupt) -> Self {
         let style = ProgressStyle::with_template("   {bar:20} {wide_msg}");
         let bar = ProgressBar::new(1).with_style(style.expect("the template is valid"));

@@ -41,7 +41,7 @@ pub struct ShardTotals {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backlogs {
     pub groups: Vec<(Box<str>, Backlog)>,
-    /// By topic and name of the queue.
+    /// Each backlog with the queue's topic and name.
     pub queues: Vec<((TopicId, Box<str>), Backlog)>,
 }
 

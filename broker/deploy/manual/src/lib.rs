@@ -63,7 +63,8 @@ fn completion(program: &Command, shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut without_hidden_commands(program), name, &mut script);
     let script = String::from_utf8_lossy(&script);
-    // For bash, clap_complete 4.6 encodes a hyphen in the program's name in two ways, so that no command is recognized.
+    // The bash script of clap_complete 4.6 encodes a hyphen in the program's name in two ways, and so recognizes no
+    // subcommand. The replacement makes both encodings the same.
     match shell {
         Shell::Bash => script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__")),
         _ => script.into_owned(),

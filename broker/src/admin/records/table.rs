@@ -12,9 +12,9 @@ use crate::admin::clients::{Clients, OpenClient};
 use crate::admin::lock;
 use crate::admin::viewer::Viewer;
 
-/// A further scan ends the one that has been idle longest. The smaller bound keeps one user from ending all others.
-/// Without a key, all visitors count as one user.
+/// Maximum number of stored scans. A new scan beyond it evicts the scan that has been idle longest.
 const SCANS_MAX: usize = 32;
+/// Keeps one user from evicting the scans of all other users. Without a cluster key, all visitors count as one user.
 const SCANS_PER_USER_MAX: usize = 8;
 /// Idle time after which a scan loses its client. A tail cannot continue without it.
 const CLIENT_IDLE_MAX: Duration = Duration::from_secs(5);

@@ -178,7 +178,7 @@ fn flood_of_unfinished_handshakes_is_closed_and_a_client_from_another_address_ge
     assert!(total(&cluster, "connections_opened") < 100, "the flood has reached no shard");
 }
 
-/// A PeerHello with the right ids, from everybody but the broker that it names.
+/// Sends a `PeerHello` with the right ids over connections that lack the certificate of the named broker.
 #[test]
 fn peer_hello_without_the_certificate_of_that_broker_is_refused_and_the_real_link_stays() {
     let Some((cluster, _directory)) = start(3, |config| config.security.plaintext_clients = true)

@@ -627,7 +627,7 @@ fn check_rights(samples_for: fn(Names) -> Vec<Sample>) {
     }
 }
 
-/// A request is denied without a change unless the user has each of its rights, and needs no others.
+/// A request that lacks one of its rights is denied, and changes nothing. With all of them, it needs no further right.
 #[test]
 fn every_native_request_needs_exactly_its_rights() {
     check_rights(native_samples);
