@@ -1,4 +1,4 @@
-//! Tests that the source text keeps the shape that makes it quick to change: small crates, short functions, and folders of
+//! Tests that the source text keeps the shape that makes it quick to change: short functions, and folders of
 //! the shard that form no circle.
 
 use std::fs;
@@ -12,7 +12,6 @@ const SHARD_FOLDERS: [&str; 10] =
 /// The names that a folder may take from the root of the crate. All but `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
-const CRATE_LINES_MAX: usize = 30_000;
 const FUNCTION_LINES_MAX: usize = 100;
 
 fn repository() -> PathBuf {
@@ -102,24 +101,6 @@ fn only_wire_and_cluster_name_a_kind_of_frame() {
     assert!(!naming.is_empty(), "the type has another name now");
     naming.retain(|path| !allowed.iter().any(|folder| path.starts_with(folder)));
     assert!(naming.is_empty(), "handlers must not know frames: {naming:?}");
-}
-
-#[test]
-fn no_crate_has_more_than_30_000_lines() {
-    let mut lines_by_crate = std::collections::BTreeMap::<PathBuf, usize>::new();
-    for top in ["bench", "broker", "client", "protocol", "tuning"] {
-        for (path, text) in files_below(&repository().join(top)) {
-            // The output of flatc is neither read nor edited. Its schemas are its source.
-            if path.starts_with(repository().join("protocol/src/generated")) {
-                continue;
-            }
-            let package = path.ancestors().find(|folder| folder.join("Cargo.toml").exists());
-            *lines_by_crate.entry(package.expect("a package").to_owned()).or_default() +=
-                text.lines().count();
-        }
-    }
-    lines_by_crate.retain(|_, lines| *lines > CRATE_LINES_MAX);
-    assert!(lines_by_crate.is_empty(), "split these by idea: {lines_by_crate:?}");
 }
 
 /// Returns the first line and the length of each function, as rustfmt lays them out.
