@@ -190,6 +190,7 @@ impl Profile {
     }
 
     /// Writes the profile into a new file that only its owner can read.
+    /// On Windows the file inherits the permissions of its folder instead.
     ///
     /// # Errors
     /// If the file exists, or cannot be written.

@@ -4,6 +4,7 @@
 //! the answer wakes one thread instead of two. This is the pattern of Schmidt et al., "Leader/Followers" (2000).
 
 use super::core::{Shared, Step};
+use super::socket::SHORT_IO_REARMS;
 use super::standby::Standby;
 use super::tls::Cipher;
 use crate::engine::LinkId;
@@ -187,8 +188,8 @@ fn on_input(step: &mut Step<'_>, link: LinkId, input: Input<'_>, is_closed: bool
     match input {
         Input::Bytes { plaintext, is_buffer_full } => {
             step.core.on_received(step.now, link, plaintext);
-            // A short read has emptied the socket. Later data causes another event.
-            return is_buffer_full || is_closed;
+            // A short read has emptied the socket. On Unix, later data causes another event.
+            return is_buffer_full || is_closed || !SHORT_IO_REARMS;
         }
         Input::TlsFailure { plaintext, cause } => {
             if !plaintext.is_empty() {

@@ -21,6 +21,10 @@ const SEND_FLAGS: libc::c_int = libc::MSG_NOSIGNAL;
 #[cfg(not(all(unix, not(target_vendor = "apple"))))]
 const SEND_FLAGS: libc::c_int = 0;
 
+/// Whether the socket reports its readiness again after a short read or write, as with epoll and kqueue.
+/// On Windows, mio watches a socket again only after a call has failed with `WouldBlock`.
+pub(super) const SHORT_IO_REARMS: bool = cfg!(unix);
+
 /// The sockets of all links.
 #[derive(Debug)]
 pub(super) struct Sockets {
@@ -203,15 +207,20 @@ impl Socket {
             let mut slices = [IoSlice::new(&[]); PIECES_MAX];
             let slices = self.plaintext.peek(&mut slices, usize::MAX);
             let written = send(&self.stream, slices)?;
-            self.is_blocked = written < slices.iter().map(|slice| slice.len()).sum();
+            self.is_blocked = must_wait(written, slices.iter().map(|slice| slice.len()).sum());
             self.plaintext.advance(written);
             return Ok(written);
         };
         ciphertext.refill(&mut self.plaintext)?;
         let written = send(&self.stream, &[IoSlice::new(ciphertext.unwritten())])?;
-        self.is_blocked = written < ciphertext.unwritten().len();
+        self.is_blocked = must_wait(written, ciphertext.unwritten().len());
         Ok(ciphertext.on_written(written))
     }
+}
+
+/// Whether the next write has to wait for an event, after the socket has taken `written` of `offered` bytes.
+fn must_wait(written: usize, offered: usize) -> bool {
+    written < offered && (SHORT_IO_REARMS || written == 0)
 }
 
 /// Returns the number of bytes that the socket has taken.
@@ -219,10 +228,11 @@ fn send(stream: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
     let socket = SockRef::from(stream);
     loop {
         // `send` and `sendmsg` skip the file layer that `writev` passes through.
-        let sent = match slices {
+        // `try_io` lets mio see a `WouldBlock`.
+        let sent = stream.try_io(|| match slices {
             [only] => socket.send_with_flags(only, SEND_FLAGS),
             several => socket.send_vectored_with_flags(several, SEND_FLAGS),
-        };
+        });
         match sent {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
