@@ -2,15 +2,15 @@
 
 use std::io::{self, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use corelog::Admin;
 use corelog::queue::{Job, QueueConfig};
-use rustix::process::{Pid, Signal, kill_process_group, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::arguments::Work;
 use super::{ensure_queue, of_queue};
@@ -111,10 +111,7 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
         Some(key) => command.env("CORELOG_JOB_KEY", key),
         None => command.env_remove("CORELOG_JOB_KEY"),
     };
-    // The job of a killed worker is delivered again, so its program must not go on.
-    // SAFETY: the closure makes one system call with plain numbers, which is allowed between fork and exec.
-    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
-    let mut child = command.spawn()?;
+    let mut child = spawn(&mut command)?;
     let (group, (running, has_ended)) = (Pid::from_child(&child), channel::<()>());
     let begin = Instant::now();
     std::thread::scope(|scope| {
@@ -140,6 +137,23 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
         let killed = killer.join().ok().flatten().filter(|_| status.code().is_none());
         Ok(killed.unwrap_or(End::Exited(status)))
     })
+}
+
+/// Starts the program of a job.
+fn spawn(command: &mut Command) -> io::Result<Child> {
+    // The job of a killed worker is delivered again, so its program must not go on. macOS has no such call.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::set_parent_process_death_signal;
+        // SAFETY: the closure makes one system call with plain numbers, which is allowed between fork and exec.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    }
+
+    // macOS creates a pipe and marks it close-on-exec in two calls. A program that starts between them would inherit
+    // the stdin of another job, and keep it open.
+    static SPAWNING: Mutex<()> = Mutex::new(());
+    let _guard = cfg!(target_os = "macos").then(|| SPAWNING.lock());
+    command.spawn()
 }
 
 /// The signal for this process may come a moment after that for its program.
