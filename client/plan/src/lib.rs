@@ -1,6 +1,6 @@
 //! Plans for changes of a cluster, and the progress of their operations. All are pure functions of the cluster's status.
 //!
-//! The client, the crate [`corelog`](https://docs.rs/corelog), exports them in its module `cluster`, and carries the plans out.
+//! The client, the crate `corelog`, exports them in its module `cluster`, and carries the plans out.
 
 mod operation;
 mod plan;
