@@ -1,0 +1,2 @@
+/* The file of this name that glommio bundles: see ../configure. */
+#include "bundled/setup.c"
