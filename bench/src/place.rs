@@ -25,15 +25,16 @@ impl<A: Args> OnDisk<A> {
     }
 }
 
-/// Creates a folder in `wanted`. Without it, in the first of `target/`, the working directory and the system's
-/// temporary folder that is on a real file system.
+/// Creates a folder in `wanted`. Without it, in the first of `target/`, the working directory, the system's
+/// temporary folder and `/var/tmp` that is on a real file system.
 pub fn temporary_folder(wanted: Option<&Path>) -> Result<TempDir> {
     if let Some(wanted) = wanted {
         fs::create_dir_all(wanted)?;
         return folder_in(wanted).with_context(|| wanted.display().to_string());
     }
     let mut refusals = String::new();
-    for candidate in [PathBuf::from("target"), PathBuf::from("."), std::env::temp_dir()] {
+    for candidate in [PathBuf::from("target"), ".".into(), std::env::temp_dir(), "/var/tmp".into()]
+    {
         match folder_in(&candidate) {
             Ok(folder) => return Ok(folder),
             Err(error) => refusals.push_str(&format!(" {}: {error}.", candidate.display())),
