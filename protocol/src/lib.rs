@@ -1,7 +1,7 @@
 //! Formats of everything that Corelog sends and stores: preamble, frames, control messages, batches and entries.
 //!
-//! [Corelog](https://github.com/corelog/corelog) is a message broker. Applications use its client, the crate
-//! [`corelog`](https://docs.rs/corelog). This crate is for programs that speak the protocol themselves, or read a broker's files.
+//! Corelog is a message broker. Applications use its client, the crate
+//! `corelog`. This crate is for programs that speak the protocol themselves, or read a broker's files.
 //!
 //! - A connection starts with a [`preamble`] that names the wanted shard. After it come frames.
 //! - A [`frame`] is a fixed header, a small control part and a raw payload. The controls of the hot path are the fixed
@@ -15,7 +15,7 @@
 //!
 //! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
 //! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
-//! [`WIRE.md`](https://github.com/corelog/corelog/blob/main/protocol/WIRE.md) defines the exact bytes.
+//! The file `WIRE.md` in this package defines the exact bytes.
 //!
 //! # Example
 //!
