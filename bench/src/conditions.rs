@@ -68,10 +68,10 @@ fn load_average() -> f64 {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }
 
-/// The machine in one line: processors, memory, kernel.
+/// The machine in one line: processors, kernel, I/O backend.
 pub fn machine() -> String {
     let kernel = os::fact("/proc/sys/kernel/osrelease");
     let model = os::field("/proc/cpuinfo", "model name").unwrap_or("unknown processor".into());
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    format!("{processors} x {model}, Linux {kernel}")
+    format!("{processors} x {model}, Linux {kernel}, I/O by {}", crate::brokers::io::backend())
 }

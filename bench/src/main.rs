@@ -98,6 +98,8 @@ fn main() -> ExitCode {
 
 /// Returns whether everything was as it should be.
 fn run(command: Command) -> Result<bool> {
+    // Rejects a wrong `CORELOG_RUNTIME_IO` before any command relies on it.
+    brokers::io::choose()?;
     match command {
         Command::Harness(command) => harness::run(command),
         Command::Demo(command) => command.run(demo::run),

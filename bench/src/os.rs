@@ -5,9 +5,8 @@
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::TcpStream;
 use std::num::NonZero;
-use std::os::fd::{AsFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -76,17 +75,6 @@ pub fn device_of(path: &Path) -> io::Result<(u32, u32)> {
     use std::os::unix::fs::MetadataExt;
     let device = std::fs::metadata(path)?.dev();
     Ok((libc::major(device), libc::minor(device)))
-}
-
-/// Duplicates the descriptor of a socket.
-pub fn duplicate(socket: RawFd) -> io::Result<TcpStream> {
-    // SAFETY: duplicating a number that is no descriptor fails cleanly.
-    let copy = unsafe { libc::fcntl(socket, libc::F_DUPFD_CLOEXEC, 0) };
-    if copy < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: `copy` is a fresh descriptor that nothing else owns.
-    Ok(unsafe { TcpStream::from_raw_fd(copy) })
 }
 
 /// An event of a socket, with the token that it was registered with.

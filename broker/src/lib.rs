@@ -16,6 +16,6 @@ pub use admin::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
-    Counters, Delays, ExportedRecord, Inspection, Recovery, ShardCounters, StartError, StopRequest,
-    StopSignal, config, export, fatal, keys,
+    ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, Recovery, ShardCounters,
+    StartError, StopRequest, StopSignal, config, export, fatal, keys,
 };

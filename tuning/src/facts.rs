@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -20,15 +19,13 @@ const BLOCK_BYTES: usize = 4096;
 pub struct HostFacts {
     /// Release of the kernel, as `uname -r` prints it.
     pub kernel: String,
-    /// Why creating an io_uring fails. `None` if it works.
-    pub io_uring_error: Option<String>,
     /// Soft limit of locked memory. `u64::MAX`: unlimited.
     pub memlock_bytes: u64,
     /// The process has CAP_IPC_LOCK, so the limit of locked memory does not apply.
     pub may_lock_any: bool,
     /// Cores that this process may use, in ascending order.
     pub cores: Vec<usize>,
-    /// Soft limit of open files.
+    /// Hard limit of open files, to which a broker raises its soft limit.
     pub open_files_max: u64,
 }
 
@@ -38,12 +35,11 @@ impl HostFacts {
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self {
             kernel: kernel.trim().to_owned(),
-            io_uring_error: io_uring_error(),
             memlock_bytes: getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX),
             may_lock_any: capabilities(None)
                 .is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK)),
             cores: allowed_cores(),
-            open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+            open_files_max: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         }
     }
 }
@@ -88,6 +84,9 @@ impl DirectoryFacts {
                 Ok(()) => {}
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
                     facts.direct_io_error = Some("O_DIRECT is refused".into());
+                }
+                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+                    facts.direct_io_error = Some("fallocate is refused".into());
                 }
                 // A full disk is reported by its free bytes.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {}
@@ -134,19 +133,6 @@ pub fn core_list(cores: &[usize]) -> String {
     runs.collect::<Vec<_>>().join(",")
 }
 
-fn io_uring_error() -> Option<String> {
-    // The parameters have 120 bytes. Zeros select the defaults.
-    let mut parameters = [0u64; 15];
-    // SAFETY: the kernel reads and writes 120 bytes of parameters.
-    let result = unsafe { libc::syscall(libc::SYS_io_uring_setup, 2, parameters.as_mut_ptr()) };
-    if result < 0 {
-        return Some(io::Error::last_os_error().to_string());
-    }
-    // SAFETY: a descriptor that the kernel has just given to nobody else.
-    drop(unsafe { OwnedFd::from_raw_fd(result as i32) });
-    None
-}
-
 fn file_system(path: &Path) -> io::Result<String> {
     Ok(match rustix::fs::statfs(path)?.f_type {
         libc::TMPFS_MAGIC => "tmpfs".into(),
@@ -174,7 +160,7 @@ fn block_sizes(device: u64) -> (u64, u64) {
     (read("logical_block_size"), read("physical_block_size"))
 }
 
-/// Writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.
+/// Reserves and writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.
 fn try_direct_write(folder: &Path) -> io::Result<()> {
     let open = |flags| fs::OpenOptions::new().write(true).custom_flags(flags).open(folder);
     let (mut file, named) = match open(libc::O_TMPFILE | libc::O_DIRECT) {
@@ -194,7 +180,11 @@ fn try_direct_write(folder: &Path) -> io::Result<()> {
     // Large enough to contain an aligned block.
     let buffer = vec![0u8; 2 * BLOCK_BYTES];
     let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
-    let written = file.write_all(&buffer[start..start + BLOCK_BYTES]);
+    let reserved =
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, BLOCK_BYTES as u64);
+    let written = reserved
+        .map_err(io::Error::from)
+        .and_then(|()| file.write_all(&buffer[start..start + BLOCK_BYTES]));
     drop(file);
     if let Some(path) = named {
         fs::remove_file(path)?;

@@ -6,7 +6,9 @@
 #![warn(missing_docs)]
 
 mod cgroup;
+mod container;
 mod facts;
+mod io_backend;
 mod sizing;
 
 use std::path::PathBuf;
@@ -15,10 +17,8 @@ pub use cgroup::Cgroup;
 pub use facts::{
     DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, parse_cores, pin_thread,
 };
+pub use io_backend::{IoBackend, MEMLOCK_BYTES_MIN, check_io_uring, try_io_uring};
 pub use sizing::{SHARD_BYTES_DEFAULT, SHARD_BYTES_MIN, Sizing};
-
-/// Minimum limit of locked memory with which the runtime can create its rings.
-pub const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
 /// Requirements of a broker.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +33,10 @@ pub struct Wanted {
     pub shard_bytes: u64,
     /// Registered I/O memory of one shard, bytes.
     pub io_bytes: u64,
+    /// Whether the shards run on io_uring, which counts their I/O memory as locked.
+    pub uses_io_uring: bool,
+    /// Descriptors that the broker may have open, if that is limited.
+    pub open_files_max: Option<u64>,
     /// Free space that each data directory must have, bytes.
     pub free_bytes_min: u64,
 }
@@ -52,7 +56,7 @@ pub enum Topic {
     Cores,
     /// The cgroup's limits on processor time and memory.
     Cgroup,
-    /// Existence and permissions of a data directory.
+    /// Existence, permissions and lifetime of a data directory.
     Directory,
 }
 
@@ -61,7 +65,7 @@ pub enum Topic {
 pub struct Finding {
     /// The requirement that is not met.
     pub topic: Topic,
-    /// True if the broker cannot run on this host. Otherwise it runs with reduced performance.
+    /// True if the broker cannot run on this host. Otherwise it runs, and warns.
     pub refusal: bool,
     /// The problem and its fix, for the operator.
     pub sentence: String,
@@ -111,30 +115,11 @@ pub fn inspect(wanted: &Wanted) -> Report {
     let host = HostFacts::gather();
     let directories: Vec<_> =
         wanted.directories.iter().map(|path| DirectoryFacts::gather(path)).collect();
-    let mut findings = Vec::new();
-
-    if let Some(error) = &host.io_uring_error {
-        findings.push(Topic::IoUring.refusal(format!(
-            "io_uring is disabled or missing ({error}): run kernel 5.15 or later with `sysctl \
-                 kernel.io_uring_disabled=0`, and allow the io_uring calls in the container's \
-                 seccomp profile."
-        )));
-    }
-    if host.memlock_bytes < MEMLOCK_BYTES_MIN {
-        findings.push(Topic::Memlock.refusal(format!(
-            "Only {} KiB of memory may be locked and the runtime needs at least {} KiB: set \
-                 `ulimit -l unlimited`, or `LimitMEMLOCK=infinity` in the service file.",
-            host.memlock_bytes >> 10,
-            MEMLOCK_BYTES_MIN >> 10
-        )));
-    }
-
-    let (sizing, about_shards) = Sizing::new(wanted, &host.cores, &Cgroup::of_this_process());
-    findings.extend(about_shards);
+    let (sizing, mut findings) = Sizing::new(wanted, &host.cores, &Cgroup::of_this_process());
 
     // glommio gives each executor three rings, and each of them registers the I/O memory.
     let registered = wanted.io_bytes.saturating_mul(3).saturating_mul(sizing.cores.len() as u64);
-    if (MEMLOCK_BYTES_MIN..registered).contains(&host.memlock_bytes) && !host.may_lock_any {
+    if wanted.uses_io_uring && host.memlock_bytes < registered && !host.may_lock_any {
         findings.push(Topic::Memlock.advice(format!(
             "{} MiB of memory may be locked and registering the I/O memory of all shards takes \
                  {} MiB: without it each I/O maps its pages anew; set `LimitMEMLOCK=infinity`.",
@@ -152,6 +137,7 @@ pub fn inspect(wanted: &Wanted) -> Report {
             )));
             continue;
         }
+        findings.extend(container::check_directory(&directory.path));
         if let Some(error) = &directory.direct_io_error {
             findings.push(Topic::DirectIo.refusal(format!(
                 "Directory {path} is on {}, which has no direct I/O ({error}): put the data on \
@@ -210,8 +196,7 @@ mod tests {
     fn tmpfs_is_rejected_for_lack_of_direct_io() {
         let shm = std::path::Path::new("/dev/shm");
         if !shm.is_dir() || DirectoryFacts::gather(shm).file_system != "tmpfs" {
-            println!("skipped: /dev/shm is no tmpfs here");
-            return;
+            return corelog_testhost::skip("/dev/shm is no tmpfs here");
         }
         let wanted = Wanted { directories: vec![shm.into()], ..Wanted::default() };
         assert!(finding(Topic::DirectIo, wanted).refusal);

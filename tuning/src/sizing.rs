@@ -7,11 +7,14 @@ use crate::{Cgroup, Finding, Topic, Wanted, core_list};
 pub const SHARD_BYTES_DEFAULT: u64 = 256 << 20;
 /// Smallest budget with which two lanes keep four commits in flight each.
 pub const SHARD_BYTES_MIN: u64 = 32 << 20;
+/// Open files for each default shard. An idle shard holds about 30, and connections may take three quarters.
+const SHARD_OPEN_FILES: u64 = 256;
 
 /// The shards of a broker.
 ///
 /// By default there is one per core, but at most one per whole core of the quota: when a quota runs out, the kernel
 /// pauses all shards. Their budgets take at most half of the memory limit. The rest is for indexes and sockets.
+/// Each shard also needs 256 of the open files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizing {
     /// One per shard.
@@ -34,7 +37,10 @@ impl Sizing {
                 let least =
                     if wanted.shard_bytes == 0 { SHARD_BYTES_MIN } else { wanted.shard_bytes };
                 let by_memory = usize::try_from(for_budgets / least).unwrap_or(usize::MAX);
-                cores.len().min(by_quota).min(by_memory).max(1)
+                let by_files = wanted
+                    .open_files_max
+                    .map_or(usize::MAX, |files| (files / SHARD_OPEN_FILES) as usize);
+                cores.len().min(by_quota).min(by_memory).min(by_files).max(1)
             }
             0 => cores.len(),
             shards => shards,
@@ -45,6 +51,7 @@ impl Sizing {
         };
         let findings = [
             check_cores(wanted, allowed, shards),
+            check_open_files(wanted, allowed, shards),
             check_quota(cgroup, shards),
             check_memory(cgroup, shards, shard_bytes.saturating_add(wanted.io_bytes)),
         ];
@@ -70,6 +77,17 @@ fn check_cores(wanted: &Wanted, allowed: &[usize], shards: usize) -> Option<Find
     (shards > cores).then(|| {
         Topic::Cores.refusal(format!(
             "{shards} shards need {shards} cores and this process may use {cores}: set `shards` to at most {cores}."
+        ))
+    })
+}
+
+fn check_open_files(wanted: &Wanted, allowed: &[usize], shards: usize) -> Option<Finding> {
+    let files = wanted.open_files_max.filter(|files| files / SHARD_OPEN_FILES <= shards as u64)?;
+    let is_default = wanted.shards == 0 && wanted.cores.is_empty();
+    (is_default && shards < allowed.len()).then(|| {
+        Topic::Cores.advice(format!(
+            "Only {shards} of {} cores get a shard, since the broker may open only {files} files: raise that limit.",
+            allowed.len()
         ))
     })
 }
@@ -117,6 +135,15 @@ mod tests {
         assert!(findings.iter().all(|finding| !finding.refusal));
         let sentences = findings.into_iter().map(|finding| finding.sentence).collect();
         (sizing.cores.len(), sizing.shard_bytes >> 20, sizing.should_pin, sentences)
+    }
+
+    #[test]
+    fn few_open_files_limit_only_the_default_number_of_shards() {
+        let wanted = Wanted { open_files_max: Some(1024), ..Wanted::default() };
+        let (shards, _, _, warning) = sized(&wanted, None, None);
+        assert_eq!(shards, 4);
+        assert!(warning.starts_with("Only 4 of 8 cores"), "{warning}");
+        assert_eq!(sized(&Wanted { shards: 8, ..wanted }, None, None).0, 8);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //!
 //! [`network`] can cut the connections between brokers. [`volume`] is a file system for a single broker.
 
+pub mod io;
 pub mod network;
 mod security;
 mod volume;

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use corelog::Profile;
+use corelog_broker::IoBackend;
 
 use super::BROKERS;
 use super::screen::Screen;
-use crate::brokers::{Brokers, Program, base_config};
+use crate::brokers::{Brokers, Program, base_config, io};
 use crate::conditions::Watch;
 use crate::floor::{self, Mode, Options, disk};
 use crate::latency::median;
@@ -83,9 +85,16 @@ pub fn measure(folder: &Path, length: Length, screen: &Screen) -> Result<Figures
 }
 
 fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
-    let options = Options { file_bytes: 32 << 20, ..Options::seconds(length.seconds) };
+    let mut options = Options { file_bytes: 32 << 20, ..Options::seconds(length.seconds) };
     disk::prepare(folder, options.file_bytes)?;
     let (one, three) = (start(folder, 1)?, start(folder, BROKERS)?);
+    // The brokers share the user's locked memory, so some may have fallen back although the host has io_uring.
+    let addresses = [one.brokers.addresses(), three.brokers.addresses()].concat();
+    let actual = io::backend_of(&addresses, &Profile::default());
+    if options.backend == IoBackend::IoUring && actual == Some(IoBackend::Threads) {
+        screen.say("   Locked memory is short: some brokers and the floor use threads.");
+        options.backend = IoBackend::Threads;
+    }
     let send = |step: &str, subject: &Subject, shape: &Shape, span: Span| {
         screen.step(step);
         send_to_leader(subject, |target| load::run_beside(shape, target, span, options.cores.load))
@@ -111,7 +120,7 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     let mut rates = Vec::new();
     for _ in 0..length.rounds {
         screen.step("highest rate: the disk");
-        let machine = disk::new_file_rate(folder, length.bytes_max, options.cores.broker)?;
+        let machine = disk::new_file_rate(folder, length.bytes_max, &options)?;
         let measured = Duration::from_secs_f64(length.bytes_max as f64 / machine);
         let measured = measured.min(options.span.measured);
         let span = Span { warm_up: measured / 4, measured };

@@ -57,6 +57,9 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let interrupt = Interrupt::catch()?;
     let screen = Screen::open(folder, TIME_MAX, &interrupt);
     screen.say(&format!("Corelog demo on {}", conditions::machine()));
+    if let corelog_broker::ChosenIo::Fallback(_) = crate::brokers::io::choose()? {
+        screen.say("io_uring is not available. `corelog-tune inspect` says how to get it.");
+    }
 
     screen.say("\n1. Calm. Each record is flushed to the disk before it is acknowledged.");
     screen.say(&text::calm(&calm::measure(&folder.join("calm"), calm, &screen)?));

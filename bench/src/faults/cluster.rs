@@ -74,6 +74,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 
 fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let seed = arguments.seed.unwrap_or_else(crate::seed_from_clock);
+    println!("{}", crate::conditions::machine());
     println!("seed {seed}, data and logs in {}", folder.display());
     // One address more, for a broker that replaces another.
     let network = match arguments.partitions {

@@ -39,6 +39,7 @@ const KILL_MS: std::ops::Range<u64> = 0..600;
 
 /// Returns whether nothing was lost or changed.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
+    println!("{}", crate::conditions::machine());
     if let Some(gib) = arguments.fill_gib {
         return fill::run(arguments, folder, gib);
     }

@@ -7,7 +7,7 @@ use std::io;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use glommio::io::{DmaBuffer, DmaFile};
+use corelog_runtime::{Buffer, DirectFile, spawn};
 
 /// Meaning of the bare loop's acknowledgments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub type Request = (usize, u64);
 
 /// The commit that takes batches.
 struct Open {
-    buffer: DmaBuffer,
+    buffer: Buffer,
     filled: usize,
     requests: Vec<Request>,
 }
@@ -59,18 +59,19 @@ struct InFlight {
 /// The log of the bare loop. The tasks of one core share it, and never borrow it across an await.
 pub struct Commits {
     mode: Mode,
-    file: Rc<DmaFile>,
+    file: Rc<DirectFile>,
     file_bytes: u64,
     position: Cell<u64>,
     open: RefCell<Option<Open>>,
     in_flight: RefCell<VecDeque<InFlight>>,
     number: Cell<u64>,
     waiting_for_room: RefCell<Vec<Waker>>,
+    idle_buffers: RefCell<Vec<Buffer>>,
     lists: RefCell<Vec<Vec<Request>>>,
 }
 
 impl Commits {
-    pub fn new(mode: Mode, file: Rc<DmaFile>, file_bytes: u64) -> Self {
+    pub fn new(mode: Mode, file: Rc<DirectFile>, file_bytes: u64) -> Self {
         Self {
             mode,
             file,
@@ -80,6 +81,7 @@ impl Commits {
             in_flight: RefCell::default(),
             number: Cell::new(0),
             waiting_for_room: RefCell::default(),
+            idle_buffers: RefCell::default(),
             lists: RefCell::default(),
         }
     }
@@ -88,7 +90,11 @@ impl Commits {
     pub fn append(&self, request: Request, batch: &[u8]) -> bool {
         let mut slot = self.open.borrow_mut();
         let open = slot.get_or_insert_with(|| Open {
-            buffer: self.file.alloc_dma_buffer(BUFFER_BYTES),
+            buffer: self
+                .idle_buffers
+                .borrow_mut()
+                .pop()
+                .unwrap_or_else(|| Buffer::new(BUFFER_BYTES)),
             filled: HEADER_BYTES,
             requests: self.lists.borrow_mut().pop().unwrap_or_default(),
         });
@@ -97,7 +103,7 @@ impl Commits {
         if end > BUFFER_BYTES || (open.filled >= TARGET_BYTES) {
             return false;
         }
-        let bytes = open.buffer.as_bytes_mut();
+        let bytes = &mut *open.buffer;
         bytes[open.filled..start].fill(1);
         bytes[start..start + batch.len()].copy_from_slice(batch);
         open.filled = end;
@@ -136,8 +142,7 @@ impl Commits {
         }
         let Some(mut open) = slot.take() else { return };
         let bytes = open.filled.next_multiple_of(BLOCK);
-        open.buffer.as_bytes_mut()[open.filled..bytes].fill(0);
-        open.buffer.trim_to_size(bytes);
+        open.buffer[open.filled..bytes].fill(0);
         let mut position = self.position.get();
         if position + bytes as u64 > self.file_bytes {
             position = 0;
@@ -147,25 +152,24 @@ impl Commits {
         in_flight.push_back(InFlight { number, requests: open.requests, complete: false });
         self.waiting_for_room.borrow_mut().drain(..).for_each(Waker::wake);
         let (commits, acknowledge) = (self.clone(), acknowledge.clone());
-        let buffer = Rc::new(open.buffer);
-        glommio::spawn_local(async move {
-            if let Err(error) = commits.write(buffer, position).await {
+        let mut buffer = open.buffer;
+        spawn(async move {
+            if let Err(error) = commits.write(&mut buffer, bytes, position).await {
                 panic!("the floor's disk failed: {error}");
             }
+            commits.idle_buffers.borrow_mut().push(buffer);
             commits.finish(number, &*acknowledge);
             commits.start(&acknowledge);
-        })
-        .detach();
+        });
     }
 
-    async fn write(&self, buffer: Rc<DmaBuffer>, position: u64) -> io::Result<()> {
-        let bytes = buffer.len();
-        let written = self.file.write_rc_at(buffer, position).await?;
+    async fn write(&self, buffer: &mut Buffer, bytes: usize, position: u64) -> io::Result<()> {
+        let written = self.file.write_at(buffer.prefix(bytes), position).await?;
         if written != bytes {
             return Err(io::Error::other("a short write"));
         }
         if self.mode == Mode::Durable {
-            self.file.fdatasync().await?;
+            self.file.flush().await?;
         }
         Ok(())
     }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Instant;
 
-use glommio::io::{DmaFile, OpenOptions};
+use corelog_runtime::{Buffer, DirectFile, OpenMode, spawn};
 
 use super::Options;
-use super::server::executor;
+use super::server::ExecutorThread;
 use crate::latency::Latencies;
 
 /// Writes in flight when the bandwidth is measured.
@@ -55,68 +55,65 @@ pub fn prepare(folder: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Opens the file of [`prepare`].
-pub async fn open(folder: &Path) -> io::Result<Rc<DmaFile>> {
+pub async fn open(folder: &Path) -> io::Result<Rc<DirectFile>> {
     probe(folder).await?;
-    Ok(Rc::new(OpenOptions::new().read(true).write(true).dma_open(file_in(folder)).await?))
+    Ok(Rc::new(DirectFile::open(&file_in(folder), OpenMode::default()).await?))
 }
 
-/// Writes and opens a file of one block. An executor must do so before it opens any other file on its device: the first
-/// one decides whether the executor polls for completions, and an empty file gives the wrong answer.
+/// Writes and opens a file of one block, before any other file: see [`DirectFile::open`].
 async fn probe(folder: &Path) -> io::Result<()> {
     let path = folder.join("probe");
     fs::write(&path, [0; BLOCK])?;
     fs::File::open(&path)?.sync_all()?;
-    Ok(DmaFile::open(path).await?.close().await?)
+    DirectFile::open(&path, OpenMode::default()).await?.close().await
 }
 
 pub fn run(folder: &Path, options: &Options) -> io::Result<Device> {
     prepare(folder, options.file_bytes)?;
     let folder = folder.to_owned();
-    let options = options.clone();
-    executor(options.cores.broker)
-        .spawn(move || async move {
-            let file = open(&folder).await?;
-            let commit = commits(&file, &options).await?;
-            let mut bandwidth = Vec::new();
-            for bytes in SIZES {
-                bandwidth.push((bytes, sequential(&file, bytes, &options).await?));
-            }
-            let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
-            file.close().await?;
-            io::Result::Ok(Device { commit, bandwidth })
-        })?
-        .join()?
+    let options = *options;
+    ExecutorThread::start(&options, async move || {
+        let file = open(&folder).await?;
+        let commit = commits(&file, &options).await?;
+        let mut bandwidth = Vec::new();
+        for bytes in SIZES {
+            bandwidth.push((bytes, sequential(&file, bytes, &options).await?));
+        }
+        let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
+        file.close().await?;
+        Ok(Device { commit, bandwidth })
+    })?
+    .join()
 }
 
 /// Fills a new file of `file_bytes` in the largest pieces, and flushes it. Returns bytes per second, with the flush.
 ///
 /// The file's space is reserved and not zero-filled, like that of a new segment under a large load.
-pub fn new_file_rate(folder: &Path, file_bytes: u64, core: usize) -> io::Result<f64> {
+pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> io::Result<f64> {
     const BYTES: usize = SIZES[SIZES.len() - 1];
     let folder = folder.to_owned();
-    executor(core)
-        .spawn(move || async move {
-            probe(&folder).await?;
-            let path = folder.join("new.data");
-            let file = Rc::new(DmaFile::create(&path).await?);
-            file.pre_allocate(file_bytes, false).await?;
-            let start = Instant::now();
-            let written = write_while(&file, BYTES, file_bytes, |bytes| bytes < file_bytes).await?;
-            file.fdatasync().await?;
-            let rate = written as f64 / start.elapsed().as_secs_f64();
-            let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
-            file.close().await?;
-            fs::remove_file(path)?;
-            io::Result::Ok(rate)
-        })?
-        .join()?
+    ExecutorThread::start(options, async move || {
+        probe(&folder).await?;
+        let path = folder.join("new.data");
+        let mode = OpenMode { create: Some(0o600), ..OpenMode::default() };
+        let file = Rc::new(DirectFile::open(&path, mode).await?);
+        file.allocate(file_bytes).await?;
+        let start = Instant::now();
+        let written = write_while(&file, BYTES, file_bytes, |bytes| bytes < file_bytes).await?;
+        file.flush().await?;
+        let rate = written as f64 / start.elapsed().as_secs_f64();
+        let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
+        file.close().await?;
+        fs::remove_file(path)?;
+        Ok(rate)
+    })?
+    .join()
 }
 
-async fn commits(file: &DmaFile, options: &Options) -> io::Result<Latencies> {
+async fn commits(file: &DirectFile, options: &Options) -> io::Result<Latencies> {
     let mut latencies = Latencies::default();
-    let mut buffer = file.alloc_dma_buffer(BLOCK);
-    buffer.as_bytes_mut().fill(7);
-    let buffer = Rc::new(buffer);
+    let mut buffer = Buffer::new(BLOCK);
+    buffer.fill(7);
     let measure_from = Instant::now() + options.span.warm_up;
     let mut position = 0;
     loop {
@@ -124,8 +121,8 @@ async fn commits(file: &DmaFile, options: &Options) -> io::Result<Latencies> {
         if start >= measure_from + options.span.measured {
             return Ok(latencies);
         }
-        file.write_rc_at(buffer.clone(), position).await?;
-        file.fdatasync().await?;
+        file.write_at(buffer.prefix(BLOCK), position).await?;
+        file.flush().await?;
         if start >= measure_from {
             latencies.record(start.elapsed());
         }
@@ -133,33 +130,33 @@ async fn commits(file: &DmaFile, options: &Options) -> io::Result<Latencies> {
     }
 }
 
-async fn sequential(file: &Rc<DmaFile>, bytes: usize, options: &Options) -> io::Result<f64> {
+async fn sequential(file: &Rc<DirectFile>, bytes: usize, options: &Options) -> io::Result<f64> {
     let start = Instant::now();
     let is_wanted = |_| start.elapsed() < options.span.measured;
     let written = write_while(file, bytes, options.file_bytes, is_wanted).await?;
     let elapsed = start.elapsed();
-    file.fdatasync().await?;
+    file.flush().await?;
     Ok(written as f64 / elapsed.as_secs_f64())
 }
 
 /// Writes pieces of `bytes` round the file, with [`DEPTH`] in flight. `is_wanted` gets the bytes that were ordered so
 /// far. Returns the bytes that were written, when all writes are complete.
 async fn write_while(
-    file: &Rc<DmaFile>,
+    file: &Rc<DirectFile>,
     bytes: usize,
     file_bytes: u64,
     is_wanted: impl Fn(u64) -> bool,
 ) -> io::Result<usize> {
-    let mut buffer = file.alloc_dma_buffer(bytes);
-    buffer.as_bytes_mut().fill(7);
-    let buffer = Rc::new(buffer);
+    let mut buffer = Buffer::new(bytes);
+    buffer.fill(7);
     let mut in_flight = VecDeque::new();
     let (mut ordered, mut written) = (0, 0);
     loop {
         while in_flight.len() < DEPTH && is_wanted(ordered) {
-            let (file, buffer, position) = (file.clone(), buffer.clone(), ordered % file_bytes);
-            let write = async move { file.write_rc_at(buffer, position).await };
-            in_flight.push_back(glommio::spawn_local(write));
+            let (file, buffer, position) =
+                (file.clone(), buffer.prefix(bytes), ordered % file_bytes);
+            let write = async move { file.write_at(buffer, position).await };
+            in_flight.push_back(spawn(write));
             ordered += bytes as u64;
         }
         let Some(oldest) = in_flight.pop_front() else { return Ok(written) };

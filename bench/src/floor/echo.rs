@@ -1,15 +1,14 @@
 //! A round trip of 100 bytes over the loopback to the broker's core. No request can be faster.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::net::TcpListener;
+use corelog_runtime::Listener;
 
 use super::Options;
-use super::server::executor;
+use super::server::{ExecutorThread, accept};
 use crate::latency::Latencies;
 use crate::load::Span;
 use crate::os;
@@ -18,16 +17,15 @@ const BYTES: usize = 100;
 
 pub fn run(options: &Options) -> io::Result<Latencies> {
     let (sender, receiver) = mpsc::channel();
-    let server = executor(options.cores.broker).spawn(move || async move {
+    let server = ExecutorThread::start(options, async move || {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let _ = sender.send(listener.local_addr()?);
-        let mut stream = listener.accept().await?;
-        stream.set_nodelay(true)?;
+        let (mut stream, mut sending) = accept(&Listener::new(listener)?).await?;
         let mut bytes = [0; BYTES];
         loop {
             match stream.read(&mut bytes).await? {
-                0 => return io::Result::Ok(()),
-                count => stream.write_all(&bytes[..count]).await?,
+                0 => return Ok(()),
+                count => sending.write_all(&bytes[..count])?,
             }
         }
     })?;
@@ -39,7 +37,7 @@ pub fn run(options: &Options) -> io::Result<Latencies> {
         round_trips(address, BYTES, span)
     });
     let latencies = load.join().map_err(|_| io::Error::other("the echo's load panicked"))??;
-    server.join()??;
+    server.join()?;
     Ok(latencies)
 }
 

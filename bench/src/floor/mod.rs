@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use corelog_runtime::IoBackend;
 use serde_json::{Value, json};
 
-use crate::brokers::all_cores;
+use crate::brokers::{all_cores, io};
 use crate::conditions::{self, Conditions, Watch};
 use crate::latency::Latencies;
 use crate::load::{self, Outcome, Shape, Span};
@@ -43,8 +44,9 @@ impl Cores {
 /// Size of the zero-filled file: that of a full-grown segment.
 pub const FILE_BYTES: u64 = 256 << 20;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Options {
+    pub backend: IoBackend,
     /// Length of each measurement.
     pub span: Span,
     /// Size of the log file. At its end, the loop continues at its start.
@@ -57,7 +59,7 @@ impl Options {
         let measured = Duration::from_secs_f64(seconds);
         let warm_up = (measured / 4).min(Duration::from_millis(500));
         let span = Span { warm_up, measured };
-        Self { span, file_bytes: FILE_BYTES, cores: Cores::choose() }
+        Self { backend: io::backend(), span, file_bytes: FILE_BYTES, cores: Cores::choose() }
     }
 }
 
@@ -211,7 +213,7 @@ mod tests {
         let device = disk::run(folder.path(), &options).unwrap();
         assert!(device.commit.count() > 0);
         assert!(device.bandwidth.iter().all(|(_, rate)| *rate > 0.0));
-        assert!(disk::new_file_rate(folder.path(), 8 << 20, options.cores.broker).unwrap() > 0.0);
+        assert!(disk::new_file_rate(folder.path(), 8 << 20, &options).unwrap() > 0.0);
         assert!(echo::run(&options).unwrap().count() > 0);
     }
 }

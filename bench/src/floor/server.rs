@@ -3,24 +3,23 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::os::fd::AsRawFd;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::task::{Poll, Waker};
+use std::thread::JoinHandle;
 
+use corelog_broker::config::MemorySettings;
 use corelog_protocol::Durability;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{PartitionId, ShardId};
-use futures_lite::AsyncReadExt;
-use glommio::net::{TcpListener, TcpStream as GlommioStream};
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
+use corelog_runtime::{Executor, ExecutorConfig, Listener, Socket, sleep, spawn};
 
 use super::commit::{Commits, Request};
 use super::{Mode, Options, disk};
 use crate::load::{Target, wire};
-use crate::os;
 
 /// Several frames of the largest shape; fits into the second-level cache.
 const RECEIVE_BYTES: usize = 256 << 10;
@@ -28,16 +27,41 @@ const RECEIVE_BYTES: usize = 256 << 10;
 /// Level of all acknowledgments.
 const LEVEL: Durability = Durability::LeaderDurable;
 
-/// An executor with the broker's settings.
-pub fn executor(cpu: usize) -> LocalExecutorBuilder {
-    LocalExecutorBuilder::new(Placement::Fixed(cpu))
-        .name("floor")
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
+/// A thread on the broker's core, whose executor has the broker's backend and default settings.
+pub struct ExecutorThread<T>(JoinHandle<io::Result<T>>);
+
+impl<T: Send + 'static> ExecutorThread<T> {
+    pub fn start(
+        options: &Options,
+        work: impl AsyncFnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<Self> {
+        let backend = options.backend;
+        let config = ExecutorConfig {
+            core: Some(options.cores.broker),
+            pool_name: "floor-pool".into(),
+            io_bytes: MemorySettings::default().io_bytes as usize,
+            ..ExecutorConfig::default()
+        };
+        let run = move || Executor::new(backend, config)?.run(work());
+        std::thread::Builder::new().name("floor".into()).spawn(run).map(Self)
+    }
+
+    pub fn join(self) -> io::Result<T> {
+        self.0.join().map_err(|_| io::Error::other("the floor's executor panicked"))?
+    }
+}
+
+/// Accepts a connection. Returns its receiving and its sending half.
+pub async fn accept(listener: &Listener) -> io::Result<(Socket, TcpStream)> {
+    let receiving = listener.accept().await?;
+    let sending = TcpStream::from(receiving.as_fd().try_clone_to_owned()?);
+    sending.set_nodelay(true)?;
+    Ok((receiving, sending))
 }
 
 pub struct Server {
     address: SocketAddr,
-    thread: ExecutorJoinHandle<io::Result<()>>,
+    thread: ExecutorThread<()>,
 }
 
 impl Server {
@@ -52,7 +76,7 @@ impl Server {
 
     /// Waits for the end of all connections.
     pub fn join(self) -> io::Result<()> {
-        self.thread.join()?
+        self.thread.join()
     }
 }
 
@@ -67,18 +91,18 @@ pub fn start(
     let folder = folder.to_owned();
     let file_bytes = options.file_bytes;
     let (sender, address) = mpsc::channel();
-    let thread = executor(options.cores.broker).spawn(move || async move {
+    let thread = ExecutorThread::start(options, async move || {
         let file = disk::open(&folder).await?;
         let commits = Rc::new(Commits::new(mode, file.clone(), file_bytes));
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let _ = sender.send(listener.local_addr()?);
-        Loop::new(commits, mode).serve(&listener, connections).await?;
+        Loop::new(commits, mode).serve(&Listener::new(listener)?, connections).await?;
         // An executor leaves its files open when it ends, and their space in use.
         let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
-        Ok(file.close().await?)
+        file.close().await
     })?;
     let Ok(address) = address.recv() else {
-        thread.join()??;
+        thread.join()?;
         return Err(io::Error::other("the floor's server ended at its start"));
     };
     Ok(Server { address, thread })
@@ -113,21 +137,19 @@ impl Loop {
         })
     }
 
-    async fn serve(self: Rc<Self>, listener: &TcpListener, connections: usize) -> io::Result<()> {
-        let turns = glommio::spawn_local(self.clone().turns());
+    async fn serve(self: Rc<Self>, listener: &Listener, connections: usize) -> io::Result<()> {
+        let turns = spawn(self.clone().turns());
         let mut tasks = Vec::new();
         for index in 0..connections {
-            let stream = listener.accept().await?;
-            stream.set_nodelay(true)?;
-            let socket = os::duplicate(stream.as_raw_fd())?;
+            let (stream, socket) = accept(listener).await?;
             self.outs.borrow_mut().push(Out { socket, bytes: Vec::new() });
-            tasks.push(glommio::spawn_local(self.clone().connection(index, stream)));
+            tasks.push(spawn(self.clone().connection(index, stream)));
         }
         for task in tasks {
             task.await?;
         }
         while !self.commits.is_idle() {
-            glommio::timer::sleep(std::time::Duration::from_millis(1)).await;
+            sleep(std::time::Duration::from_millis(1)).await;
         }
         turns.cancel().await;
         Ok(())
@@ -158,7 +180,7 @@ impl Loop {
         }
     }
 
-    async fn connection(self: Rc<Self>, index: usize, mut stream: GlommioStream) -> io::Result<()> {
+    async fn connection(self: Rc<Self>, index: usize, mut stream: Socket) -> io::Result<()> {
         let mut bytes = vec![0; RECEIVE_BYTES];
         let mut filled = 0;
         let mut opened = false;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use corelog_broker::IoBackend;
 use serde::Serialize;
 
 use super::host::Host;
@@ -84,6 +85,8 @@ struct Line {
 struct Report<'a> {
     a: &'a str,
     b: &'a str,
+    /// Names of A's backend and of B's.
+    io_backends: [&'a str; 2],
     rounds: usize,
     seconds: f64,
     began_unix_seconds: u64,
@@ -120,10 +123,12 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         is_open == b.scenario.schedule.is_open(),
         "one side is an open loop and the other a closed one: they have no figure in common"
     );
-    println!("A: {}\nB: {}", a.name, b.name);
     let began_unix_seconds = unix_seconds();
     let start = |side: &Side| Session::start(&side.target, &side.scenario);
     let mut sessions = [start(a)?, start(b)?];
+    let io_backends =
+        sessions.each_ref().map(|session| session.io_backend.map_or("?", IoBackend::name));
+    println!("A: {}, I/O by {}\nB: {}, I/O by {}", a.name, io_backends[0], b.name, io_backends[1]);
     let watch = Watch::start();
     let figures = figures(is_open);
     let mut pairs: Vec<Vec<(f64, f64)>> = vec![Vec::new(); figures.len()];
@@ -165,6 +170,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let report = Report {
         a: &a.name,
         b: &b.name,
+        io_backends,
         rounds,
         seconds,
         began_unix_seconds,
@@ -262,11 +268,13 @@ fn conclusion(lines: &[Line]) -> String {
 
 fn render(report: &Report<'_>, table: &Table) -> String {
     let body = format!(
-        "{}<h1>A and B</h1>\n{}<p>A: {}<br>B: {}</p><p>{} pairs of {} s in turns, steal {:.1} %. {}, commit {}.</p>{}",
+        "{}<h1>A and B</h1>\n{}<p>A: {}, I/O by {}<br>B: {}, I/O by {}</p><p>{} pairs of {} s in turns, steal {:.1} %. {}, commit {}.</p>{}",
         page::banner(report.quiet, report.quiet.starts_with("DISTURBED")),
         page::banner(report.conclusion, false),
         page::escape(report.a),
+        report.io_backends[0],
         page::escape(report.b),
+        report.io_backends[1],
         report.rounds,
         report.seconds,
         report.steal_percent,

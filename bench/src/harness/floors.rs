@@ -4,15 +4,16 @@
 use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use corelog_broker::IoBackend;
 use corelog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
 use super::scenario::Scenario;
+use super::target::Session;
 use crate::floor::{self, Mode, Options};
 use crate::latency::{Latencies, Quantiles};
 use crate::load::{Pace, Shape};
@@ -50,9 +51,14 @@ pub struct BareLoop {
 }
 
 /// `seconds`: length of each measurement.
-pub fn measure(scenario: &Scenario, folder: &Path, seconds: f64) -> Result<Floor> {
+pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<Floor> {
+    let folder = session.folder();
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;
+    // A scenario may set its brokers to threads although the host has io_uring.
+    if session.io_backend == Some(IoBackend::Threads) {
+        options.backend = IoBackend::Threads;
+    }
     // The broker is idle meanwhile.
     let device = floor::disk::run(folder, &options)?;
     let shape = shape(scenario);

@@ -171,7 +171,7 @@ fn run_once(
         );
     }
     let mut session = Session::start(target, scenario)?;
-    let floor = floors::measure(scenario, session.folder(), floor_seconds)?;
+    let floor = floors::measure(scenario, &session, floor_seconds)?;
     let measured = session.measure(scenario, Progress::Shown)?;
     let outcome = Outcome::new(&session, scenario, &measured, floor)?;
     folder::write(out, &outcome, &measured.series)?;
@@ -183,7 +183,7 @@ fn unix_seconds() -> u64 {
 }
 
 fn serve(config: &Path) -> Result<()> {
-    let config = Config::parse(&std::fs::read_to_string(config)?)?;
+    let config = Config::load(&std::fs::read_to_string(config)?, crate::brokers::io::variable())?;
     let (broker, signal) = StopSignal::block().during(|| Broker::start(config));
     let broker = broker?;
     println!("the broker listens on {}.", broker.address());

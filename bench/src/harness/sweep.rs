@@ -109,7 +109,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let out =
         out.unwrap_or_else(|| results_folder(&format!("sweep-{}", stem(&arguments.scenario))));
     let mut session = Session::start(&arguments.target, scenario)?;
-    let floor = floors::measure(scenario, session.folder(), arguments.floor_seconds)?;
+    let floor = floors::measure(scenario, &session, arguments.floor_seconds)?;
     println!("{}: the highest rate with {}", scenario.title, arguments.objective.show());
     let mut trials = Vec::new();
     let mut best: Option<(Scenario, Measured)> = None;

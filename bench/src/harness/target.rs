@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use corelog::Profile;
+use corelog_broker::IoBackend;
 use corelog_broker::config::Config;
 use corelog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use super::drivers::{self, Driver};
 use super::run::{self, Measured, Progress};
 use super::scenario::{FaultKind, Scenario};
 use crate::brokers::network::Network;
-use crate::brokers::{Brokers, Program, all_cores};
+use crate::brokers::{Brokers, Program, all_cores, io};
 use crate::{os, place};
 
 #[derive(Args, Clone, Debug, Default)]
@@ -156,6 +157,8 @@ pub struct Session {
     /// Empty if the brokers are not secured.
     profile: Profile,
     pub label: Label,
+    /// See [`io::backend_of`]. Also `None` if the bench knows no native port.
+    pub io_backend: Option<IoBackend>,
     /// Cores of the load. Another session may have moved the calling thread since the start.
     load_cores: Vec<usize>,
     /// Seed of the next run, also part of its topic names.
@@ -171,7 +174,7 @@ impl Session {
         if matches!(target.driver, Kind::Nats | Kind::Redis) && target.broker.is_empty() {
             bail!("--driver needs a broker that runs already: --broker HOST:PORT");
         }
-        let (brokers, addresses, label) = if target.broker.is_empty() {
+        let (brokers, addresses, mut label) = if target.broker.is_empty() {
             let (brokers, label) = start_brokers(target, scenario, folder.path())?;
             let addresses = match target.driver {
                 Kind::Kafka => brokers.kafka_addresses(),
@@ -193,6 +196,16 @@ impl Session {
             (None, Some(path)) => Profile::load(path)?,
             (None, None) => Profile::from_env()?.unwrap_or_default(),
         };
+
+        let io_backend = match &brokers {
+            Some(brokers) => io::backend_of(&brokers.addresses(), &profile),
+            None if target.driver == Kind::Corelog => io::backend_of(&addresses, &profile),
+            None => None,
+        };
+        if let Some(backend) = io_backend {
+            label.text += &format!(", I/O by {backend}");
+        }
+
         // Brokers that were already running may have topics of other runs.
         let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
@@ -202,6 +215,7 @@ impl Session {
             addresses,
             profile,
             label,
+            io_backend,
             load_cores,
             seed,
             folder,

@@ -39,6 +39,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         let records: u64 = measured.shards.iter().map(|shard| shard.records).sum();
         let commits: u64 = measured.shards.iter().map(|shard| shard.commits).sum();
         let figures = serde_json::json!({
+            "io_backend": session.io_backend.map(|backend| backend.name()),
             "per_second": measured.per_second(scenario),
             "response_p50_ns": measured.totals.response.at(0.5),
             "response_p99_ns": measured.totals.response.at(0.99),

@@ -59,8 +59,7 @@ fn cores(result: &Value) -> BTreeSet<String> {
 
 #[test]
 fn another_program_is_started_and_named_with_its_checksum() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let binary = folder.path().join("corelogd");
     std::fs::write(&binary, format!("#!/bin/sh\nexec {BENCH} broker \"$@\"\n")).unwrap();
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -78,8 +77,7 @@ fn another_program_is_started_and_named_with_its_checksum() {
 
 #[test]
 fn a_running_broker_is_measured_and_keeps_running() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let broker = Broker::start(config(folder.path())).unwrap();
     let address = broker.address().to_string();
     let out = folder.path().join("out");
@@ -100,8 +98,7 @@ fn a_running_broker_is_measured_and_keeps_running() {
 
 #[test]
 fn secured_brokers_are_started_and_measured() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let scenario = scenario(folder.path(), "[broker]\ncount = 3\nsecure = true\n");
     let result = verified(&[&scenario], &folder.path().join("out"));
     assert!(result["brokers"].as_str().unwrap().contains("secured"));
@@ -110,8 +107,7 @@ fn secured_brokers_are_started_and_measured() {
 
 #[test]
 fn running_broker_that_the_profile_does_not_vouch_for_gets_no_load() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let cluster = LocalCluster::start_secure(folder.path(), 1, &config(folder.path())).unwrap();
     let mut profile = cluster.admin_profile().unwrap();
     profile.tls.as_mut().unwrap().server_name = "other.example".into();
@@ -125,8 +121,7 @@ fn running_broker_that_the_profile_does_not_vouch_for_gets_no_load() {
 
 #[test]
 fn one_address_is_enough_for_a_running_cluster() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let cluster = LocalCluster::start(folder.path(), 3, &config(folder.path())).unwrap();
     let known: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
     let scenario = scenario(folder.path(), "[topics]\npartitions = 12\n");
@@ -148,8 +143,7 @@ fn one_address_is_enough_for_a_running_cluster() {
 
 #[test]
 fn after_a_failover_the_stages_are_those_of_the_new_leader() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let more = "[broker]\ncount = 3\n[[faults]]\nwhat = 'kill'\nat_seconds = 1\nfor_seconds = 3\n";
     let scenario = scenario(folder.path(), more);
     let out = folder.path().join("out");
@@ -164,8 +158,7 @@ fn after_a_failover_the_stages_are_those_of_the_new_leader() {
 
 #[test]
 fn frozen_follower_does_not_stop_acknowledgments() {
-    let _machine = machine::alone();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::alone() else { return };
     let fault = "[[faults]]\nwhat = 'freeze_follower'\nat_seconds = 0.5\nfor_seconds = 3\n";
     let out = folder.path().join("out");
     fails(run(&[&scenario(folder.path(), fault)], &out), "need a cluster");

@@ -79,8 +79,7 @@ fn first_record(client: &Client, topic: &str) -> ConsumedRecord {
 
 #[test]
 fn demo_fits_a_screen_and_keeps_a_cluster_with_traffic_until_ctrl_c() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let mut demo = Demo::start(folder.path());
 
     demo.word_after("in order and at its offset");
@@ -125,8 +124,7 @@ fn demo_fits_a_screen_and_keeps_a_cluster_with_traffic_until_ctrl_c() {
 
 #[test]
 fn ctrl_c_during_a_measurement_removes_the_data() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let mut demo = Demo::start(folder.path());
     let entries = || folder.path().read_dir().unwrap().flatten();
     demo.word_after("the busiest leader");

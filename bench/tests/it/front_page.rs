@@ -23,9 +23,14 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn documents() -> BTreeSet<PathBuf> {
+/// The documents that git tracks. `None`: the test is skipped.
+fn documents() -> Option<BTreeSet<PathBuf>> {
+    if !repository().join(".git").exists() {
+        corelog_testhost::skip("the sources are no clone, so git cannot list the documents");
+        return None;
+    }
     let listed = succeeds(Command::new("git").args(["ls-files", "*.md"]).current_dir(repository()));
-    listed.lines().map(|path| repository().join(path)).collect()
+    Some(listed.lines().map(|path| repository().join(path)).collect())
 }
 
 /// A document without its blocks of code.
@@ -65,8 +70,9 @@ fn anchors(document: &Path) -> Vec<String> {
 
 #[test]
 fn links_of_all_documents_lead_to_files_and_headings() {
+    let Some(documents) = documents() else { return };
     let (mut count, mut broken) = (0, Vec::new());
-    for document in documents() {
+    for document in documents {
         for Link { file, anchor } in links(&document) {
             count += 1;
             if !file.exists() || !anchor.is_empty() && !anchors(&file).contains(&anchor) {
@@ -80,7 +86,7 @@ fn links_of_all_documents_lead_to_files_and_headings() {
 
 #[test]
 fn every_document_is_within_two_clicks_of_the_readme() {
-    let documents = documents();
+    let Some(documents) = documents() else { return };
     let mut reached = BTreeSet::from([repository().join("README.md")]);
     assert!(documents.is_superset(&reached));
     for _click in 0..2 {
@@ -179,7 +185,11 @@ fn facts() -> Vec<String> {
     let (host, defaults) = (&stored("latency")["host"], corelog_broker::config::Config::default());
     vec![
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
-        found("tuning/cli/src/inspect/system.rs", r"install (Linux [\d.]+)"),
+        // The bench needs the newest kernel of all programs.
+        format!("Linux 5.{}", found("bench/Cargo.toml", r#""linux_5_(\d+)""#)),
+        found(".ci/targets", "(x86-64 Linux)"),
+        found(".ci/targets", "(64-bit ARM Linux)"),
+        found(".ci/container", r"kcat -b (\S+)"),
         found("Cargo.toml", r#"license = "(.*)""#),
         found("bench/beside-kafka", r"(Java \d+)"),
         found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),

@@ -33,8 +33,7 @@ impl Drop for Process {
 
 #[test]
 fn idle_topic_takes_at_most_2_kib() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let data = folder.path().join("data");
     let config = Config { shards: 1, free_bytes_min: 0, ..Config::embedded(data) };
     let file = folder.path().join("corelogd.toml");

@@ -21,8 +21,7 @@ fn scenario(folder: &Path, seconds: u32, more: &str) -> String {
 
 #[test]
 fn one_scenario_runs_against_both_ports_and_a_given_kafka_broker_with_one_report() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     // Another Corelog stands in for Kafka.
     let config =
         Config { shards: 1, free_bytes_min: 0, ..Config::embedded(folder.path().join("data")) };
@@ -66,8 +65,7 @@ fn one_scenario_runs_against_both_ports_and_a_given_kafka_broker_with_one_report
 
 #[test]
 fn kafka_client_loses_and_repeats_nothing_when_its_leader_is_killed() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let more = "[broker]\ncount = 3\n[[faults]]\nwhat = 'kill'\nat_seconds = 1\nfor_seconds = 1\n";
     let (scenario, out) = (scenario(folder.path(), 3, more), folder.path().join("out"));
     let printed = succeeds(&mut measuring(&["run", &scenario, "--driver", "kafka"], &out));

@@ -20,8 +20,7 @@ fn points(page: &str, title: &str) -> Vec<usize> {
 
 #[test]
 fn a_run_fills_every_chart_of_its_page() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let out = folder.path().to_str().unwrap();
     succeeds(&mut measuring(&["run", "single-durable", "--scale", "0.1"], folder.path()));
     let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
@@ -46,8 +45,7 @@ fn a_run_fills_every_chart_of_its_page() {
 
 #[test]
 fn run_with_a_kill_marks_the_fault_and_counts_the_work_of_the_killed_broker() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     succeeds(&mut measuring(&["run", "replicated-with-a-kill", "--scale", "0.2"], folder.path()));
     let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
     assert_eq!(page.matches(">leader killed<").count(), 2);

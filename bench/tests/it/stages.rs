@@ -36,8 +36,7 @@ fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
 
 #[test]
 fn a_delayed_stage_is_reported_as_the_longest() {
-    let _machine = machine::alone();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::alone() else { return };
     for stage in ["write", "flush"] {
         // A slow disk can hide a delay of a millisecond, and so a longer one follows.
         let is_named = [1, 10, 100].into_iter().any(|delay_ms| {

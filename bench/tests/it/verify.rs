@@ -69,8 +69,7 @@ fn check(output: &Output) -> bool {
 
 #[test]
 fn a_run_with_a_freeze_is_repeated_with_the_freeze() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let now =
         run_and_verify(folder.path(), &["single-durable", "--scale", "0.1", "--freeze-at", "1.5"]);
     assert_eq!(now["scenario"]["faults"][0]["what"], "freeze");
@@ -79,16 +78,14 @@ fn a_run_with_a_freeze_is_repeated_with_the_freeze() {
 
 #[test]
 fn a_replayed_trace_is_repeated_from_the_result() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let now = run_and_verify(folder.path(), &["replayed-trace", "--scale", "0.25"]);
     assert_eq!(now["figures"]["due"], result(&folder.path().join("first"))["figures"]["due"]);
 }
 
 #[test]
 fn a_stored_result_that_was_much_better_differs() {
-    let _machine = machine::shared();
-    let folder = tempfile::tempdir().unwrap();
+    let Some((_machine, folder)) = machine::shared() else { return };
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/stored");
     let copy = folder.path().join("stored");
     std::fs::create_dir(&copy).unwrap();

@@ -5,25 +5,23 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
 use corelog_protocol::preamble::{PREAMBLE_BYTES, PREAMBLE_MAGIC, Preamble, PreambleError};
-use futures_io::AsyncRead;
-use glommio::net::{TcpListener, TcpStream};
-use glommio::timer::{Timer, sleep};
+use corelog_runtime::{Listener, SHORTAGE_PAUSE, Socket, sleep, spawn, yield_now, yield_to_io};
 use socket2::{SockRef, TcpKeepalive};
 
+use crate::config::Config;
 use crate::core::{Core, Inner, Life};
 use crate::gate::{Arrival, GateHandle};
 use crate::mail::Mail;
-use crate::open_files::SHORTAGE_PAUSE;
-use crate::task::yield_to_io;
+use crate::open_files::ConnectionLimits;
 
-/// Connections accepted in a row. glommio's accept does not yield while more connections are pending, so other tasks
+/// Connections accepted in a row. An accept does not yield while more connections are pending, so other tasks
 /// get their turn after this many.
 const ACCEPTS_AT_ONCE: u32 = 16;
 
@@ -55,6 +53,18 @@ pub struct AcceptConfig {
     pub preamble_time_max: Duration,
 }
 
+impl AcceptConfig {
+    pub fn new(shard: usize, shards: usize, config: &Config, limits: ConnectionLimits) -> Self {
+        Self {
+            shard,
+            shards,
+            preambles_per_address_max: config.network.preambles_per_address_max,
+            preambles_max: limits.preambles,
+            preamble_time_max: Duration::from_millis(config.network.preamble_ms_max),
+        }
+    }
+}
+
 /// Accepts connections until the shard ends.
 pub async fn accept_loop(
     core: Rc<Core>,
@@ -62,18 +72,14 @@ pub async fn accept_loop(
     protocol: Protocol,
     config: AcceptConfig,
 ) {
-    let has_clone = match listener.try_clone() {
-        Ok(clone) => {
-            core.with(|inner| inner.listeners.push(clone));
-            true
-        }
-        Err(error) => {
-            tracing::error!(%error, "the listening socket cannot be duplicated: the port stays open until the process ends");
-            false
+    let watched = loop {
+        match listener.try_clone().and_then(Listener::new) {
+            Ok(watched) => break watched,
+            Err(error) => pause_after(&core, &error).await,
         }
     };
-    // SAFETY: a listening socket that was just given up by its owner.
-    let listener = unsafe { TcpListener::from_raw_fd(listener.into_raw_fd()) };
+    core.with(|inner| inner.listeners.push(listener));
+
     let gate = core.with(|inner| inner.gate.clone());
     let mut accepted: u64 = 0;
     let mut at_once = 0;
@@ -83,15 +89,15 @@ pub async fn accept_loop(
             at_once = 0;
             yield_to_io().await;
         }
-        let result = listener.accept().await;
-        if core.with(|inner| has_clone && inner.listeners.is_empty() || inner.life() != Life::Ready)
-        {
+        let result = watched.accept().await;
+        if core.life() != Life::Ready {
             return;
         }
         match result {
             Ok(stream) => {
+                let peer = SockRef::from(&stream).peer_addr().map(|address| address.as_socket());
                 // The peer has already disconnected.
-                let Ok(peer) = stream.peer_addr() else { continue };
+                let Ok(Some(peer)) = peer else { continue };
                 if let Some(gate) = &gate {
                     match take_socket(&stream) {
                         Ok(socket) => {
@@ -124,7 +130,7 @@ pub async fn accept_loop(
                 let core = Rc::clone(&core);
                 let number = accepted;
                 accepted += 1;
-                glommio::spawn_local(async move {
+                spawn(async move {
                     let preamble =
                         read_preamble(&core, number, stream, config.preamble_time_max).await;
                     core.with(|inner| inner.preambles.unregister(number, peer.ip()));
@@ -135,18 +141,21 @@ pub async fn accept_loop(
                         }
                         Err(PreambleFailure::Refused(reason)) => refuse(&core, peer, &reason),
                     }
-                })
-                .detach();
+                });
+                // The connection counts against `preambles_max` from its task's first poll.
+                yield_now().await;
             }
-            // Descriptors or memory may have run out: wait before the next attempt.
-            Err(error) => {
-                if let Some(left_out) = core.with(|inner| inner.rejection_log.pass()) {
-                    tracing::warn!(%error, left_out, "cannot accept a connection");
-                }
-                sleep(SHORTAGE_PAUSE).await;
-            }
+            Err(error) => pause_after(&core, &error).await,
         }
     }
+}
+
+/// Waits before the next attempt to accept, since descriptors or memory may have run out.
+async fn pause_after(core: &Core, error: &std::io::Error) {
+    if let Some(left_out) = core.with(|inner| inner.rejection_log.pass()) {
+        tracing::warn!(%error, left_out, "cannot accept a connection");
+    }
+    sleep(SHORTAGE_PAUSE).await;
 }
 
 /// Waits while the gate is behind. Further connections stay in the kernel's backlog meanwhile.
@@ -192,12 +201,12 @@ impl From<String> for PreambleFailure {
 async fn read_preamble(
     core: &Core,
     number: u64,
-    mut stream: TcpStream,
+    mut stream: Socket,
     time_max: Duration,
 ) -> Result<(Preamble, OwnedFd), PreambleFailure> {
     let mut bytes = [0; PREAMBLE_BYTES];
     let mut have = 0;
-    let mut deadline = Timer::new(time_max);
+    let mut deadline = sleep(time_max);
     let refused = |reason: &str| Err(PreambleFailure::Refused(reason.into()));
     poll_fn(|cx| {
         let dead = core.with(|inner| {
@@ -208,7 +217,7 @@ async fn read_preamble(
             return Poll::Ready(refused("the broker is stopping"));
         }
         while have < PREAMBLE_BYTES {
-            match Pin::new(&mut stream).poll_read(cx, &mut bytes[have..]) {
+            match stream.poll_read(cx, &mut bytes[have..]) {
                 Poll::Ready(Ok(0)) if have == 0 => {
                     return Poll::Ready(Err(PreambleFailure::Silent));
                 }
@@ -241,14 +250,12 @@ async fn read_preamble(
     Ok((preamble, take_socket(&stream)?))
 }
 
-/// Sets the options of an accepted connection. Returns a duplicate with close-on-exec set, which the accepted socket lacks.
-fn take_socket(stream: &TcpStream) -> Result<OwnedFd, String> {
-    stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    // SAFETY: the stream owns the descriptor and lives until the end of this function.
-    let borrowed = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
-    let socket = borrowed.try_clone_to_owned().map_err(|error| error.to_string())?;
+/// Sets the options of an accepted connection. Returns a duplicate with close-on-exec set, which the accepted socket may lack.
+fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
+    let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
     let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);
     let options = SockRef::from(&socket);
+    options.set_tcp_nodelay(true).map_err(|error| error.to_string())?;
     options.set_tcp_keepalive(&keepalive).map_err(|error| error.to_string())?;
     options
         .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))

@@ -15,6 +15,7 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
+use corelog_runtime::IoBackend;
 use corelog_shard::{Shard, ShardConfig, Volume};
 use corelog_tuning::Sizing;
 use socket2::Socket;
@@ -58,6 +59,7 @@ pub struct Driver {
     address: SocketAddr,
     kafka_addresses: Vec<SocketAddr>,
     identity: Identity,
+    io_backend: IoBackend,
     shards: Vec<ShardThread>,
     reports: Mutex<Receiver<(usize, ShardReport)>>,
     stop_time_max: Duration,
@@ -110,10 +112,12 @@ impl Driver {
             keyring,
             ..
         } = prepared;
-        let Resources { sizing, locks, listeners, address, kafka, .. } = resources;
+        let Resources { sizing, io, locks, listeners, address, kafka, .. } = resources;
         let shards = sizing.cores.len();
-        // A shard that is not pinned would inherit the housekeeping cores.
-        let is_pinned = sizing.should_pin || !config.runtime.housekeeping_cores.is_empty();
+        let is_pinned = should_pin(config, &sizing);
+        let cores: Vec<_> = sizing.cores.iter().map(|core| is_pinned.then_some(*core)).collect();
+        let (io_backend, executors) = io.start_executors(config, &cores)?;
+        monitor.on_io_backend(io_backend);
 
         let (report_sender, reports) = mpsc::channel();
         let heartbeats: Vec<_> = (0..shards).map(|_| Arc::new(AtomicU64::new(0))).collect();
@@ -122,6 +126,7 @@ impl Driver {
             address,
             kafka_addresses: kafka.iter().flat_map(KafkaPorts::addresses).copied().collect(),
             identity,
+            io_backend,
             shards: Vec::new(),
             reports: Mutex::new(reports),
             stop_time_max: Duration::from_millis(config.runtime.stop_ms_max),
@@ -136,7 +141,7 @@ impl Driver {
             gate: None,
             locks,
         };
-        let channels = ShardChannels::connect_all(shards);
+        let channels = ShardChannels::connect_all(shards, io_backend);
         let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
         let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
         if let Some(keyring) = broker.keyring() {
@@ -144,8 +149,9 @@ impl Driver {
             let gate = Gate::start(gate_config, keyring, handles.clone());
             broker.gate = Some(gate.map_err(StartError::thread)?);
         }
-        let parts = shard_configs.into_iter().zip(channels).zip(receivers);
-        for (shard, ((shard_config, channels), command_receiver)) in parts.enumerate() {
+        let parts =
+            shard_configs.into_iter().zip(channels).zip(receivers.into_iter().zip(executors));
+        for (shard, ((shard_config, channels), (command_receiver, executor))) in parts.enumerate() {
             let setup = Setup {
                 shard,
                 machine: machine(shard_config),
@@ -153,13 +159,7 @@ impl Driver {
                 flush: config.log.flush,
                 disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
                 reclaimer: Reclaimer::start(),
-                accept_config: AcceptConfig {
-                    shard,
-                    shards,
-                    preambles_per_address_max: config.network.preambles_per_address_max,
-                    preambles_max: connection_limits.preambles,
-                    preamble_time_max: Duration::from_millis(config.network.preamble_ms_max),
-                },
+                accept_config: AcceptConfig::new(shard, shards, config, connection_limits),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
                 audit: Arc::clone(monitor.audit()),
                 channels,
@@ -167,8 +167,7 @@ impl Driver {
                 heartbeats: Arc::clone(&heartbeats[shard]),
                 reports: report_sender.clone(),
             };
-            let core = is_pinned.then_some(sizing.cores[shard]);
-            broker.shards.push(ShardThread::start(handles[shard].clone(), setup, core, config)?);
+            broker.shards.push(executor.run(setup, handles[shard].clone()));
         }
         drop(report_sender);
         let patience = Duration::from_millis(config.runtime.watchdog_ms);
@@ -186,7 +185,7 @@ impl Driver {
             broker.start_age_thread(directories, number).map_err(StartError::thread)?;
         log_layout(config, &sizing, is_pinned);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
-            "broker ready");
+            io = %io_backend, "broker ready");
         let monitor_thread =
             monitor.start(broker.handles(), broker.keyring(), config.admin.series_max as usize);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
@@ -290,6 +289,11 @@ impl Driver {
         self.keyring.clone()
     }
 
+    /// The backend on which the shards run.
+    pub fn io_backend(&self) -> IoBackend {
+        self.io_backend
+    }
+
     /// Number of shards.
     pub fn shards(&self) -> usize {
         self.shards.len()
@@ -385,7 +389,7 @@ impl Driver {
                     continue;
                 }
                 Ok((shard, ShardReport::Failed(text))) => {
-                    format!("Shard {shard} {text}: check the disk.")
+                    format!("Shard {shard} {text}.")
                 }
                 Ok((_, ShardReport::Unreadable(path))) => {
                     let error = io::Error::other("I/O error");
@@ -442,6 +446,18 @@ impl Driver {
         self.locks.clear();
         self.names = None;
     }
+}
+
+/// Whether each shard is pinned to its core.
+fn should_pin(config: &Config, sizing: &Sizing) -> bool {
+    // A shard that is not pinned would inherit the housekeeping cores.
+    if !config.cores.is_empty() || !config.runtime.housekeeping_cores.is_empty() {
+        return true;
+    }
+    // A sandbox may forbid the call. This one changes nothing.
+    let tried = corelog_tuning::pin_thread(&corelog_tuning::allowed_cores());
+    let warn = |error: &io::Error| tracing::warn!(%error, "the shards are not pinned: allow sched_setaffinity");
+    sizing.should_pin && tried.inspect_err(warn).is_ok()
 }
 
 fn log_layout(config: &Config, sizing: &Sizing, is_pinned: bool) {

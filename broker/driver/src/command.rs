@@ -74,7 +74,7 @@ pub enum Command {
 pub enum ShardReport {
     Ready,
     Stopped,
-    /// The executor could not read a data directory.
+    /// The executor cannot start its shard. The text continues "Shard N", and has the next step.
     Failed(String),
     /// A log has failed during recovery, because this file could not be read.
     Unreadable(PathBuf),

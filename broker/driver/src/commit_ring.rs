@@ -24,14 +24,12 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use glommio::io::{DmaBuffer, DmaFile};
+use corelog_runtime::{DirectFile, SideRing, WriteBytes, yield_to_io};
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::readiness::Readiness;
-use crate::side_ring::SideRing;
-use crate::task::yield_to_io;
 
 /// Longest write for this ring. Longer ones gain more from glommio's registered buffers.
 pub const WRITE_BYTES_MAX: usize = 64 << 10;
@@ -60,7 +58,7 @@ struct Backoff {
 }
 
 impl CommitRing {
-    /// Must be called on the shard's executor.
+    /// Must be called on the shard's executor, which must use io_uring.
     pub fn new(readiness: Rc<Readiness>, wait_max: Duration) -> io::Result<Self> {
         Ok(Self {
             ring: SideRing::new()?,
@@ -80,14 +78,16 @@ impl CommitRing {
     /// Writes the buffer at `position`. Returns the number of bytes written. `serve`: see [`Self::execute`].
     pub async fn write(
         &self,
-        file: &DmaFile,
-        buffer: Rc<DmaBuffer>,
+        file: &DirectFile,
+        buffer: WriteBytes,
         position: u64,
         serve: impl AsyncFn() -> bool,
     ) -> io::Result<usize> {
         // If the task is dropped, the buffer leaks, since the kernel may still read it.
         let buffer = ManuallyDrop::new(buffer);
-        let write = opcode::Write::new(Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
+        let bytes = buffer.as_ptr();
+        let write =
+            opcode::Write::new(Fd(file.as_fd().as_raw_fd()), bytes.cast(), bytes.len() as u32);
         // SAFETY: the buffer is released only after the completion.
         let written = unsafe { self.execute(write.offset(position).build(), serve) }.await;
         drop(ManuallyDrop::into_inner(buffer));
@@ -95,8 +95,8 @@ impl CommitRing {
     }
 
     /// Does what `fdatasync` does.
-    pub async fn flush(&self, file: &DmaFile, serve: impl AsyncFn() -> bool) -> io::Result<()> {
-        let flush = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
+    pub async fn flush(&self, file: &DirectFile, serve: impl AsyncFn() -> bool) -> io::Result<()> {
+        let flush = opcode::Fsync::new(Fd(file.as_fd().as_raw_fd())).flags(FsyncFlags::DATASYNC);
         // SAFETY: a flush refers to no memory.
         unsafe { self.execute(flush.build(), serve) }.await.map(drop)
     }
@@ -210,8 +210,10 @@ mod tests {
     use std::io::{PipeWriter, Write};
 
     use corelog_base::io::connection::Conn;
+    use corelog_runtime::{sleep, spawn};
 
     use super::*;
+    use crate::tests::on_io_uring;
 
     /// Longer than any wait that is meant to hit, also on a busy machine.
     const PATIENCE: Duration = Duration::from_secs(20);
@@ -223,11 +225,10 @@ mod tests {
     /// Stands for a stalled disk: reads a pipe that only another task of the same executor fills.
     async fn read_stalled_pipe(ring: &CommitRing) -> u8 {
         let (reader, mut writer) = io::pipe().unwrap();
-        glommio::spawn_local(async move {
-            glommio::timer::sleep(Duration::from_millis(1)).await;
+        spawn(async move {
+            sleep(Duration::from_millis(1)).await;
             writer.write_all(&[7]).unwrap();
-        })
-        .detach();
+        });
         let mut byte = 0;
         let read = opcode::Read::new(Fd(reader.as_raw_fd()), &raw mut byte, 1).build();
         // SAFETY: `byte` outlives the call.
@@ -237,7 +238,7 @@ mod tests {
 
     #[test]
     fn other_tasks_run_when_the_disk_stalls() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ring = new_ring(Duration::from_micros(100));
             assert_eq!(read_stalled_pipe(&ring).await, 7);
             // The eventfd's counter is stale now.
@@ -247,7 +248,7 @@ mod tests {
 
     #[test]
     fn request_that_keeps_the_shard_busy_ends_the_wait_for_the_disk() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ((ring, _connection), rounds) = (flooded_ring(PATIENCE), Cell::new(0));
             let serve = |_: &Rc<PipeWriter>| {
                 rounds.update(|count| count + 1);
@@ -295,7 +296,7 @@ mod tests {
 
     #[test]
     fn requests_are_served_during_the_wait_for_the_disk() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ((ring, _connection), rounds) = (flooded_ring(PATIENCE), Cell::new(0));
             let serve = |writer: &Rc<PipeWriter>| {
                 rounds.update(|count| count + 1);
@@ -310,13 +311,13 @@ mod tests {
 
     #[test]
     fn timers_fire_during_the_wait_for_the_disk_once_the_reactor_is_due() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ((ring, _connection), timer) = (flooded_ring(PATIENCE), OnceCell::new());
             let serve = |writer: &Rc<PipeWriter>| {
                 let writer = Rc::clone(writer);
                 timer.get_or_init(|| {
-                    glommio::spawn_local(async move {
-                        glommio::timer::sleep(Duration::from_millis(1)).await;
+                    spawn(async move {
+                        sleep(Duration::from_millis(1)).await;
                         complete_read(&writer);
                     })
                 });
@@ -330,7 +331,7 @@ mod tests {
 
     #[test]
     fn executor_parks_after_a_while_although_every_wait_for_a_request_hits() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let wait_max = Duration::from_millis(1);
             let (ring, _connection) = flooded_ring(wait_max);
             for _ in 0..2 {
@@ -344,7 +345,7 @@ mod tests {
 
     #[test]
     fn shard_that_gets_forwarded_requests_parks_its_executor() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ring = new_ring(PATIENCE);
             (0..10).for_each(|_| ring.on_forwarded());
             assert!(!(0..100).any(|_| ring.try_admit_order() || ring.try_begin_request_wait()));
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn failed_operation_returns_its_error_number() {
-        glommio::LocalExecutor::default().run(async {
+        on_io_uring(async || {
             let ring = new_ring(PATIENCE);
             // SAFETY: a flush refers to no memory.
             let flushed =

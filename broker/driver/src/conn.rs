@@ -103,7 +103,7 @@ pub enum Flushed {
 
 #[derive(Debug)]
 pub struct Connection {
-    /// Not a stream of glommio: that would keep a poll armed, and the kernel scans all polls whenever a timer is canceled.
+    /// Not a socket of the executor: glommio would keep a poll armed, and the kernel scans all polls whenever a timer is canceled.
     pub socket: OwnedFd,
     pub reading: Reading,
     input: Input,

@@ -19,6 +19,7 @@ use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::Now;
 use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_runtime::{IoBackend, backend, yield_now};
 use corelog_shard::Shard;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
@@ -132,7 +133,10 @@ impl Core {
                 listeners: Vec::new(),
                 rejection_log: LogLimit::default(),
                 schedule: Schedule::new(),
-                counters: DriverCounters::default(),
+                counters: DriverCounters {
+                    io_threads: backend() == IoBackend::Threads,
+                    ..DriverCounters::default()
+                },
                 lifecycle: Lifecycle { life: Life::Recovering, task: WaitingTask::default() },
                 steps: 0,
                 effects: Effects::default(),
@@ -159,7 +163,7 @@ impl Core {
     pub async fn run_until_idle(&self, own_orders: usize) -> bool {
         for _ in 0..YIELDS_MAX {
             let steps_before = self.with(|inner| inner.steps);
-            glommio::executor().yield_now().await;
+            yield_now().await;
             let inner = self.inner.borrow();
             if inner.disks.orders() != own_orders {
                 break;
@@ -295,13 +299,13 @@ impl Inner {
         })
     }
 
-    /// Wakes the connections that have an event.
-    pub fn wake_ready_connections(&mut self) {
+    /// Wakes the connections that have an event. Returns whether further events may be left.
+    pub fn wake_ready_connections(&mut self) -> bool {
         self.readiness.take_events(|conn, input| {
             if let Some(connection) = self.connections.get(conn) {
                 connection.on_ready(input);
             }
-        });
+        })
     }
 
     /// Reports a completed disk order to the shard.
@@ -320,7 +324,7 @@ impl Inner {
         self.dials.clear();
     }
 
-    /// Stops accepting connections. The sockets are shut down rather than closed, because the ring still has an accept
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the executor still has an accept
     /// pending on each.
     fn stop_accepting(&mut self) {
         for listener in self.listeners.drain(..) {
@@ -362,9 +366,9 @@ mod tests {
         fn each_counter(&self, _: &mut dyn FnMut(&'static str, u64)) {}
     }
 
-    /// Returns whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
-    fn becomes_idle(other_task: impl AsyncFnOnce(&Core) + 'static) -> bool {
-        glommio::LocalExecutor::default().run(async {
+    /// Checks whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
+    fn assert_idle(expected: bool, other_task: impl AsyncFnOnce(&Core) + Copy + 'static) {
+        crate::tests::on_io_uring(async || {
             let disks =
                 Disks::new(Default::default(), FlushMethod::Fdatasync, Reclaimer::start(), None);
             let core = Core::new(
@@ -376,35 +380,35 @@ mod tests {
                 Arc::default(),
             );
             let shared = Rc::clone(&core);
-            let task = glommio::spawn_local(async move { other_task(&shared).await });
+            let task = corelog_runtime::spawn(async move { other_task(&shared).await });
             let is_idle = core.run_until_idle(0).await;
             task.cancel().await;
-            is_idle
-        })
+            assert_eq!(is_idle, expected);
+        });
     }
 
     async fn make_steps(core: &Core, count: u32) {
         for _ in 0..count {
             core.deliver(Event::Turn);
-            glommio::executor().yield_now().await;
+            yield_now().await;
         }
     }
 
     #[test]
     fn shard_is_idle_once_its_other_tasks_stop_stepping() {
-        assert!(becomes_idle(async |core| make_steps(core, 2).await));
-        assert!(!becomes_idle(async |core| make_steps(core, 100).await));
+        assert_idle(true, async |core| make_steps(core, 2).await);
+        assert_idle(false, async |core| make_steps(core, 100).await);
     }
 
     #[test]
     fn shard_is_busy_with_a_requested_turn_a_disk_order_or_unread_input() {
-        assert!(!becomes_idle(async |core| core.with(|inner| inner.schedule.request_turn())));
-        assert!(!becomes_idle(async |core| {
+        assert_idle(false, async |core| core.with(|inner| inner.schedule.request_turn()));
+        assert_idle(false, async |core| {
             core.with(|inner| inner.disks.push(OpId(1), DiskOrder::Flush { file: FileId(1) }));
-        }));
-        assert!(!becomes_idle(async |core| {
+        });
+        assert_idle(false, async |core| {
             let readiness = core.with(|inner| Rc::clone(&inner.readiness));
             readiness.hold_unread(std::future::pending()).await;
-        }));
+        });
     }
 }

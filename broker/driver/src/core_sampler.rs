@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_base::io::time::Nanos;
+use corelog_runtime::sleep;
 use corelog_shard::CoreSample;
 use corelog_shard::event::Event;
 
@@ -28,7 +29,7 @@ pub async fn sample_loop(core: Rc<Core>) {
             counted.each(|name, value| counters.push((name, value)));
             core.deliver(Event::DriverCounted { counters });
         }
-        glommio::timer::sleep(INTERVAL).await;
+        sleep(INTERVAL).await;
         let (sums, elapsed) = (read(), sampled_at.elapsed());
         let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));
         (before, sampled_at) = (sums, sampled_at + elapsed);

@@ -32,6 +32,8 @@ impl ShardCounters {
 /// Counters of the driver, beside those of the shard.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct DriverCounters {
+    /// The shard runs on epoll and threads, not on io_uring.
+    pub io_threads: bool,
     pub receives: u64,
     pub send_calls: u64,
     pub sends_blocked: u64,
@@ -67,6 +69,7 @@ impl DriverCounters {
 
     /// Calls `visit` with each counter, in a fixed order.
     pub fn each(&self, mut visit: impl FnMut(&'static str, u64)) {
+        visit("driver_io_threads", self.io_threads.into());
         visit("driver_receives", self.receives);
         visit("driver_send_calls", self.send_calls);
         visit("driver_sends_blocked", self.sends_blocked);

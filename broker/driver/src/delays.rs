@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use corelog_base::io::disk::DiskOrder;
+use corelog_runtime::sleep;
 
 /// Whether this build applies delays and a wrong clock.
 pub const IS_ENABLED: bool = cfg!(debug_assertions);
@@ -62,7 +63,7 @@ pub async fn before(order: &DiskOrder) {
         _ => return,
     };
     if delay > SPIN_MAX {
-        return glommio::timer::sleep(delay).await;
+        return sleep(delay).await;
     }
     let start = Instant::now();
     while start.elapsed() < delay {

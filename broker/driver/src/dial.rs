@@ -5,14 +5,14 @@
 
 use std::future::poll_fn;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
+use corelog_runtime::{Socket, spawn};
 use corelog_shard::event::Event;
-use glommio::net::TcpStream;
 use socket2::SockRef;
 
 use crate::conn::Stream;
@@ -38,7 +38,7 @@ pub async fn dial_loop(core: Rc<Core>) {
             })
         });
         let Some(dial) = next.await else { return };
-        glommio::spawn_local(attempt(Rc::clone(&core), dial)).detach();
+        spawn(attempt(Rc::clone(&core), dial));
     }
 }
 
@@ -59,10 +59,9 @@ async fn attempt(core: Rc<Core>, dial: Dial) {
 }
 
 async fn connect(dial: Dial) -> io::Result<OwnedFd> {
-    let stream = TcpStream::connect_timeout(dial.address, CONNECT_TIME_MAX).await?;
-    stream.set_nodelay(true)?;
-    // SAFETY: the stream owns the descriptor and lives until the end of this function.
-    let descriptor = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+    let stream = Socket::connect(dial.address, CONNECT_TIME_MAX).await?;
+    let descriptor = stream.as_fd();
+    SockRef::from(&descriptor).set_tcp_nodelay(true)?;
     // After a network outage the kernel retransmits with growing delays, while a new connection works immediately.
     SockRef::from(&descriptor).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))?;
     descriptor.try_clone_to_owned()

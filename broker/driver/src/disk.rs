@@ -1,35 +1,33 @@
-//! Executes disk orders with glommio, or on the commit ring. A fixed set of worker tasks takes them from a queue, so that a
+//! Executes disk orders with the executor, or on the commit ring. A fixed set of worker tasks takes them from a queue, so that a
 //! commit spawns no task. Reads and writes are direct and at most 1 MiB each.
 //!
-//! Operations that io_uring does not offer here (creating folders, listings, removals) run on the blocking pool. An
+//! Operations on names (creating folders, listings, removals) always run on the blocking pool. An
 //! order that has started is always awaited, also during an abort: memory that the kernel reads must outlive the write.
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
-use glommio::GlommioError;
-use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
+use corelog_runtime::{
+    Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, WriteBytes, sleep, spawn,
+    spawn_blocking,
+};
 
 use crate::commit_ring::{self, CommitRing};
 use crate::config::FlushMethod;
 use crate::core::{Core, Inner, Life};
 use crate::disks::OpenFile;
 use crate::identity;
-use crate::open_files::SHORTAGE_PAUSE;
 
 /// Largest single read or write. Longer orders are split.
 const IO_BYTES_MAX: usize = 1 << 20;
 
 /// Shortest read that its slot adopts. Shorter ones are cheap to copy, and would split up glommio's registered memory.
 const ADOPTED_BYTES_MIN: usize = 64 << 10;
-
-/// Disk orders executed at the same time. Further ones are queued: a device is saturated with far fewer.
-pub const WORKERS_MAX: usize = 64;
 
 type Outcome = Result<DiskDone, DiskError>;
 
@@ -68,10 +66,10 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             if file.needs_flush.get() {
                 match commit_ring_if_idle(core).await {
                     Some(ring) => {
-                        let flushed = ring.flush(&file.dma, || serve_requests(core)).await;
-                        flushed.map_err(disk_error_of_io)?
+                        let flushed = ring.flush(&file.direct, || serve_requests(core)).await;
+                        flushed.map_err(disk_error)?
                     }
-                    None => file.dma.fdatasync().await.map_err(disk_error)?,
+                    None => file.direct.flush().await.map_err(disk_error)?,
                 }
                 file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
             }
@@ -83,22 +81,22 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
         DiskOrder::Zero { file, position, len } => zero(core, file, position, len as usize).await,
         DiskOrder::Open { file, place } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = open(core, &path, false).await?;
-            let bytes = dma.file_size().await.map_err(disk_error)?;
-            insert_file(core, file, OpenFile::new(dma, path));
+            let direct = open(core, &path, false).await?;
+            let bytes = direct.size().await.map_err(disk_error)?;
+            insert_file(core, file, OpenFile::new(direct, path));
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Opened { bytes })
         }
         DiskOrder::Create { file, place, bytes } => {
             let path = core.with(|inner| inner.disks.path(&place));
-            let dma = open(core, &path, true).await?;
-            if let Err(error) = dma.pre_allocate(bytes, false).await {
+            let direct = open(core, &path, true).await?;
+            if let Err(error) = direct.allocate(bytes).await {
                 let error = disk_error(error);
-                _ = dma.close().await;
+                _ = direct.close().await;
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            insert_file(core, file, OpenFile::new(dma, path));
+            insert_file(core, file, OpenFile::new(direct, path));
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Done)
         }
@@ -173,14 +171,12 @@ async fn wait_for_request_if_idle(core: &Core) {
     }
 }
 
-async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DmaFile, DiskError> {
-    let flags = match core.with(|inner| inner.disks.flush) {
-        FlushMethod::Fdatasync => 0,
-        FlushMethod::Dsync => libc::O_DSYNC,
+async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DirectFile, DiskError> {
+    let mode = OpenMode {
+        create: is_new.then_some(identity::FILE_MODE),
+        is_dsync: core.with(|inner| inner.disks.flush) == FlushMethod::Dsync,
     };
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create_new(is_new).mode(identity::FILE_MODE).custom_flags(flags);
-    options.dma_open(path).await.map_err(disk_error)
+    DirectFile::open(path, mode).await.map_err(disk_error)
 }
 
 async fn close(core: &Core, file: FileId) -> Outcome {
@@ -190,9 +186,8 @@ async fn close(core: &Core, file: FileId) -> Outcome {
     // The table must hold the only reference: otherwise an order for this file is still in flight.
     let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
     // The last close of a replaced file frees its blocks, which takes milliseconds: not on the shard's thread.
-    // SAFETY: `open.dma` keeps the descriptor open until after this statement.
-    let last = unsafe { BorrowedFd::borrow_raw(open.dma.as_raw_fd()) }.try_clone_to_owned();
-    open.dma.close().await.map_err(disk_error)?;
+    let last = open.direct.as_fd().try_clone_to_owned();
+    open.direct.close().await.map_err(disk_error)?;
     let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
     _ = blocking(move || last.map(|last| reclaimer.close(last.into(), &path))).await;
     Ok(DiskDone::Done)
@@ -209,21 +204,24 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
         if len <= commit_ring::WRITE_BYTES_MAX { commit_ring_if_idle(core).await } else { None };
     let written = match ring {
         Some(ring) => {
-            let written = ring.write(&file.dma, buffer, position, || serve_requests(core)).await;
-            written.map_err(disk_error_of_io)?
+            let written = ring.write(&file.direct, buffer, position, || serve_requests(core)).await;
+            written.map_err(disk_error)?
         }
-        None => file.dma.write_rc_at(buffer, position).await.map_err(disk_error)?,
+        None => file.direct.write_at(buffer, position).await.map_err(disk_error)?,
     };
     check_full_length(written, first_len)?;
     for done in (first_len..len).step_by(IO_BYTES_MAX) {
         // Only commits above 1 MiB get here. Each further part is copied.
         let part = (len - done).min(IO_BYTES_MAX);
-        let mut buffer = glommio::allocate_dma_buffer(part);
+        let mut buffer = Buffer::new(part);
         core.with(|inner| {
-            buffer.as_bytes_mut().copy_from_slice(&inner.memory.bytes(slot)[done..done + part]);
+            buffer.copy_from_slice(&inner.memory.bytes(slot)[done..done + part]);
         });
-        let written =
-            file.dma.write_at(buffer, position + done as u64).await.map_err(disk_error)?;
+        let written = file
+            .direct
+            .write_at(buffer.prefix(part), position + done as u64)
+            .await
+            .map_err(disk_error)?;
         check_full_length(written, part)?;
     }
     drop(loan);
@@ -235,8 +233,7 @@ async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) 
     let file = file_of(core, file)?;
     for done in (0..len).step_by(IO_BYTES_MAX) {
         let part = (len - done).min(IO_BYTES_MAX);
-        let result =
-            file.dma.read_at_aligned(position + done as u64, part).await.map_err(disk_error)?;
+        let result = file.direct.read_at(position + done as u64, part).await.map_err(disk_error)?;
         // For an aligned read the length is the kernel's count. Fewer bytes than requested mean that the file ends
         // before.
         check_full_length(result.len(), part)?;
@@ -255,25 +252,17 @@ async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
         let part = (len - done).min(IO_BYTES_MAX);
         let zeros = zeros(core, part);
         let written =
-            file.dma.write_rc_at(zeros, position + done as u64).await.map_err(disk_error)?;
+            file.direct.write_at(zeros, position + done as u64).await.map_err(disk_error)?;
         check_full_length(written, part)?;
     }
     Ok(DiskDone::Done)
 }
 
-/// Returns a buffer of zeros. It is kept for reuse, since all parts but the last of an order have the same length.
-fn zeros(core: &Core, len: usize) -> Rc<DmaBuffer> {
-    core.with(|inner| match &inner.disks.zeros {
-        Some(zeros) if zeros.len() == len => Rc::clone(zeros),
-        _ => {
-            // From the heap: registered memory is reserved for commits.
-            let mut zeros = glommio::allocate_dma_buffer_global(len);
-            zeros.as_bytes_mut().fill(0);
-            let zeros = Rc::new(zeros);
-            inner.disks.zeros = Some(Rc::clone(&zeros));
-            zeros
-        }
-    })
+/// Returns `len` zeros for a write, at most [`IO_BYTES_MAX`].
+fn zeros(core: &Core, len: usize) -> WriteBytes {
+    // Registered memory is reserved for commits.
+    let allocate = || Buffer::unregistered(IO_BYTES_MAX);
+    core.with(|inner| inner.disks.zeros.get_or_insert_with(allocate).prefix(len))
 }
 
 /// Prevents changes to a slot while the kernel reads it.
@@ -307,8 +296,8 @@ fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError
             Some(open) => open.path = path,
             // Another order for this file is in flight and keeps the old path.
             None => {
-                let dma = open.dma.dup().map_err(disk_error)?;
-                *open = Rc::new(OpenFile::new(dma, path));
+                let direct = open.direct.try_clone().map_err(disk_error)?;
+                *open = Rc::new(OpenFile::new(direct, path));
             }
         }
         Ok(())
@@ -328,16 +317,8 @@ fn check_full_length(count: usize, expected: usize) -> Result<(), DiskError> {
     if count == expected { Ok(()) } else { Err(DiskError::Io) }
 }
 
-fn disk_error<T>(error: GlommioError<T>) -> DiskError {
-    disk_error_of_errno(error.raw_os_error())
-}
-
-fn disk_error_of_io(error: io::Error) -> DiskError {
-    disk_error_of_errno(error.raw_os_error())
-}
-
-fn disk_error_of_errno(code: Option<i32>) -> DiskError {
-    match code {
+fn disk_error(error: io::Error) -> DiskError {
+    match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::Full,
         Some(libc::ENOENT) => DiskError::Missing,
         Some(libc::EEXIST) => DiskError::Exists,
@@ -349,7 +330,7 @@ fn disk_error_of_errno(code: Option<i32>) -> DiskError {
 async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, DiskError> {
-    glommio::executor().spawn_blocking(act).await.map_err(disk_error_of_io)
+    spawn_blocking(act).await.map_err(disk_error)
 }
 
 /// Opens a folder. Waits while the process is out of descriptors: a temporary shortage must not prevent a rename from
@@ -359,7 +340,7 @@ async fn open_folder(core: &Core, path: &Path) -> Result<std::fs::File, DiskErro
         let path = path.to_owned();
         match blocking(move || std::fs::File::open(path)).await {
             Err(DiskError::Resources) if core.life() != Life::Dead => {
-                glommio::timer::sleep(SHORTAGE_PAUSE).await;
+                sleep(SHORTAGE_PAUSE).await;
             }
             opened => return opened,
         }
@@ -402,32 +383,31 @@ fn list(path: &Path) -> io::Result<Vec<ListedFile>> {
 pub async fn close_all(core: &Core) {
     for file in core.with(|inner| std::mem::take(&mut inner.disks.files)).into_values() {
         if let Some(file) = Rc::into_inner(file) {
-            _ = file.dma.close().await;
+            _ = file.direct.close().await;
         }
     }
 }
 
-/// Reads a non-empty file on the device of a data directory. glommio decides at the first file whether a device
-/// supports polled I/O, and an empty file leads to a wrong decision.
+/// Reads a non-empty file on the device of a data directory, before any other file: see [`DirectFile::open`].
 pub async fn probe(directory: &Path) -> io::Result<()> {
     let path = directory.join(identity::FILE);
-    let file = DmaFile::open(&path).await.map_err(io::Error::from)?;
+    let file = DirectFile::open(&path, OpenMode::default()).await?;
     let [first, second] = identity::COPIES;
     // One of the two copies may be unreadable.
-    let read = match file.read_at_aligned(first, BLOCK_BYTES).await {
-        Err(_) => file.read_at_aligned(second, BLOCK_BYTES).await,
+    let read = match file.read_at(first, BLOCK_BYTES).await {
+        Err(_) => file.read_at(second, BLOCK_BYTES).await,
         read => read,
     };
-    let block = read.map_err(io::Error::from)?;
+    let block = read?;
     if block.len() != BLOCK_BYTES {
         return Err(io::Error::other("the probe file is shorter than a block"));
     }
-    file.close().await.map_err(io::Error::from)
+    file.close().await
 }
 
-/// Spawns the workers of a shard.
+/// Spawns [`DISK_CALLS_MAX`] workers, more than a device needs. Further orders wait in the queue.
 pub fn spawn_workers(core: &Rc<Core>) {
-    for _ in 0..WORKERS_MAX {
-        glommio::spawn_local(work(Rc::clone(core))).detach();
+    for _ in 0..DISK_CALLS_MAX {
+        spawn(work(Rc::clone(core)));
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use corelog_base::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
-use glommio::io::{DmaBuffer, DmaFile};
+use corelog_runtime::{Buffer, DirectFile};
 
 use crate::commit_ring::CommitRing;
 use crate::config::FlushMethod;
@@ -21,7 +21,7 @@ const FILES_PER_CHECK: usize = 256;
 
 /// A file that the shard has open.
 pub struct OpenFile {
-    pub dma: DmaFile,
+    pub direct: DirectFile,
     pub path: PathBuf,
     /// False once a file with `O_DSYNC` was flushed: each later write is durable when it completes. The first flush is
     /// needed for the file's allocation, and for writes of an earlier process.
@@ -31,8 +31,8 @@ pub struct OpenFile {
 }
 
 impl OpenFile {
-    pub fn new(dma: DmaFile, path: PathBuf) -> Self {
-        Self { dma, path, needs_flush: Cell::new(true), was_written: Cell::new(false) }
+    pub fn new(direct: DirectFile, path: PathBuf) -> Self {
+        Self { direct, path, needs_flush: Cell::new(true), was_written: Cell::new(false) }
     }
 }
 
@@ -40,7 +40,7 @@ impl OpenFile {
 pub struct Disks {
     directories: Directories,
     pub flush: FlushMethod,
-    /// None if the operator has turned it off, or the kernel has refused it.
+    /// None without io_uring, if the operator has turned it off, or if the kernel has refused it.
     pub commit_ring: Option<Rc<CommitRing>>,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
     /// The open files that should have their name now. A file is not listed while the shard renames or replaces it.
@@ -51,7 +51,7 @@ pub struct Disks {
     idle_workers: Vec<Waker>,
     in_flight: usize,
     /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
-    pub zeros: Option<Rc<DmaBuffer>>,
+    pub zeros: Option<Buffer>,
     /// The last file or folder that could not be opened or read.
     pub unreadable: Option<PathBuf>,
     pub reclaimer: Reclaimer,
@@ -144,7 +144,7 @@ impl Disks {
     /// An open file has got this name.
     pub fn on_named(&mut self, file: FileId, place: &DiskPath, bytes: u64) {
         let Some(open) = self.files.get(&file) else { return };
-        let (path, inode) = (open.path.clone(), open.dma.inode());
+        let (path, inode) = (open.path.clone(), open.direct.inode());
         self.named.insert(file, NamedFile { path, directory: place.directory, inode, bytes });
     }
 

@@ -2,7 +2,6 @@
 //! thread that started the broker.
 
 use std::future::poll_fn;
-use std::os::fd::{FromRawFd, IntoRawFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +10,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use corelog_protocol::ids::ShardId;
+use corelog_runtime::{
+    IoBackend, ReadableWatch, Socket, backend, channel, sleep, spawn, yield_now, yield_to_io,
+};
 use corelog_shard::event::Event;
-use futures_io::AsyncRead;
-use glommio::channels::shared_channel::{SharedReceiver, SharedSender};
-use glommio::net::UnixStream;
-use glommio::timer::{Timer, sleep};
 
 use crate::accept::{self, AcceptConfig, Protocol};
 use crate::audit::AuditLog;
@@ -35,8 +33,6 @@ use crate::mail::{Mail, ShardChannels};
 use crate::readiness::{self, Readiness};
 use crate::reclaim::Reclaimer;
 use crate::serve::{close_distrusted, close_stalled_loop};
-use crate::side_ring::SideRing;
-use crate::task::yield_to_io;
 
 /// After a turn of this length, sockets and timers are served before the next. Such a turn has opened a large batch.
 const LONG_TURN: Duration = Duration::from_millis(1);
@@ -69,25 +65,28 @@ pub struct Setup {
 }
 
 /// Runs one shard until it receives [`Command::Exit`].
-pub async fn run(setup: Setup) {
+pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
     let Setup { shard, machine, directories, accept_config, channels, command_receiver, .. } =
         setup;
     for (_, directory) in directories.iter() {
         if let Err(error) = disk::probe(directory).await {
-            let text = format!("cannot read {} directly: {error}", directory.display());
+            let text =
+                format!("cannot read {} directly: {error}: check the disk", directory.display());
             _ = setup.reports.send((shard, ShardReport::Failed(text)));
             return;
         }
     }
-    let (readiness, poll_ring) = match (Readiness::new(), SideRing::new()) {
-        (Ok(readiness), Ok(ring)) => (Rc::new(readiness), ring),
-        (Err(error), _) | (_, Err(error)) => {
-            let text = format!("cannot create an epoll instance and its io_uring: {error}");
+    let mut wake_socket = match Socket::new(command_receiver.wake_socket.into()) {
+        Ok(socket) => socket,
+        Err(error) => {
+            let text = format!("cannot watch a socket ({error}): check fs.epoll.max_user_watches");
             _ = setup.reports.send((shard, ShardReport::Failed(text)));
             return;
         }
     };
-    let commit_ring = (!setup.disk_wait.is_zero())
+
+    let readiness = Rc::clone(watch.source());
+    let commit_ring = (backend() == IoBackend::IoUring && !setup.disk_wait.is_zero())
         .then(|| CommitRing::new(Rc::clone(&readiness), setup.disk_wait));
     let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
         tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
@@ -96,35 +95,35 @@ pub async fn run(setup: Setup) {
     let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
     let core =
         Core::new(machine(), readiness, disks, channels.senders.len(), setup.gate, setup.audit);
+
     disk::spawn_workers(&core);
-    let poll_task = glommio::spawn_local(readiness::poll_loop(Rc::clone(&core), poll_ring));
-    glommio::spawn_local(turn_loop(Rc::clone(&core))).detach();
-    glommio::spawn_local(timer_loop(Rc::clone(&core))).detach();
-    glommio::spawn_local(dial_loop(Rc::clone(&core))).detach();
+    let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));
+    let mut tasks = vec![
+        spawn(turn_loop(Rc::clone(&core))),
+        spawn(timer_loop(Rc::clone(&core))),
+        spawn(dial_loop(Rc::clone(&core))),
+        spawn(heartbeat_loop(setup.heartbeats)),
+        spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
+    ];
     if core.with(|inner| inner.gate.is_some()) {
-        glommio::spawn_local(close_stalled_loop(Rc::clone(&core))).detach();
+        tasks.push(spawn(close_stalled_loop(Rc::clone(&core))));
     }
-    glommio::spawn_local(heartbeat_loop(setup.heartbeats)).detach();
-    glommio::spawn_local(report_loop(Rc::clone(&core), shard, setup.reports)).detach();
     for (to, sender) in channels.senders.into_iter().enumerate() {
         if let Some(sender) = sender {
-            glommio::spawn_local(send_loop(Rc::clone(&core), to, sender)).detach();
+            tasks.push(spawn(send_loop(Rc::clone(&core), to, sender)));
         }
     }
     for (from, receiver) in channels.receivers.into_iter().enumerate() {
         if let Some(receiver) = receiver {
-            glommio::spawn_local(receive_loop(Rc::clone(&core), from, receiver)).detach();
+            tasks.push(spawn(receive_loop(Rc::clone(&core), from, receiver)));
         }
     }
     core.deliver(Event::Start);
-    glommio::spawn_local(sample_loop(Rc::clone(&core))).detach();
+    tasks.push(spawn(sample_loop(Rc::clone(&core))));
 
-    // SAFETY: a socket that was just given up by its owner.
-    let mut wake_socket =
-        unsafe { UnixStream::from_raw_fd(command_receiver.wake_socket.into_raw_fd()) };
     let mut open = true;
     while open {
-        open = wait_for_wake(&mut wake_socket).await;
+        open = wake_socket.read(&mut [0; 64]).await.is_ok_and(|count| count > 0);
         while let Some(command) = command_receiver.commands.pop() {
             open &= !matches!(command, Command::Exit);
             execute(&core, command, accept_config);
@@ -132,13 +131,17 @@ pub async fn run(setup: Setup) {
     }
     poll_task.cancel().await;
     end(&core).await;
+
+    // glommio never drops a task that sleeps when its executor ends. That would leak the shard's memory and descriptors.
+    for task in tasks {
+        task.cancel().await;
+    }
 }
 
 fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
     match command {
         Command::Serve(listener, protocol) => {
-            let task = accept::accept_loop(Rc::clone(core), listener, protocol, accept_config);
-            glommio::spawn_local(task).detach();
+            spawn(accept::accept_loop(Rc::clone(core), listener, protocol, accept_config));
         }
         // The listener stays open: until the shard has released its lanes, other brokers must still be able to
         // connect to it.
@@ -178,7 +181,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),
         Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
         Command::TrustChanged(keyring) => {
-            glommio::spawn_local(close_distrusted(Rc::clone(core), keyring)).detach();
+            spawn(close_distrusted(Rc::clone(core), keyring));
         }
         // The receiver may have timed out.
         Command::Counters(reply) => _ = reply.send(counters(core, accept_config.shard)),
@@ -199,13 +202,6 @@ async fn end(core: &Rc<Core>) {
     for _ in 0..4 {
         yield_to_io().await;
     }
-}
-
-async fn wait_for_wake(socket: &mut UnixStream) -> bool {
-    let mut bytes = [0; 64];
-    poll_fn(|cx| Pin::new(&mut *socket).poll_read(cx, &mut bytes))
-        .await
-        .is_ok_and(|count| count > 0)
 }
 
 fn counters(core: &Core, shard: usize) -> ShardCounters {
@@ -235,7 +231,7 @@ async fn turn_loop(core: Rc<Core>) {
         if in_a_row % TURNS_IN_A_ROW == 0 || started.elapsed() > LONG_TURN {
             yield_to_io().await;
         } else {
-            glommio::executor().yield_now().await;
+            yield_now().await;
         }
     }
 }
@@ -246,7 +242,7 @@ async fn timer_loop(core: Rc<Core>) {
     let until = |at| core.with(|inner| inner.schedule.until(at));
     let mut at = poll_fn(poll_deadline).await;
     loop {
-        let mut timer = Timer::new(until(at));
+        let mut timer = sleep(until(at));
         let earlier = poll_fn(|cx| match poll_deadline(cx) {
             Poll::Ready(at) => Poll::Ready(Some(at)),
             Poll::Pending => Pin::new(&mut timer).poll(cx).map(|_| None),
@@ -294,42 +290,30 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
 }
 
 /// Sends this shard's messages to one other shard. No other task sends on this channel.
-async fn send_loop(core: Rc<Core>, to: usize, sender: SharedSender<Mail>) {
-    let sender = sender.connect().await;
-    loop {
-        let mail = poll_fn(|cx| {
-            core.with(|inner| {
-                if inner.life() == Life::Dead {
-                    return Poll::Ready(None);
-                }
-                inner.outboxes[to].poll_next(cx).map(Some)
-            })
+async fn send_loop(core: Rc<Core>, to: usize, sender: channel::Sender<Mail>) {
+    let poll_next = |cx: &mut Context<'_>| {
+        core.with(|inner| {
+            if inner.life() == Life::Dead {
+                return Poll::Ready(None);
+            }
+            inner.outboxes[to].poll_next(cx).map(Some)
         })
-        .await;
-        let Some(mail) = mail else { return };
-        // The other side ends only together with the whole broker.
-        if sender.send(mail).await.is_err() {
-            return;
-        }
-    }
+    };
+    sender.send_all(|| poll_fn(poll_next)).await;
 }
 
 /// Delivers the messages of one other shard. Never waits for anything else.
-async fn receive_loop(core: Rc<Core>, from: usize, receiver: SharedReceiver<Mail>) {
-    let receiver = receiver.connect().await;
-    while let Some(mail) = receiver.recv().await {
-        match mail {
-            Mail::Socket { descriptor, peer } => {
-                core.open_plain(descriptor, Protocol::Native, peer)
+async fn receive_loop(core: Rc<Core>, from: usize, receiver: channel::Receiver<Mail>) {
+    let deliver = |mail| match mail {
+        Mail::Socket { descriptor, peer } => core.open_plain(descriptor, Protocol::Native, peer),
+        Mail::Message(message) => {
+            if message.is_forwarded_traffic()
+                && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
+            {
+                ring.on_forwarded();
             }
-            Mail::Message(message) => {
-                if message.is_forwarded_traffic()
-                    && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
-                {
-                    ring.on_forwarded();
-                }
-                core.deliver(Event::FromShard { from: ShardId(from as u16), message });
-            }
+            core.deliver(Event::FromShard { from: ShardId(from as u16), message });
         }
-    }
+    };
+    receiver.receive_all(deliver).await;
 }

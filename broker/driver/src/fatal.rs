@@ -6,9 +6,9 @@
 pub enum FatalReason {
     /// A setting is unknown or wrong.
     Config,
-    /// io_uring is disabled or missing.
+    /// `runtime.io` demands io_uring, which is disabled or missing.
     IoUring,
-    /// The limit of locked memory (`RLIMIT_MEMLOCK`) is too low.
+    /// `runtime.io` demands io_uring, and the limit of locked memory (`RLIMIT_MEMLOCK`) is too low.
     Memlock,
     /// A data directory's file system has no direct I/O.
     DirectIo,

@@ -1,4 +1,4 @@
-//! Runs the shards on real hardware: glommio executors, sockets, disks and clocks. The driver applies the effects of
+//! Runs the shards on real hardware: executors, sockets, disks and clocks. The driver applies the effects of
 //! `Shard::step` and reports completions. It takes no decisions: those belong to the shard.
 //!
 //! Start reading at [`Driver`].
@@ -10,9 +10,11 @@
 //! - `monitor` runs the health evaluation, whose results the admin port serves.
 //! - `audit` collects the events of the audit log for its writer.
 //! - `start` prepares the host, the port and the data directories before any executor runs.
+//! - `io_backend` chooses between io_uring and threads.
 //! - `security` opens the keyring of a secured broker, and keeps it current.
 //!
-//! This is the only crate of the broker that names glommio or io_uring. It knows nothing of the client.
+//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ. Only `commit_ring`
+//! needs io_uring. The driver knows nothing of the client.
 
 mod accept;
 pub mod audit;
@@ -38,6 +40,7 @@ mod gate;
 mod housekeeping;
 mod identity;
 mod inspect;
+mod io_backend;
 mod kafka_ports;
 mod log_limit;
 mod machine;
@@ -56,7 +59,6 @@ mod schedule;
 mod security;
 mod serve;
 mod shard_thread;
-mod side_ring;
 mod signal;
 mod space;
 mod start;
@@ -69,6 +71,7 @@ mod watchdog;
 
 pub use broker::{Driver, random_u128};
 pub use corelog_keys as keys;
+pub use corelog_runtime::{IoBackend, SHORTAGE_PAUSE};
 pub use counters::{Counters, ShardCounters};
 pub use delays::Delays;
 pub use gate::Pace;
@@ -77,8 +80,8 @@ pub use gate::fuzz as fuzz_gate;
 pub use identity::FILE as IDENTITY_FILE;
 pub use identity::cluster_of;
 pub use inspect::{ExportedRecord, Inspection, export};
+pub use io_backend::ChosenIo;
 pub use name_resolution::find_own_number;
-pub use open_files::SHORTAGE_PAUSE;
 pub use periodic_thread::PeriodicThread;
 pub use recover::Recovery;
 pub use security::open_keyring;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
+use corelog_runtime::{IoBackend, channel};
 use corelog_shard::message::ShardMessage;
-use glommio::channels::shared_channel::{self, SharedReceiver, SharedSender};
 
 use crate::task::WaitingTask;
 
@@ -49,18 +49,15 @@ impl Outbox {
     }
 }
 
-/// Slots of a channel between two shards. glommio's channels get slow below 1,024.
-const CHANNEL_SLOTS: usize = 1024;
-
 /// The channels of one shard to and from each other shard. `None` at its own index.
 pub struct ShardChannels {
-    pub senders: Vec<Option<SharedSender<Mail>>>,
-    pub receivers: Vec<Option<SharedReceiver<Mail>>>,
+    pub senders: Vec<Option<channel::Sender<Mail>>>,
+    pub receivers: Vec<Option<channel::Receiver<Mail>>>,
 }
 
 impl ShardChannels {
     /// Connects all pairs of shards. The result has one entry per shard.
-    pub fn connect_all(shards: usize) -> Vec<Self> {
+    pub fn connect_all(shards: usize, backend: IoBackend) -> Vec<Self> {
         let unconnected = |_| Self {
             senders: (0..shards).map(|_| None).collect(),
             receivers: (0..shards).map(|_| None).collect(),
@@ -68,7 +65,7 @@ impl ShardChannels {
         let mut all: Vec<Self> = (0..shards).map(unconnected).collect();
         for from in 0..shards {
             for to in (0..shards).filter(|to| *to != from) {
-                let (sender, receiver) = shared_channel::new_bounded(CHANNEL_SLOTS);
+                let (sender, receiver) = channel::new(backend);
                 all[from].senders[to] = Some(sender);
                 all[to].receivers[from] = Some(receiver);
             }

@@ -3,95 +3,33 @@
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
 //! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
 //!
-//! glommio reads only into buffers of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
+//! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
-
-use std::mem::{ManuallyDrop, forget};
-use std::ptr;
-use std::rc::Rc;
 
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
-use glommio::io::{DmaBuffer, ReadResult};
+use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
 /// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
 const IDLE_BYTES_MAX: usize = 32 << 20;
 
-/// A DMA buffer of which a prefix can be written.
-///
-/// glommio always writes a whole buffer, and a buffer that was shortened cannot grow again. So each write gets a
-/// shortened bitwise copy of the buffer's handle. The copy is never dropped as a buffer and owns nothing.
-struct Block {
-    full: ManuallyDrop<DmaBuffer>,
-    /// One alias per write that was ever in flight at the same time. Reused.
-    aliases: Vec<Rc<ManuallyDrop<DmaBuffer>>>,
-}
-
-impl Block {
-    fn new(mut full: DmaBuffer) -> Self {
-        // Fresh memory is uninitialized. Filling it also maps its pages.
-        full.as_bytes_mut().fill(0);
-        Self { full: ManuallyDrop::new(full), aliases: Vec::new() }
-    }
-
-    /// Returns the first `len` bytes as a separate buffer.
-    fn prefix(&mut self, len: usize) -> Rc<DmaBuffer> {
-        // SAFETY: a bitwise copy of a live buffer. It is inside `ManuallyDrop`, so what it seems to
-        // own is freed once, by `full`, which outlives it (see `drop`).
-        let mut copy = ManuallyDrop::new(unsafe { ptr::read(&*self.full) });
-        copy.trim_to_size(len);
-        let alias = match self.aliases.iter_mut().position(|alias| Rc::strong_count(alias) == 1) {
-            Some(free) => {
-                let alias = &mut self.aliases[free];
-                *Rc::get_mut(alias).expect("counted above; there are no weak references") = copy;
-                alias
-            }
-            None => {
-                self.aliases.push(Rc::new(copy));
-                self.aliases.last().expect("just pushed")
-            }
-        };
-        let raw = Rc::into_raw(Rc::clone(alias)).cast::<DmaBuffer>();
-        // SAFETY: `ManuallyDrop` has its content's layout, and `from_raw` allows another type of
-        // the same size and alignment. This reference is never the last one: `aliases` keeps
-        // one until all others are gone, so no buffer is dropped through it.
-        unsafe { Rc::from_raw(raw) }
-    }
-
-    fn len(&self) -> usize {
-        self.full.len()
-    }
-}
-
-impl Drop for Block {
-    fn drop(&mut self) {
-        if self.aliases.iter().all(|alias| Rc::strong_count(alias) == 1) {
-            // SAFETY: dropped once, here, and no copy is left in use.
-            unsafe { ManuallyDrop::drop(&mut self.full) };
-        } else {
-            // The executor ends while a write is in flight: the kernel may still read the memory, so it is leaked.
-            forget(std::mem::take(&mut self.aliases));
-        }
-    }
-}
-
 /// The memory of a slot.
-enum Buffer {
+enum Contents {
     /// The slot is free.
     None,
-    Block(Block),
+    Block(Buffer),
     /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
-    Adopted(ReadResult),
+    Adopted(ReadBytes),
     /// Bytes from another shard, with the same rules as an adopted read.
     Moved(Vec<u8>),
 }
 
-impl Buffer {
+impl Contents {
     #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
             Self::None => unreachable!("a used slot has a buffer"),
-            Self::Block(block) => block.full.as_bytes(),
+            Self::Block(block) => block,
             Self::Adopted(read) => read,
             Self::Moved(bytes) => bytes,
         }
@@ -99,7 +37,7 @@ impl Buffer {
 }
 
 struct SlotState {
-    buffer: Buffer,
+    contents: Contents,
     capacity: usize,
     generation: u32,
     references: u32,
@@ -117,21 +55,21 @@ pub struct DmaMemory {
 
 /// Blocks that no slot uses, by size class.
 #[derive(Default)]
-struct IdleBlocks(Vec<Vec<Block>>);
+struct IdleBlocks(Vec<Vec<Buffer>>);
 
 impl IdleBlocks {
     /// Returns an idle block of this size, or a new one.
-    fn take(&mut self, bytes: usize) -> Block {
+    fn take(&mut self, bytes: usize) -> Buffer {
         let class = class_of(bytes);
         if self.0.len() <= class {
             self.0.resize_with(class + 1, Vec::new);
         }
-        self.0[class].pop().unwrap_or_else(|| Block::new(glommio::allocate_dma_buffer(bytes)))
+        self.0[class].pop().unwrap_or_else(|| Buffer::new(bytes))
     }
 
     /// Keeps the buffer if it is a block, and its class has room.
-    fn put(&mut self, buffer: Buffer) {
-        if let Buffer::Block(block) = buffer {
+    fn put(&mut self, contents: Contents) {
+        if let Contents::Block(block) = contents {
             let class = &mut self.0[class_of(block.len())];
             if class.len() * block.len() < IDLE_BYTES_MAX {
                 class.push(block);
@@ -143,13 +81,13 @@ impl IdleBlocks {
 impl SlotState {
     /// Returns the slot's block. Adopted or moved bytes are first copied into one.
     #[inline]
-    fn block(&mut self, idle: &mut IdleBlocks) -> &mut Block {
-        if !matches!(self.buffer, Buffer::Block(_)) {
-            let (mut block, bytes) = (idle.take(self.capacity), self.buffer.bytes());
-            block.full.as_bytes_mut()[..bytes.len()].copy_from_slice(bytes);
-            self.buffer = Buffer::Block(block);
+    fn block(&mut self, idle: &mut IdleBlocks) -> &mut Buffer {
+        if !matches!(self.contents, Contents::Block(_)) {
+            let (mut block, bytes) = (idle.take(self.capacity), self.contents.bytes());
+            block[..bytes.len()].copy_from_slice(bytes);
+            self.contents = Contents::Block(block);
         }
-        let Buffer::Block(block) = &mut self.buffer else {
+        let Contents::Block(block) = &mut self.contents else {
             unreachable!("a used slot has a buffer")
         };
         block
@@ -172,17 +110,23 @@ impl DmaMemory {
         }
     }
 
-    /// Gives `buffer` a free slot, with one reference.
-    fn occupy(&mut self, buffer: Buffer, capacity: usize) -> Slot {
+    /// Gives `contents` a free slot, with one reference.
+    fn occupy(&mut self, contents: Contents, capacity: usize) -> Slot {
         let index = self.free_slots.pop().unwrap_or_else(|| {
-            let buffer = Buffer::None;
-            self.slots.push(SlotState { buffer, capacity, generation: 0, references: 0, lent: 0 });
+            let contents = Contents::None;
+            self.slots.push(SlotState {
+                contents,
+                capacity,
+                generation: 0,
+                references: 0,
+                lent: 0,
+            });
             u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
         });
         self.used_bytes += capacity;
         let state = &mut self.slots[index as usize];
         assert_eq!((state.references, state.lent), (0, 0));
-        (state.buffer, state.capacity, state.references) = (buffer, capacity, 1);
+        (state.contents, state.capacity, state.references) = (contents, capacity, 1);
         Slot { index, generation: state.generation }
     }
 
@@ -203,17 +147,17 @@ impl DmaMemory {
     }
 
     /// Returns the first `len` bytes of a lent slot as a buffer for a write.
-    pub fn prefix(&mut self, slot: Slot, len: usize) -> Rc<DmaBuffer> {
+    pub fn prefix(&mut self, slot: Slot, len: usize) -> WriteBytes {
         assert!(self.state(slot).lent > 0, "only a lent slot can be written");
         self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
     }
 
     /// Makes the result of a disk read the slot's contents.
-    pub fn adopt(&mut self, slot: Slot, read: ReadResult) {
+    pub fn adopt(&mut self, slot: Slot, read: ReadBytes) {
         let state = self.state_mut(slot);
         assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
         assert!(read.len() <= state.capacity);
-        let replaced = std::mem::replace(&mut state.buffer, Buffer::Adopted(read));
+        let replaced = std::mem::replace(&mut state.contents, Contents::Adopted(read));
         self.idle.put(replaced);
     }
 
@@ -242,7 +186,7 @@ impl Memory for DmaMemory {
     fn allocate(&mut self, bytes: usize) -> Slot {
         let capacity = slot_bytes(bytes);
         let block = self.idle.take(capacity);
-        self.occupy(Buffer::Block(block), capacity)
+        self.occupy(Contents::Block(block), capacity)
     }
 
     fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
@@ -251,7 +195,7 @@ impl Memory for DmaMemory {
         if capacity > slot_bytes(len) {
             return self.copy_in(&bytes);
         }
-        Piece::new(self.occupy(Buffer::Moved(bytes), capacity), 0, len)
+        Piece::new(self.occupy(Contents::Moved(bytes), capacity), 0, len)
     }
 
     #[inline]
@@ -261,14 +205,14 @@ impl Memory for DmaMemory {
 
     #[inline]
     fn bytes(&self, slot: Slot) -> &[u8] {
-        self.state(slot).buffer.bytes()
+        self.state(slot).contents.bytes()
     }
 
     #[inline]
     fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
         let lent = self.state(slot).lent;
         assert_eq!(lent, 0, "a slot is changed while a write or send of it is in flight");
-        self.slots[slot.index as usize].block(&mut self.idle).full.as_bytes_mut()
+        self.slots[slot.index as usize].block(&mut self.idle)
     }
 
     #[inline]
@@ -279,7 +223,7 @@ impl Memory for DmaMemory {
         let (source, target) = (source.index as usize, target.index as usize);
         let [source, target] =
             self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
-        (source.buffer.bytes(), target.block(&mut self.idle).full.as_bytes_mut())
+        (source.contents.bytes(), target.block(&mut self.idle))
     }
 
     #[inline]
@@ -295,10 +239,10 @@ impl Memory for DmaMemory {
         }
         assert_eq!(state.lent, 0, "the last reference is given back before the loan");
         state.generation = state.generation.wrapping_add(1);
-        let (buffer, capacity) =
-            (std::mem::replace(&mut state.buffer, Buffer::None), state.capacity);
+        let (contents, capacity) =
+            (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
         self.used_bytes -= capacity;
-        self.idle.put(buffer);
+        self.idle.put(contents);
         self.free_slots.push(slot.index);
     }
 
@@ -310,20 +254,14 @@ impl Memory for DmaMemory {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use corelog_runtime::{DirectFile, OpenMode};
 
-    /// Runs `test` on its own executor, since buffers are allocated from one.
-    fn on_executor(test: impl FnOnce() + Send + 'static) {
-        let executor = glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound)
-            .io_memory(256 << 10)
-            .spawn(move || async move { test() })
-            .expect("an executor");
-        executor.join().expect("the test passes");
-    }
+    use super::*;
+    use crate::tests::on_both_executors;
 
     #[test]
     fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
-        on_executor(|| {
+        on_both_executors(async || {
             let mut memory = DmaMemory::new();
             let slot = memory.allocate(10_000);
             assert_eq!(memory.capacity(slot), 16 << 10);
@@ -332,8 +270,10 @@ mod tests {
             memory.lend(slot);
             let first = memory.prefix(slot, 4096);
             let second = memory.prefix(slot, 8192);
-            assert_eq!((first.len(), second.len(), first.as_bytes()[0]), (4096, 8192, 7));
-            assert_eq!(first.as_ptr() as usize % 4096, 0);
+            assert!(std::ptr::eq(first.as_ptr(), &memory.bytes(slot)[..4096]));
+            assert!(std::ptr::eq(second.as_ptr(), &memory.bytes(slot)[..8192]));
+            assert_eq!(memory.bytes(slot)[0], 7);
+            assert_eq!(first.as_ptr().addr() % 4096, 0);
             drop((first, second));
             memory.give_back(slot);
             memory.give_back(slot);
@@ -349,23 +289,28 @@ mod tests {
 
     #[test]
     fn adopted_read_is_served_in_place_and_copied_before_a_change() {
-        glommio::LocalExecutor::default().run(async {
-            let program = std::env::current_exe().unwrap();
-            let file = glommio::io::DmaFile::open(program).await.unwrap();
-            let read = file.read_at_aligned(0, 12 << 10).await.unwrap();
+        let Some(directory) = corelog_testhost::real_directory() else { return };
+        let path = directory.path().join("file");
+        let read: Vec<u8> = (0..251).cycle().take(12 << 10).collect();
+        std::fs::write(&path, &read).unwrap();
+        on_both_executors(async || {
+            let file = DirectFile::open(&path, OpenMode::default()).await.unwrap();
             let mut memory = DmaMemory::new();
-            let [changed, target, written] = [(); 3].map(|()| {
-                let slot = memory.allocate(read.len());
-                memory.adopt(slot, read.clone());
-                assert_eq!(memory.bytes(slot).as_ptr(), read.as_ptr());
+            let [changed, target, written] = [(); 3].map(|()| memory.allocate(read.len()));
+            for slot in [changed, target, written] {
+                let bytes = file.read_at(0, read.len()).await.unwrap();
+                let address = bytes.as_ptr();
+                memory.adopt(slot, bytes);
+                assert_eq!(memory.bytes(slot).as_ptr(), address);
                 assert_eq!(memory.capacity(slot), 16 << 10);
-                slot
-            });
+            }
             assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
             assert_eq!(memory.bytes(changed).len(), 16 << 10);
             assert_eq!(memory.pair(written, target).1[..read.len()], *read);
             memory.lend(written);
-            assert_eq!(memory.prefix(written, read.len()).as_bytes(), &*read);
+            let end = read.len() as u64;
+            file.write_at(memory.prefix(written, read.len()), end).await.unwrap();
+            assert_eq!(*file.read_at(end, read.len()).await.unwrap(), *read);
             memory.give_back(written);
             [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
             assert_eq!(memory.used_bytes(), 0);
@@ -375,7 +320,7 @@ mod tests {
 
     #[test]
     fn moved_vector_is_served_in_place_and_copied_before_a_change() {
-        on_executor(|| {
+        on_both_executors(async || {
             let mut memory = DmaMemory::new();
             let bytes = vec![7; 10_000];
             let address = bytes.as_ptr();
@@ -392,7 +337,7 @@ mod tests {
 
     #[test]
     fn buffers_beyond_the_registered_memory_come_from_the_heap() {
-        on_executor(|| {
+        on_both_executors(async || {
             let mut memory = DmaMemory::new();
             let slots: Vec<Slot> = (0..64).map(|_| memory.allocate(1 << 20)).collect();
             assert_eq!(memory.used_bytes(), 64 << 20);

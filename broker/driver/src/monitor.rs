@@ -14,6 +14,7 @@ use corelog_health::{Change, Condition, Evaluator, Reporter};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::{Finding, HealthReply, Severity};
+use corelog_runtime::IoBackend;
 
 use crate::audit::AuditLog;
 use crate::command::{Command, ShardHandle};
@@ -51,6 +52,7 @@ pub struct Results {
     pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
     /// Changes with their Unix time in ms, newest first.
     pub changes: VecDeque<(i64, Change)>,
+    io_backend: &'static str,
     evaluated_at: Option<Instant>,
     open_files_fault: Option<Fault>,
 }
@@ -77,6 +79,11 @@ impl Monitor {
     /// The broker's audit log. The monitor reports its losses.
     pub fn audit(&self) -> &Arc<AuditLog> {
         &self.audit
+    }
+
+    /// The shards have started on this backend.
+    pub(crate) fn on_io_backend(&self, backend: IoBackend) {
+        self.lock().io_backend = backend.name();
     }
 
     /// The data directories have this many files, and the logs may have `files_max` open.
@@ -133,6 +140,7 @@ impl Monitor {
         let facts = observations.first_mut()?.cluster.take()?;
         let mut results = self.lock();
         let mut report = results.reporter.report(&facts, observations);
+        report.io_backend = results.io_backend.into();
         report.faults.extend(results.open_files_fault.clone());
         if let Some(keyring) = &results.keyring {
             report.faults.extend(security::faults(keyring, SystemTime::now()));

@@ -1,11 +1,6 @@
 //! Limits connections by the open files of the process. Clients must not use up the descriptors that the log needs: if
 //! no new segment can be created, all appends stop.
 
-use std::time::Duration;
-
-/// Pause after descriptors or memory have run out, so that some can be released meanwhile.
-pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
-
 /// Raises the soft limit of open files to the hard limit, which needs no privilege. Returns the resulting limit.
 fn raise_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };

@@ -11,18 +11,14 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
 
 use corelog_base::io::connection::Conn;
-use io_uring::opcode;
-use io_uring::types::Fd;
-use rustix::event::Timespec;
+use corelog_runtime::{ReadableWatch, SHORTAGE_PAUSE, sleep, yield_now, yield_to_io};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
 use crate::conn::Input;
 use crate::core::{Core, Inner};
-use crate::open_files::SHORTAGE_PAUSE;
-use crate::side_ring::SideRing;
 
 /// Connections that one round wakes. Further ones stay in the epoll instance for the next round.
-const EVENTS_MAX: usize = 256;
+pub const EVENTS_MAX: usize = 256;
 
 /// An epoll instance with the sockets of a shard's connections. It is readable while one of them has an unreported event.
 #[derive(Debug)]
@@ -61,19 +57,32 @@ impl Readiness {
     }
 
     /// Reports each connection that has an event, with its new input if there is any. Does not block.
-    pub fn take_events(&self, mut report: impl FnMut(Conn, Option<Input>)) {
-        let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
-        // After an error the events stay for the next round.
-        let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, Some(&Timespec::default()))
-        else {
-            return;
+    /// Returns whether further events may be left.
+    pub fn take_events(&self, mut report: impl FnMut(Conn, Option<Input>)) -> bool {
+        let mut events = [MaybeUninit::<libc::epoll_event>::uninit(); EVENTS_MAX];
+        // Not rustix: a Cargo feature of the bench makes it call `epoll_pwait2`, which older sandboxes and emulators lack.
+        // SAFETY: the array has room for that many events.
+        let count = unsafe {
+            libc::epoll_wait(
+                self.epoll.as_raw_fd(),
+                events.as_mut_ptr().cast(),
+                EVENTS_MAX as i32,
+                0,
+            )
         };
-        for &mut epoll::Event { flags, data, .. } in events {
-            let conn = Conn { index: (data.u64() >> 32) as u32, generation: data.u64() as u32 };
+        // After an error the events stay for the next round.
+        let Ok(count) = usize::try_from(count) else { return true };
+
+        for event in &events[..count] {
+            // SAFETY: the kernel has written the first `count` events.
+            let libc::epoll_event { events: flags, u64: data } = unsafe { event.assume_init() };
+            let flags = EventFlags::from_bits_retain(flags);
+            let conn = Conn { index: (data >> 32) as u32, generation: data as u32 };
             let has_ended = flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR);
             let input = if has_ended { Input::Ended } else { Input::Available };
             report(conn, (has_ended || flags.contains(EventFlags::IN)).then_some(input));
         }
+        count == EVENTS_MAX
     }
 }
 
@@ -84,19 +93,18 @@ impl AsFd for Readiness {
 }
 
 /// Wakes the connections that have an event, until the task is canceled.
-pub async fn poll_loop(core: Rc<Core>, ring: SideRing) {
-    let readiness = core.with(|inner| Rc::clone(&inner.readiness));
-    let poll = opcode::PollAdd::new(Fd(readiness.epoll.as_raw_fd()), libc::POLLIN as u32).build();
+pub async fn poll_loop(core: Rc<Core>, watch: ReadableWatch<Rc<Readiness>>) {
+    let readiness = watch.source();
     loop {
-        // SAFETY: a poll refers to no memory.
-        unsafe { ring.submit(poll.clone()) }.await;
-        // Also lets the executor process its other completions, however many requests arrive.
-        if ring.result().await.is_err() {
-            glommio::timer::sleep(SHORTAGE_PAUSE).await;
+        if watch.wait().await.is_err() {
+            sleep(SHORTAGE_PAUSE).await;
         }
-        core.with(Inner::wake_ready_connections);
+        // With threads the watch is edge-triggered, so take all events before the next wait.
+        while core.with(Inner::wake_ready_connections) {
+            readiness.hold_unread(yield_to_io()).await;
+        }
         // The woken connections read before the poll is armed again.
-        readiness.hold_unread(glommio::executor().yield_now()).await;
+        readiness.hold_unread(yield_now()).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Shutdown, SocketAddr};
-use std::os::fd::{AsFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,14 +13,12 @@ use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::{FRAME_TICKS_MAX, RECEIVE_BYTES, TICK_MS};
 use corelog_keys::Keyring;
+use corelog_runtime::{Socket, sleep, spawn, yield_to_io};
 use corelog_shard::event::Event;
-use futures_io::AsyncRead;
-use glommio::net::TcpStream;
 
 use crate::accept::Protocol;
 use crate::conn::{Closing, Connection, Flushed, Reading, Received, Stream};
 use crate::core::{Core, Inner, Life};
-use crate::task::yield_to_io;
 use crate::tls::is_still_trusted;
 
 /// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
@@ -83,7 +81,7 @@ impl Core {
             Some(conn)
         });
         if let Some(conn) = conn {
-            glommio::spawn_local(serve(Rc::clone(self), conn)).detach();
+            spawn(serve(Rc::clone(self), conn));
         }
         conn.is_some()
     }
@@ -136,7 +134,7 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
 /// shard has not seen its bytes.
 pub async fn close_stalled_loop(core: Rc<Core>) {
     while core.life() != Life::Dead {
-        glommio::timer::sleep(Duration::from_millis(TICK_MS) * STALL_SEARCH_TICKS).await;
+        sleep(Duration::from_millis(TICK_MS) * STALL_SEARCH_TICKS).await;
         core.with(|inner| {
             inner.counters.tls_timed_out +=
                 inner.connections.close_stalled(FRAME_TICKS_MAX / STALL_SEARCH_TICKS);
@@ -297,20 +295,17 @@ const LINGER_BYTES: usize = 1 << 20;
 /// Closes a connection so that the peer receives the last reply. Closing with unread bytes in the socket would send a
 /// reset, which can overtake that reply.
 async fn linger(socket: OwnedFd) {
-    // SAFETY: a connected socket that was just given up by its owner.
-    let mut stream = unsafe { TcpStream::from_raw_fd(socket.into_raw_fd()) };
-    if stream.shutdown(Shutdown::Write).await.is_err() {
-        return;
-    }
+    let half_closed = socket2::SockRef::from(&socket).shutdown(Shutdown::Write);
+    let Ok(mut stream) = half_closed.and_then(|()| Socket::new(socket)) else { return };
     let mut scratch = [0; 4096];
     let mut received = 0;
-    let mut timer = glommio::timer::Timer::new(LINGER_TIME);
+    let mut timer = sleep(LINGER_TIME);
     poll_fn(|cx| {
         while received < LINGER_BYTES {
-            match Pin::new(&mut stream).poll_read(cx, &mut scratch) {
+            match stream.poll_read(cx, &mut scratch) {
                 Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
                 Poll::Ready(Ok(count)) => received += count,
-                Poll::Pending => return Pin::new(&mut timer).poll(cx).map(|_| ()),
+                Poll::Pending => return Pin::new(&mut timer).poll(cx),
             }
         }
         Poll::Ready(())

@@ -1,20 +1,95 @@
 //! The executor thread of one shard, as seen from the thread that owns the broker.
 
-use std::ffi::CString;
+use std::io;
+use std::rc::Rc;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use glommio::{CpuSet, LocalExecutorBuilder, Placement, PoolPlacement};
+use corelog_runtime::{Executor, ExecutorConfig, IoBackend, ReadableWatch};
 
 use crate::command::{ShardHandle, ShardReport};
 use crate::config::Config;
 use crate::executor::{self, Setup};
 use crate::periodic_thread::wait_finished;
-use crate::start_error::StartError;
+use crate::readiness::Readiness;
 
-/// Threads of a shard's blocking pool: a second one, so that one slow operation does not block the next.
-const BLOCKING_THREADS: usize = 2;
+/// A thread whose executor has all that it needs from the kernel, and waits for its shard. It ends if this is dropped.
+pub struct IdleExecutor {
+    setup: mpsc::Sender<Setup>,
+    thread: JoinHandle<()>,
+}
+
+impl IdleExecutor {
+    /// Starts one executor for each entry of `cores`, pinned if the entry has a core.
+    /// After an error, those that have started have ended again, and released their descriptors.
+    pub fn start_all(
+        cores: &[Option<usize>],
+        backend: IoBackend,
+        config: &Config,
+    ) -> io::Result<Vec<Self>> {
+        let mut started = Vec::new();
+        for (shard, core) in cores.iter().enumerate() {
+            match Self::start(shard, *core, backend, config) {
+                Ok(executor) => started.push(executor),
+                Err(error) => {
+                    for Self { setup, thread } in started {
+                        drop(setup);
+                        _ = thread.join();
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        Ok(started)
+    }
+
+    fn start(
+        shard: usize,
+        core: Option<usize>,
+        backend: IoBackend,
+        config: &Config,
+    ) -> io::Result<Self> {
+        let executor_config = ExecutorConfig {
+            core,
+            pool_cores: config.runtime.housekeeping_cores.clone(),
+            pool_name: format!("pool-{shard}"),
+            io_bytes: config.memory.io_bytes as usize,
+            spin: Duration::from_micros(config.runtime.spin_us),
+        };
+        let (result_sender, result) = mpsc::channel();
+        let (setup, setups) = mpsc::channel::<Setup>();
+
+        let work = move || {
+            // Declared first, so that it reports after the executor is gone.
+            let mut end_reporter = None;
+            let run = async {
+                let watch = ReadableWatch::new(Rc::new(Readiness::new()?))?;
+                _ = result_sender.send(Ok(()));
+                // Blocks the executor, which has no other task yet.
+                if let Ok(setup) = setups.recv() {
+                    end_reporter = Some(EndReporter { shard, reports: setup.reports.clone() });
+                    executor::run(setup, watch).await;
+                }
+                Ok(())
+            };
+            let executor = Executor::new(backend, executor_config);
+            if let Err(error) = executor.and_then(|executor| executor.run(run)) {
+                _ = result_sender.send(Err(error));
+            }
+        };
+        let thread = std::thread::Builder::new().name(format!("corelog-{shard}")).spawn(work)?;
+
+        result.recv().map_err(|_| io::Error::other("the executor has panicked"))??;
+        Ok(Self { setup, thread })
+    }
+
+    /// Lets the executor run its shard.
+    pub fn run(self, setup: Setup, handle: ShardHandle) -> ShardThread {
+        self.setup.send(setup).expect("the thread waits for its setup");
+        ShardThread { handle, thread: Some(self.thread) }
+    }
+}
 
 /// A running executor thread.
 #[derive(Debug)]
@@ -32,57 +107,6 @@ pub enum End {
 }
 
 impl ShardThread {
-    /// Starts the executor on its core, if it has one, and returns when glommio has created its rings.
-    pub fn start(
-        handle: ShardHandle,
-        setup: Setup,
-        core: Option<usize>,
-        config: &Config,
-    ) -> Result<Self, StartError> {
-        let shard = setup.shard;
-        let io_bytes = config.memory.io_bytes as usize;
-        let spin = Duration::from_micros(config.runtime.spin_us);
-        let pool = pool_placement(&config.runtime.housekeeping_cores)?;
-        let end_reporter = EndReporter { shard, reports: setup.reports.clone() };
-        let (result_sender, result) = mpsc::channel();
-        let thread = std::thread::Builder::new()
-            .name(format!("corelog-{shard}"))
-            .spawn(move || {
-                let _end_reporter = end_reporter;
-                let mut builder =
-                    LocalExecutorBuilder::new(core.map_or(Placement::Unbound, Placement::Fixed))
-                        .name("corelog")
-                        .io_memory(io_bytes)
-                        .blocking_thread_pool_placement(pool);
-                if !spin.is_zero() {
-                    builder = builder.spin_before_park(spin);
-                }
-                // The threads of the blocking pool are created here and inherit the name of this one.
-                name_thread(&format!("pool-{shard}"));
-                let executor = builder.make();
-                name_thread(&format!("corelog-{shard}"));
-                match executor {
-                    Ok(executor) => {
-                        _ = result_sender.send(Ok(()));
-                        executor.run(executor::run(setup));
-                    }
-                    Err(error) => _ = result_sender.send(Err(error.to_string())),
-                }
-            })
-            .map_err(StartError::thread)?;
-        match result.recv() {
-            Ok(Ok(())) => Ok(Self { handle, thread: Some(thread) }),
-            Ok(Err(error)) => Err(StartError::Runtime {
-                sentence: format!(
-                    "The executor of shard {shard} cannot start ({error}): see `corelog-tune inspect`."
-                ),
-            }),
-            Err(_) => Err(StartError::Runtime {
-                sentence: format!("The executor of shard {shard} panicked while starting."),
-            }),
-        }
-    }
-
     /// Waits for the end of the thread. `None` if it was waited for before.
     pub fn join(&mut self, deadline: Instant) -> Option<End> {
         let thread = self.thread.take()?;
@@ -92,17 +116,6 @@ impl ShardThread {
             true => End::Ended,
         })
     }
-}
-
-/// Places a shard's blocking pool on the housekeeping cores. Without any, the pool inherits the shard's core.
-fn pool_placement(cores: &[usize]) -> Result<PoolPlacement, StartError> {
-    if cores.is_empty() {
-        return Ok(PoolPlacement::Unbound(BLOCKING_THREADS));
-    }
-    let online = CpuSet::online().map_err(|error| StartError::Runtime {
-        sentence: format!("Cannot list the cores ({error}): check that /sys is mounted."),
-    })?;
-    Ok(PoolPlacement::Fenced(BLOCKING_THREADS, online.filter(|it| cores.contains(&it.cpu))))
 }
 
 /// Reports on drop that a shard's thread has ended, so also after a panic.
@@ -115,11 +128,4 @@ impl Drop for EndReporter {
     fn drop(&mut self) {
         _ = self.reports.send((self.shard, ShardReport::Ended));
     }
-}
-
-/// Sets the name of the calling thread, as `top` and `perf` show it.
-fn name_thread(name: &str) {
-    let Ok(name) = CString::new(name) else { return };
-    // SAFETY: a nul-terminated string; the kernel copies its first 15 bytes.
-    unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr()) };
 }

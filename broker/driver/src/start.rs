@@ -14,7 +14,8 @@ use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
 use corelog_controller::State;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
-use corelog_tuning::{Cgroup, Finding, Sizing, Topic, Wanted};
+use corelog_runtime::IoBackend;
+use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, Wanted};
 use socket2::Socket;
 
 use crate::broker::random_u128;
@@ -22,6 +23,7 @@ use crate::config::{Config, ConfigError};
 use crate::directories::{self, Directories, Expected};
 use crate::fatal::FatalReason;
 use crate::identity::{self, Identity};
+use crate::io_backend::ChosenIo;
 use crate::kafka_ports::KafkaPorts;
 use crate::name_resolution::{self, BrokerAddresses};
 use crate::open_files::ConnectionLimits;
@@ -50,6 +52,7 @@ pub struct Prepared {
 #[derive(Debug)]
 pub struct Resources {
     pub sizing: Sizing,
+    pub io: ChosenIo,
     /// Absolute paths.
     pub directories: Vec<PathBuf>,
     pub locks: Vec<File>,
@@ -84,7 +87,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         return Err(ConfigError(sentence.into()).into());
     }
     let keyring = security::open_keyring(config)?;
-    let resources = acquire(config)?;
+    let (resources, warnings) = acquire(config)?;
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
@@ -97,6 +100,11 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     let (identity, directories) =
         directories::establish(&resources.directories, expected, random_u128)?;
     let recovered_metadata = recover::read_metadata(directories.path(identity.metadata_directory))?;
+
+    // Warn after the checks above, so that a refusal of theirs is the only line.
+    for finding in warnings {
+        tracing::warn!("{}", finding.sentence);
+    }
     if config.accepts_outdated_copy {
         tracing::warn!(
             "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
@@ -118,12 +126,18 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     })
 }
 
-fn acquire(config: &Config) -> Result<Resources, StartError> {
+/// Also returns the warnings about the host.
+fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let directories =
         config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
     directories.iter().try_for_each(|path| check_mounted(path))?;
-    let mut report =
-        corelog_tuning::inspect(&Wanted { directories: directories.clone(), ..wanted(config) });
+    let io = ChosenIo::new(config.runtime.io)?;
+    let uses_io_uring = io.backend() == IoBackend::IoUring;
+    let mut report = corelog_tuning::inspect(&Wanted {
+        directories: directories.clone(),
+        uses_io_uring,
+        ..wanted(config, 1)
+    });
     if config.is_volatile && report.directories.iter().all(|it| it.file_system == "tmpfs") {
         report.findings.retain(|finding| finding.topic != Topic::DirectIo);
         tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
@@ -134,9 +148,6 @@ fn acquire(config: &Config) -> Result<Resources, StartError> {
     let may_be = |topic| has_started && topic == Topic::FreeSpace;
     let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
     refuse_if(refusal)?;
-    for finding in &report.findings {
-        tracing::warn!("{}", finding.sentence);
-    }
     let sizing = report.sizing;
     let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
     let folders = directories.iter().flat_map(|path| identity::FOLDERS.map(|name| path.join(name)));
@@ -146,7 +157,7 @@ fn acquire(config: &Config) -> Result<Resources, StartError> {
     let (listeners, address) = port::bind_with_retry(config.listen, sizing.cores.len())
         .map_err(|error| StartError::Listen { address: config.listen, error })?;
     let kafka = KafkaPorts::bind(config, sizing.cores.len(), &directories[0])?;
-    Ok(Resources { sizing, directories, locks, listeners, address, kafka })
+    Ok((Resources { sizing, io, directories, locks, listeners, address, kafka }, report.findings))
 }
 
 /// Returns the shards that each of so many brokers in this process would get, and the warnings about them. Touches no
@@ -157,19 +168,21 @@ fn acquire(config: &Config) -> Result<Resources, StartError> {
 pub fn check_sizing(config: &Config, brokers: usize) -> Result<(Sizing, Vec<Finding>), StartError> {
     let cgroup = Cgroup::of_this_process().divided_by(brokers);
     let (sizing, findings) =
-        Sizing::new(&wanted(config), &corelog_tuning::allowed_cores(), &cgroup);
+        Sizing::new(&wanted(config, brokers), &corelog_tuning::allowed_cores(), &cgroup);
     refuse_if(findings.iter().find(|finding| finding.refusal))?;
     Ok((sizing, findings))
 }
 
-fn wanted(config: &Config) -> Wanted {
+/// The requirements of one of so many brokers in this process.
+fn wanted(config: &Config, brokers: usize) -> Wanted {
     Wanted {
-        directories: Vec::new(),
         shards: config.shards,
         cores: config.cores.clone(),
         shard_bytes: config.memory.shard_bytes,
         io_bytes: config.memory.io_bytes,
         free_bytes_min: config.free_bytes_min,
+        open_files_max: Some(HostFacts::gather().open_files_max / brokers.max(1) as u64),
+        ..Wanted::default()
     }
 }
 
@@ -178,7 +191,7 @@ fn refuse_if(refusal: Option<&Finding>) -> Result<(), StartError> {
     Err(StartError::Host { reason: reason_of(*topic), sentence: sentence.clone() })
 }
 
-fn reason_of(topic: Topic) -> FatalReason {
+pub fn reason_of(topic: Topic) -> FatalReason {
     match topic {
         Topic::IoUring => FatalReason::IoUring,
         Topic::Memlock => FatalReason::Memlock,

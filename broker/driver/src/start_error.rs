@@ -118,7 +118,9 @@ pub enum StartError {
 impl StartError {
     /// The host does not allow a thread or a socket.
     pub fn thread(error: io::Error) -> Self {
-        let sentence = format!("Cannot create a thread or a socket ({error}).");
+        let sentence = format!(
+            "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit -u`, `--pids-limit`, `TasksMax`) and of open files."
+        );
         Self::Runtime { sentence }
     }
 

@@ -1,7 +1,6 @@
-//! How the tasks of an executor wait for each other and for I/O.
+//! How the tasks of an executor wait for each other.
 
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 /// The waker of a task that waits for a change of its shard's state.
 #[derive(Debug, Default)]
@@ -23,10 +22,4 @@ impl WaitingTask {
             waker.wake();
         }
     }
-}
-
-/// Lets the executor process I/O completions and run its other tasks. Yielding is not enough: the executor polls its
-/// rings only when no task is ready, or after 100 ms. A timer fires only when the rings are polled.
-pub async fn yield_to_io() {
-    glommio::timer::sleep(Duration::from_micros(2)).await;
 }

@@ -1,9 +1,8 @@
-//! Tests of the driver alone: real executors, sockets and files around a test state machine.
+//! Tests of the driver alone: real executors, sockets and files around a test state machine. Each runs on both backends.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
 use std::time::Duration;
 
 use corelog_base::io::connection::{Conn, DialId};
@@ -12,13 +11,15 @@ use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::{Nanos, Now};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
+use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
 use corelog_shard::ShardConfig;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
 use corelog_shard::message::ShardMessage;
+use corelog_testhost::{has_io_uring, real_directory};
 
 use crate::Driver;
-use crate::config::Config;
+use crate::config::{Config, IoChoice};
 use crate::fatal::FatalReason;
 use crate::machine::Machine;
 use crate::memory::DmaMemory;
@@ -29,6 +30,7 @@ use crate::memory::DmaMemory;
 /// - `echo` answers with the line itself, `who` with the shard's number, `fill N` with N bytes.
 /// - `tell` sends a message to the next shard, and answers when that has replied.
 /// - `turn` answers after a turn, `wait` after 20 ms, `disk` after a tour of all disk orders.
+/// - `block ADDRESS` blocks the shard until the listener at that address hangs up.
 /// - `bye` answers and closes the connection.
 struct TestMachine {
     config: ShardConfig,
@@ -104,6 +106,10 @@ impl TestMachine {
             "stay" => {
                 self.stays = true;
                 Self::answer(conn, b"staying\n", memory, effects);
+            }
+            "block" => {
+                // Returns when the test has closed the connection.
+                _ = TcpStream::connect(rest).expect("the test listens").read(&mut [0]);
             }
             "leave" => effects.push(Effect::Stopped),
             "echo" => Self::answer(conn, format!("{line}\n").as_bytes(), memory, effects),
@@ -342,37 +348,46 @@ impl Machine for TestMachine {
     }
 }
 
-/// Returns a directory on a file system with direct I/O. Without one it prints why the test is skipped, and returns
-/// `None`.
-fn real_directory() -> Option<tempfile::TempDir> {
-    let directory = tempfile::tempdir().expect("a directory");
-    let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
-    if let Some(reason) = facts.direct_io_error {
-        println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
-        return None;
+/// Whether the host allows this backend. If not, reports the skip.
+fn is_available(backend: IoBackend) -> bool {
+    backend == IoBackend::Threads || has_io_uring()
+}
+
+fn on_executor(backend: IoBackend, test: impl AsyncFn()) {
+    if is_available(backend) {
+        let config = ExecutorConfig { io_bytes: 64 << 10, ..ExecutorConfig::default() };
+        Executor::new(backend, config).expect("an executor").run(test());
     }
-    Some(directory)
 }
 
-fn config(directory: &Path, shards: usize) -> Config {
-    let mut config = Config::embedded(directory);
-    config.shards = shards;
-    config.free_bytes_min = 0;
-    config.memory.io_bytes = 1 << 20;
-    config
+pub fn on_io_uring(test: impl AsyncFn()) {
+    on_executor(IoBackend::IoUring, test);
 }
 
-fn start(directory: &Path, shards: usize) -> Driver {
-    start_driver(config(directory, shards)).expect("it starts")
+pub fn on_both_executors(test: impl AsyncFn()) {
+    IoBackend::ALL.into_iter().for_each(|backend| on_executor(backend, &test));
 }
 
-/// Two shards need two cores, which small hosts do not have.
-fn two_cores() -> bool {
-    let enough = corelog_tuning::allowed_cores().len() >= 2;
-    if !enough {
-        println!("skipped: two shards need two cores");
+/// Runs `test` once for each backend, with the settings of one shard in a new directory.
+fn for_each_backend_config(test: impl Fn(Config)) {
+    for (backend, choice) in
+        [(IoBackend::IoUring, IoChoice::IoUring), (IoBackend::Threads, IoChoice::Threads)]
+    {
+        let Some(directory) = real_directory().filter(|_| is_available(backend)) else { continue };
+        println!("on {backend}");
+        let mut config = Config::embedded(directory.path());
+        config.shards = 1;
+        config.free_bytes_min = 0;
+        config.memory.io_bytes = 64 << 10;
+        config.runtime.io = choice;
+        config.runtime.share_cores = true;
+        test(config);
     }
-    enough
+}
+
+fn start(config: &Config, shards: usize) -> Driver {
+    let cores = corelog_testhost::cores(shards);
+    start_driver(Config { shards, cores, ..config.clone() }).expect("it starts")
 }
 
 fn connect(broker: &Driver, shard: ShardId) -> TcpStream {
@@ -416,222 +431,270 @@ fn read_line(stream: &mut TcpStream) -> String {
 
 #[test]
 fn connection_is_closed_after_its_last_send() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let mut stream = connect(&broker, ShardId::ANY);
-    assert_eq!(ask(&mut stream, "echo hello"), "echo hello");
-    assert_eq!(ask(&mut stream, "turn"), "turned");
-    assert_eq!(ask(&mut stream, "wait"), "woken");
-    assert_eq!(ask(&mut stream, "bye"), "bye");
-    assert_eq!(read(&mut stream, &mut [0]).expect("the end"), 0);
-    assert!(broker.counters().total("steps") > 0);
-    broker.stop();
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        assert_eq!(ask(&mut stream, "echo hello"), "echo hello");
+        assert_eq!(ask(&mut stream, "turn"), "turned");
+        assert_eq!(ask(&mut stream, "wait"), "woken");
+        assert_eq!(ask(&mut stream, "bye"), "bye");
+        assert_eq!(read(&mut stream, &mut [0]).expect("the end"), 0);
+        assert!(broker.counters().total("steps") > 0);
+        broker.stop();
+    });
 }
 
 #[test]
 fn many_dials_send_preambles_and_leave_no_connection_open() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let mut stream = connect(&broker, ShardId::ANY);
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let port = listener.local_addr().expect("bound").port();
-    // More than `DIALS_MAX`.
-    let count = 100;
-    stream.write_all(format!("dial {port} {count}\n").as_bytes()).expect("asked");
-    for _ in 0..count {
-        let (mut dialed, _) = listener.accept().expect("dialed");
-        dialed.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
-        let mut all = Vec::new();
-        dialed.read_to_end(&mut all).expect("closed");
-        assert_eq!(all, Preamble { shard: ShardId(3) }.encode());
-    }
-    assert_eq!(read_line(&mut stream), format!("{count} stood, 0 refused"));
-    drop(listener);
-    assert_eq!(
-        ask(&mut stream, &format!("dial {port} 3")),
-        "0 stood, 3 refused",
-        "nobody listens there"
-    );
-    broker.stop();
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let port = listener.local_addr().expect("bound").port();
+        // More than `DIALS_MAX`.
+        let count = 100;
+        stream.write_all(format!("dial {port} {count}\n").as_bytes()).expect("asked");
+        for _ in 0..count {
+            let (mut dialed, _) = listener.accept().expect("dialed");
+            dialed.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
+            let mut all = Vec::new();
+            dialed.read_to_end(&mut all).expect("closed");
+            assert_eq!(all, Preamble { shard: ShardId(3) }.encode());
+        }
+        assert_eq!(read_line(&mut stream), format!("{count} stood, 0 refused"));
+        drop(listener);
+        assert_eq!(
+            ask(&mut stream, &format!("dial {port} 3")),
+            "0 stood, 3 refused",
+            "nobody listens there"
+        );
+        broker.stop();
+    });
 }
 
 #[test]
 fn last_reply_arrives_although_the_broker_left_bytes_unread() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    for _ in 0..20 {
-        let mut stream = connect(&broker, ShardId::ANY);
-        let mut text = b"bye\n".to_vec();
-        // More than one read takes, so that some bytes are unread when the connection ends.
-        text.resize(256 << 10, b'x');
-        stream.write_all(&text).expect("sent");
-        assert_eq!(read_line(&mut stream), "bye");
-        assert_eq!(read(&mut stream, &mut [0]).expect("a good end"), 0);
-    }
-    broker.stop();
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        for _ in 0..20 {
+            let mut stream = connect(&broker, ShardId::ANY);
+            let mut text = b"bye\n".to_vec();
+            // More than one read takes, so that some bytes are unread when the connection ends.
+            text.resize(256 << 10, b'x');
+            stream.write_all(&text).expect("sent");
+            assert_eq!(read_line(&mut stream), "bye");
+            assert_eq!(read(&mut stream, &mut [0]).expect("a good end"), 0);
+        }
+        broker.stop();
+    });
 }
 
 #[test]
 fn send_larger_than_the_socket_buffer_arrives_complete() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let mut stream = connect(&broker, ShardId::ANY);
-    let bytes = 24 << 20;
-    stream.write_all(format!("fill {bytes}\necho after\n").as_bytes()).expect("asked");
-    // The client does not read for a while, so the socket's buffer fills.
-    std::thread::sleep(Duration::from_millis(50));
-    let mut filled = vec![0; bytes];
-    stream.read_exact(&mut filled).expect("answered");
-    assert!(filled.iter().all(|byte| *byte == b'x'));
-    assert_eq!(read_line(&mut stream), "echo after");
-    let counters = broker.counters();
-    assert!(counters.total("driver_sends_blocked") > 0, "{counters:?}");
-    broker.stop();
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        let bytes = 24 << 20;
+        stream.write_all(format!("fill {bytes}\necho after\n").as_bytes()).expect("asked");
+        // The client does not read for a while, so the socket's buffer fills.
+        std::thread::sleep(Duration::from_millis(50));
+        let mut filled = vec![0; bytes];
+        stream.read_exact(&mut filled).expect("answered");
+        assert!(filled.iter().all(|byte| *byte == b'x'));
+        assert_eq!(read_line(&mut stream), "echo after");
+        let counters = broker.counters();
+        assert!(counters.total("driver_sends_blocked") > 0, "{counters:?}");
+        broker.stop();
+    });
 }
 
 #[test]
 fn connection_is_routed_to_the_shard_of_its_preamble() {
-    let Some(directory) = real_directory() else { return };
-    if !two_cores() {
-        return;
-    }
-    let broker = start(directory.path(), 2);
-    for _ in 0..8 {
-        for shard in 0..2 {
-            let mut stream = connect(&broker, ShardId(shard));
-            assert_eq!(ask(&mut stream, "who"), shard.to_string());
+    for_each_backend_config(|config| {
+        let broker = start(&config, 2);
+        for _ in 0..8 {
+            for shard in 0..2 {
+                let mut stream = connect(&broker, ShardId(shard));
+                assert_eq!(ask(&mut stream, "who"), shard.to_string());
+            }
         }
-    }
-    // A shard number that no longer exists means "any".
-    let mut stream = connect(&broker, ShardId(77));
-    assert!(["0", "1"].contains(&ask(&mut stream, "who").as_str()));
-    assert_eq!(ask(&mut stream, "tell"), "told");
-    broker.stop();
+        // A shard number that no longer exists means "any".
+        let mut stream = connect(&broker, ShardId(77));
+        assert!(["0", "1"].contains(&ask(&mut stream, "who").as_str()));
+        assert_eq!(ask(&mut stream, "tell"), "told");
+        broker.stop();
+    });
 }
 
 #[test]
 fn connection_with_invalid_preamble_is_closed_without_reply() {
-    let Some(directory) = real_directory() else { return };
-    let mut config = config(directory.path(), 1);
-    config.network.preamble_ms_max = 200;
-    let broker = start_driver(config).expect("it starts");
-    let mut damaged = Preamble { shard: ShardId(0) }.encode();
-    damaged[15] ^= 1;
-    let cases: [&[u8]; 5] =
-        [b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00", b"G", &damaged, b"CRLG"];
-    // A connection that closes without sending a byte is not counted as refused.
-    drop(TcpStream::connect(broker.address()).expect("it listens"));
-    for bytes in cases {
-        let mut stream = TcpStream::connect(broker.address()).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
-        stream.write_all(bytes).expect("sent");
-        // A reset counts as closed: the broker did not read everything that was sent.
-        let answered = read(&mut stream, &mut [0; 16]).unwrap_or(0);
-        assert_eq!(answered, 0, "{bytes:?}");
-    }
-    // The client may see the end of the connection slightly before the counter changes.
-    let refused = || broker.counters().total("driver_preambles_refused");
-    let given_up = std::time::Instant::now() + Duration::from_secs(20);
-    while refused() < cases.len() as u64 && std::time::Instant::now() < given_up {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    assert_eq!(refused(), cases.len() as u64);
-    let mut stream = connect(&broker, ShardId(0));
-    assert_eq!(ask(&mut stream, "echo still here"), "echo still here");
-    broker.stop();
+    for_each_backend_config(|mut config| {
+        config.network.preamble_ms_max = 200;
+        let broker = start_driver(config).expect("it starts");
+        let mut damaged = Preamble { shard: ShardId(0) }.encode();
+        damaged[15] ^= 1;
+        let cases: [&[u8]; 5] =
+            [b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00", b"G", &damaged, b"CRLG"];
+        // A connection that closes without sending a byte is not counted as refused.
+        drop(TcpStream::connect(broker.address()).expect("it listens"));
+        for bytes in cases {
+            let mut stream = TcpStream::connect(broker.address()).expect("it listens");
+            stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
+            stream.write_all(bytes).expect("sent");
+            // A reset counts as closed: the broker did not read everything that was sent.
+            let answered = read(&mut stream, &mut [0; 16]).unwrap_or(0);
+            assert_eq!(answered, 0, "{bytes:?}");
+        }
+        // The client may see the end of the connection slightly before the counter changes.
+        let refused = || broker.counters().total("driver_preambles_refused");
+        let given_up = std::time::Instant::now() + Duration::from_secs(20);
+        while refused() < cases.len() as u64 && std::time::Instant::now() < given_up {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(refused(), cases.len() as u64);
+        let mut stream = connect(&broker, ShardId(0));
+        assert_eq!(ask(&mut stream, "echo still here"), "echo still here");
+        broker.stop();
+    });
 }
 
 #[test]
 fn all_disk_orders_return_the_documented_results() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let mut stream = connect(&broker, ShardId::ANY);
-    assert_eq!(ask(&mut stream, "disk"), "toured");
-    assert_eq!(ask(&mut stream, "disk"), "toured");
-    broker.stop();
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        assert_eq!(ask(&mut stream, "disk"), "toured");
+        assert_eq!(ask(&mut stream, "disk"), "toured");
+        broker.stop();
+    });
 }
 
 #[test]
 fn directory_can_be_reopened_after_stop_and_after_abort() {
-    let Some(directory) = real_directory() else { return };
-    let cluster = {
-        let broker = start(directory.path(), 1);
-        let cluster = broker.cluster();
-        broker.stop();
-        cluster
-    };
-    let most = if two_cores() { 2 } else { 1 };
-    for shards in [most, 1, most] {
-        let broker = start(directory.path(), shards);
-        assert_eq!((broker.cluster(), broker.shards()), (cluster, shards));
-        let mut stream = connect(&broker, ShardId::ANY);
-        assert_eq!(ask(&mut stream, "echo again"), "echo again");
-        broker.abort();
-        // The client sees the end immediately.
-        assert_eq!(read(&mut stream, &mut [0]).unwrap_or(0), 0);
-    }
+    for_each_backend_config(|config| {
+        let cluster = {
+            let broker = start(&config, 1);
+            let cluster = broker.cluster();
+            broker.stop();
+            cluster
+        };
+        for shards in [2, 1, 2] {
+            let broker = start(&config, shards);
+            assert_eq!((broker.cluster(), broker.shards()), (cluster, shards));
+            let mut stream = connect(&broker, ShardId::ANY);
+            assert_eq!(ask(&mut stream, "echo again"), "echo again");
+            broker.abort();
+            // The client sees the end immediately.
+            assert_eq!(read(&mut stream, &mut [0]).unwrap_or(0), 0);
+        }
+    });
 }
 
 #[test]
 fn stopping_shard_accepts_connections_until_it_has_stopped() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let mut first = connect(&broker, ShardId::ANY);
-    assert_eq!(ask(&mut first, "stay"), "staying");
-    let address = broker.address();
-    std::thread::scope(|scope| {
-        let stopping = scope.spawn(move || broker.stop());
-        for _ in 0..20 {
-            let mut other = connect_to(address, ShardId::ANY);
-            assert_eq!(ask(&mut other, "echo here"), "echo here");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        assert!(!stopping.is_finished());
-        first.write_all(b"leave\n").expect("asked");
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut first = connect(&broker, ShardId::ANY);
+        assert_eq!(ask(&mut first, "stay"), "staying");
+        let address = broker.address();
+        std::thread::scope(|scope| {
+            let stopping = scope.spawn(move || broker.stop());
+            for _ in 0..20 {
+                let mut other = connect_to(address, ShardId::ANY);
+                assert_eq!(ask(&mut other, "echo here"), "echo here");
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            assert!(!stopping.is_finished());
+            first.write_all(b"leave\n").expect("asked");
+        });
+        assert!(TcpStream::connect(address).is_err());
     });
-    assert!(TcpStream::connect(address).is_err());
 }
 
 #[test]
 fn abort_releases_the_port_and_connections_without_preamble() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let address = broker.address();
-    let mut stream = connect(&broker, ShardId::ANY);
-    assert_eq!(ask(&mut stream, "echo hello"), "echo hello");
-    let mut silent = TcpStream::connect(address).expect("it listens");
-    silent.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
-    // Connections are accepted in order: when a later one is served, the silent one was accepted.
-    assert_eq!(ask(&mut connect(&broker, ShardId::ANY), "echo later"), "echo later");
-    broker.abort();
-    assert_eq!(read(&mut silent, &mut [0]).unwrap_or(0), 0);
-    assert!(TcpStream::connect(address).is_err(), "nobody listens any more");
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let address = broker.address();
+        let mut stream = connect(&broker, ShardId::ANY);
+        assert_eq!(ask(&mut stream, "echo hello"), "echo hello");
+        let mut silent = TcpStream::connect(address).expect("it listens");
+        silent.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
+        // Connections are accepted in order: when a later one is served, the silent one was accepted.
+        assert_eq!(ask(&mut connect(&broker, ShardId::ANY), "echo later"), "echo later");
+        broker.abort();
+        assert_eq!(read(&mut silent, &mut [0]).unwrap_or(0), 0);
+        assert!(TcpStream::connect(address).is_err(), "nobody listens any more");
+    });
 }
 
 #[test]
 fn full_disk_prevents_the_first_start_but_not_a_restart() {
-    let Some(directory) = real_directory() else { return };
-    let full = Config { free_bytes_min: u64::MAX, ..config(directory.path(), 1) };
-    let error = start_driver(full.clone()).expect_err("no room to begin");
-    assert_eq!(error.reason(), FatalReason::DiskFull);
-    start(directory.path(), 1).stop();
-    start_driver(full).expect("what it has can be read").stop();
+    for_each_backend_config(|config| {
+        let full = Config { free_bytes_min: u64::MAX, ..config.clone() };
+        let error = start_driver(full.clone()).expect_err("no room to begin");
+        assert_eq!(error.reason(), FatalReason::DiskFull);
+        start(&config, 1).stop();
+        start_driver(full).expect("what it has can be read").stop();
+    });
 }
 
 #[test]
 fn start_fails_if_directory_or_port_is_in_use() {
-    let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), 1);
-    let again = config(directory.path(), 1);
-    let error = start_driver(again).expect_err("in use");
-    assert_eq!(error.reason(), FatalReason::DirectoryInUse, "{error}");
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let again = config.clone();
+        let error = start_driver(again).expect_err("in use");
+        assert_eq!(error.reason(), FatalReason::DirectoryInUse, "{error}");
 
-    let other = tempfile::tempdir().expect("a directory");
-    let mut same_port = config(other.path(), 1);
-    same_port.listen = broker.address();
-    let error = start_driver(same_port).expect_err("taken");
-    assert_eq!(error.reason(), FatalReason::Listen, "{error}");
-    broker.stop();
+        let other = real_directory().expect("a second directory");
+        let same_port =
+            Config { data: vec![other.path().into()], listen: broker.address(), ..config };
+        let error = start_driver(same_port).expect_err("taken");
+        assert_eq!(error.reason(), FatalReason::Listen, "{error}");
+        broker.stop();
+    });
+}
+
+#[test]
+fn more_ready_connections_than_one_round_takes_are_all_served() {
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let open = |_| {
+            let mut stream = connect(&broker, ShardId::ANY);
+            assert_eq!(ask(&mut stream, "who"), "0");
+            stream
+        };
+        let mut streams: Vec<_> = (0..crate::readiness::EVENTS_MAX + 10).map(open).collect();
+
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        writeln!(streams[0], "block {}", listener.local_addr().expect("bound")).expect("asked");
+        let block = listener.accept().expect("the shard is blocked");
+        streams.iter_mut().for_each(|stream| stream.write_all(b"who\n").expect("asked"));
+        drop(block);
+
+        streams.iter_mut().for_each(|stream| assert_eq!(read_line(stream), "0"));
+        broker.stop();
+    });
+}
+
+/// Without this, a shard would go on after a failed assertion, in a build that unwinds.
+#[test]
+fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
+    for backend in IoBackend::ALL.into_iter().filter(|backend| is_available(*backend)) {
+        let (sender, polled) = std::sync::mpsc::channel();
+        let test = async move || {
+            for sender in [sender.clone(), sender.clone()] {
+                corelog_runtime::spawn(async move {
+                    sender.send(()).expect("the test waits");
+                    panic!("on purpose");
+                });
+            }
+            corelog_runtime::sleep(Duration::from_secs(20)).await;
+        };
+        assert!(std::thread::spawn(move || on_executor(backend, test)).join().is_err());
+        assert_eq!(polled.try_iter().count(), 1, "{backend}");
+    }
 }
 
 fn start_driver(config: Config) -> Result<Driver, crate::StartError> {

@@ -37,6 +37,8 @@ pub struct BrokerReport {
     /// Topics with queues whose first partition the sender leads.
     pub queue_topics: Vec<TopicId>,
     pub activity: Activity,
+    /// `io_uring` or `threads`.
+    pub io_backend: Box<str>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -232,6 +234,11 @@ fn read_activity(reader: &mut Reader<'_>) -> Result<Activity, DecodeError> {
     if reader.is_at_end() { Ok(Activity::default()) } else { reader.get() }
 }
 
+/// The report of release 0.3.0 ends before this field. That release runs only on io_uring.
+fn read_io_backend(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
+    if reader.is_at_end() { Ok("io_uring".into()) } else { reader.get() }
+}
+
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -246,7 +253,8 @@ fields!(BrokerReport {
     rates,
     topic_rates,
     queue_topics,
-    activity(read_activity, Writer::put)
+    activity(read_activity, Writer::put),
+    io_backend(read_io_backend, Writer::put)
 });
 fields!(Disk { path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
 values! {

@@ -309,15 +309,22 @@ fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
 }
 
 #[test]
-fn report_of_the_previous_release_decodes_without_activity() {
-    let report = BrokerReport { wall_ms: 7, busy_percent: vec![3], ..BrokerReport::default() };
-    let mut activity = corelog_base::codec::Writer::new(1, 0);
-    let header_bytes = activity.written_bytes();
-    activity.put(&Activity::default());
+fn reports_of_earlier_releases_decode_without_their_missing_fields() {
+    let io_backend = "io_uring".into();
+    let report =
+        BrokerReport { wall_ms: 7, busy_percent: vec![3], io_backend, ..BrokerReport::default() };
     let encoded = report.encode();
-    let end = encoded.len() - (activity.written_bytes() - header_bytes);
 
-    let mut older = corelog_base::codec::Writer::new(1, 0);
-    older.items(&encoded[header_bytes..end]);
-    assert_eq!(BrokerReport::decode(&older.finish()), Ok(report));
+    let mut missing = corelog_base::codec::Writer::new(1, 0);
+    let header_bytes = missing.written_bytes();
+    missing.put(&report.io_backend);
+    let missing_in_0_3 = missing.written_bytes() - header_bytes;
+    missing.put(&Activity::default());
+    let missing_in_0_2 = missing.written_bytes() - header_bytes;
+
+    for missing_bytes in [missing_in_0_3, missing_in_0_2] {
+        let mut older = corelog_base::codec::Writer::new(1, 0);
+        older.items(&encoded[header_bytes..encoded.len() - missing_bytes]);
+        assert_eq!(BrokerReport::decode(&older.finish()).as_ref(), Ok(&report));
+    }
 }

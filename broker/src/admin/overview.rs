@@ -68,6 +68,7 @@ pub fn brokers(site: &Site) -> Result<Value, HttpError> {
                 Some(_) => "up",
             },
             "version": broker.report.as_ref().map(|report| &report.activity.version),
+            "io_backend": broker.report.as_ref().map(|report| &report.io_backend),
             // Without a quorum, the metadata keeps naming the leaders that have failed.
             "leads": has_quorum.then(|| state.lanes().iter().filter(|lane| lane.leader_id() == Some(id)).count()),
             "replicas": state.lanes().iter().filter(|it| it.replica(id).is_some()).count(),

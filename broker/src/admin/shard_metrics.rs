@@ -77,6 +77,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("log_entries_repaired", "log_repaired_entries_total", "Corrupt entries replaced with another replica's copy."),
     ("log_entries_lost", "log_lost_entries_total", "Corrupt entries that no replica could read."),
     ("log_clock_steps", "clock_steps_total", "Jumps of the wall clock, counted once per lane."),
+    ("driver_io_threads", "driver_io_threads", "1 if the shard runs on epoll and threads, 0 on io_uring."),
     ("driver_receives", "driver_receives_total", "Reads from sockets."),
     ("driver_send_calls", "driver_send_calls_total", "Writes to sockets."),
     ("driver_sends_blocked", "driver_sends_blocked_total", "Writes to sockets that had to wait for room."),

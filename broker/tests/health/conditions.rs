@@ -186,7 +186,9 @@ impl Drop for Volume {
 #[test]
 fn disk_fills_up_and_its_replicas_fall_behind() {
     let (mut operator, mut brokers) = (Operator::new(), prepared::<3>());
-    let Some(volume) = Volume::mount(&brokers[2]) else { return println!("skipped: cannot mount") };
+    let Some(volume) = Volume::mount(&brokers[2]) else {
+        return corelog_testhost::skip("cannot mount");
+    };
     let client = start(&mut brokers);
     let directory =
         format!("directory {} of broker 3 ({})", volume.0.display(), brokers[2].address);

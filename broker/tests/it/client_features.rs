@@ -13,12 +13,11 @@ use corelog::{
     pack_batch, partition_of_key,
 };
 use corelog_broker::Broker;
-use corelog_broker::config::Config;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRecord};
 use futures_core::Stream;
 
 use crate::support::raw::RawClient;
-use crate::support::{PATIENCE, real_directory, shards, small_config};
+use crate::support::{PATIENCE, real_directory, small_config, with_shards};
 
 /// A broker with a topic `t`.
 struct Host {
@@ -31,10 +30,8 @@ impl Host {
     /// and returns `None`.
     fn start(partitions: u32) -> Option<Self> {
         let directory = real_directory()?;
-        let broker = Some(
-            Broker::start(Config { shards: shards(), ..small_config(directory.path()) })
-                .expect("it starts"),
-        );
+        let broker =
+            Some(Broker::start(with_shards(small_config(directory.path()), 2)).expect("it starts"));
         let host = Self { broker, _directory: directory };
         host.client().admin().create_topic("t", partitions).expect("created");
         Some(host)

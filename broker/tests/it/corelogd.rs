@@ -4,17 +4,18 @@
 mod audit;
 mod costly_batches;
 mod deployment;
+mod fallback;
 mod running;
 mod secured;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use corelog_broker::fatal::FatalReason;
+use corelog_testhost::skip;
 
 use crate::support::real_directory;
 
@@ -34,7 +35,7 @@ fn write_config(directory: &Path, lines: &str) -> std::path::PathBuf {
     if !lines.contains("data =") {
         text = format!("data = [{:?}]\n{text}", data.display().to_string());
     }
-    if !lines.contains("listen =") {
+    if !lines.lines().any(|line| line.starts_with("listen =")) {
         text = format!("listen = \"127.0.0.1:0\"\n{text}");
     }
     if !lines.contains("shards =") {
@@ -122,8 +123,7 @@ fn start_fails_with_too_little_disk_space() {
 fn start_fails_on_tmpfs() {
     let shm = Path::new("/dev/shm");
     if !shm.is_dir() || corelog_tuning::DirectoryFacts::gather(shm).file_system != "tmpfs" {
-        println!("skipped: /dev/shm is no tmpfs here");
-        return;
+        return skip("/dev/shm is no tmpfs here");
     }
     let data = tempfile::tempdir_in(shm).expect("a directory");
     let lines = format!("data = [{:?}]", data.path().display().to_string());
@@ -162,59 +162,6 @@ fn local_cluster_prints_a_kafka_address_for_each_broker() {
         list.split(',').filter(|at| TcpStream::connect(at).is_ok()).collect();
     child.kill().and_then(|()| child.wait()).expect("ended");
     assert_eq!(open.len(), 3, "{line}");
-}
-
-#[test]
-fn start_fails_with_too_little_locked_memory() {
-    let Some(directory) = real_directory() else { return };
-    let config = write_config(directory.path(), "");
-    let mut command = corelogd(&config);
-    // SAFETY: between fork and exec, one system call that allocates nothing.
-    unsafe {
-        command.pre_exec(|| {
-            let limit = libc::rlimit { rlim_cur: 64 << 10, rlim_max: 64 << 10 };
-            match libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            }
-        });
-    }
-    let sentence = refusal(&command.output().expect("it runs"), FatalReason::Memlock);
-    assert!(sentence.contains("LimitMEMLOCK=infinity"), "{sentence}");
-}
-
-#[test]
-fn start_fails_without_io_uring() {
-    let Some(directory) = real_directory() else { return };
-    let config = write_config(directory.path(), "");
-    let mut command = corelogd(&config);
-    // SAFETY: between fork and exec, two system calls that allocate nothing.
-    unsafe { command.pre_exec(forbid_io_uring) };
-    let sentence = refusal(&command.output().expect("it runs"), FatalReason::IoUring);
-    assert!(sentence.contains("kernel.io_uring_disabled=0"), "{sentence}");
-}
-
-/// Makes `io_uring_setup` fail with EPERM, as the seccomp profile of a container does.
-fn forbid_io_uring() -> std::io::Result<()> {
-    const LOAD_CALL_NUMBER: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
-    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-    let line = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
-    let mut filter = [
-        line(LOAD_CALL_NUMBER, 0, 0, 0),
-        line(JUMP_IF_EQUAL, 0, 1, libc::SYS_io_uring_setup as u32),
-        line(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
-        line(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    // SAFETY: the filter is four valid instructions and outlives the call.
-    let results = unsafe {
-        (
-            libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0),
-            libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program),
-        )
-    };
-    if results == (0, 0) { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 #[test]
@@ -354,7 +301,7 @@ fn defaults_follow_the_quota_of_a_real_cgroup() {
         _ = std::fs::remove_dir(&group);
         None
     });
-    let Some(group) = limited else { return println!("skipped: cannot create a cgroup") };
+    let Some(group) = limited else { return skip("cannot create a cgroup") };
     let run = |shards: usize, last_option: &str| {
         let config = write_config(
             directory.path(),
@@ -371,10 +318,12 @@ fn defaults_follow_the_quota_of_a_real_cgroup() {
     let checked = run(2, "--check-config").wait_with_output().expect("it ends");
     _ = std::fs::remove_dir(&group);
     assert!(line.ends_with(" with 1 shard.\n"), "{line}");
-    if corelog_tuning::allowed_cores().len() > 1 {
-        let warning = String::from_utf8_lossy(&checked.stderr);
-        assert!(warning.contains("quota is 1.50 cores and 2 shards"), "{warning}");
+
+    if corelog_tuning::allowed_cores().len() < 2 {
+        return skip("a quota of one and a half cores limits nothing on one core");
     }
+    let warning = String::from_utf8_lossy(&checked.stderr);
+    assert!(warning.contains("quota is 1.50 cores and 2 shards"), "{warning}");
 }
 
 #[test]

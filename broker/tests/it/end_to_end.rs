@@ -8,10 +8,10 @@ use corelog::{Client, Durability, Error, ErrorCode, Header, Offset, Position, Re
 use corelog_broker::Broker;
 use corelog_broker::config::Config;
 
-use crate::support::{PATIENCE, real_directory, shards, small_config};
+use crate::support::{PATIENCE, has_io_uring, real_directory, small_config, with_shards};
 
 fn start(directory: &Path, shards: usize) -> Broker {
-    Broker::start(Config { shards, ..small_config(directory) }).expect("it starts")
+    Broker::start(with_shards(small_config(directory), shards)).expect("it starts")
 }
 
 fn client(broker: &Broker) -> Client {
@@ -42,7 +42,7 @@ fn read_all(client: &Client, topic: &str, partitions: u32, count: usize) -> Vec<
 
 #[test]
 fn idle_shard_commits_on_its_own_ring_and_waits_there_for_the_next_request() {
-    let Some(directory) = real_directory() else { return };
+    let Some(directory) = real_directory().filter(|_| has_io_uring()) else { return };
     let broker = start(directory.path(), 1);
     let client = client(&broker);
     client.admin().create_topic("orders", 1).expect("created");
@@ -66,7 +66,7 @@ fn idle_shard_commits_on_its_own_ring_and_waits_there_for_the_next_request() {
 #[test]
 fn records_of_every_durability_level_are_acked_and_read_in_order() {
     let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), shards());
+    let broker = start(directory.path(), 2);
     let client = client(&broker);
     let topic = client.admin().create_topic("orders", 4).expect("created");
     assert_eq!(topic.places.len(), 4);
@@ -107,10 +107,6 @@ fn records_of_every_durability_level_are_acked_and_read_in_order() {
 #[test]
 fn client_bound_to_one_shard_is_served_by_forwarding() {
     let Some(directory) = real_directory() else { return };
-    if shards() < 2 {
-        println!("skipped: two shards need two cores");
-        return;
-    }
     let broker = start(directory.path(), 2);
     for shard in 0..2 {
         let name = format!("topic-{shard}");
@@ -138,7 +134,7 @@ fn client_bound_to_one_shard_is_served_by_forwarding() {
 #[test]
 fn durable_records_survive_an_abort_and_a_change_of_shards() {
     let Some(directory) = real_directory() else { return };
-    let mut broker = start(directory.path(), shards());
+    let mut broker = start(directory.path(), 2);
     let mut sent = 0u32;
     for life in 0..3 {
         let client = client(&broker);
@@ -157,7 +153,7 @@ fn durable_records_survive_an_abort_and_a_change_of_shards() {
             delivery.wait().expect("delivered");
         }
         broker.abort();
-        broker = start(directory.path(), 1 + life % shards());
+        broker = start(directory.path(), 1 + life % 2);
         let read = read_all(&self::client(&broker), "ledger", 2, sent as usize);
         for (partition, values) in (0u32..).zip(read) {
             let expected: Vec<_> =
@@ -171,7 +167,7 @@ fn durable_records_survive_an_abort_and_a_change_of_shards() {
 #[test]
 fn client_continues_after_a_broker_restart() {
     let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), shards());
+    let broker = start(directory.path(), 2);
     let address = broker.address();
     let client = client(&broker);
     client.admin().create_topic("t", 2).expect("created");
@@ -201,7 +197,7 @@ fn client_continues_after_a_broker_restart() {
 #[test]
 fn topics_can_be_created_listed_described_and_deleted() {
     let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), shards());
+    let broker = start(directory.path(), 2);
     let client = client(&broker);
     let admin = client.admin();
     admin.create_topic("b", 3).expect("created");
@@ -227,7 +223,7 @@ fn topics_can_be_created_listed_described_and_deleted() {
     let offsets = admin.offsets("a", 0, Position::End).expect("answered");
     assert_eq!((offsets.log_start, offsets.found), (Offset(0), Offset(1)));
     let status = admin.status("").expect("answered");
-    assert_eq!(status.shards.len(), shards());
+    assert_eq!(status.shards.len(), 2);
 
     consumer.assign("a", 0, Position::Offset(Offset(99)));
     let beyond = consumer.poll(PATIENCE).expect_err("beyond the end").error;
@@ -243,7 +239,7 @@ fn topics_can_be_created_listed_described_and_deleted() {
 #[test]
 fn waiting_consumer_receives_a_record_when_it_is_committed() {
     let Some(directory) = real_directory() else { return };
-    let broker = start(directory.path(), shards());
+    let broker = start(directory.path(), 2);
     let client = client(&broker);
     client.admin().create_topic("t", 1).expect("created");
     let mut consumer = client.consumer();

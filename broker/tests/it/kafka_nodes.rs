@@ -15,7 +15,7 @@ use corelog_kafka::message::{
 };
 
 use crate::support::{
-    PATIENCE, builder, connect, eventually, real_directory, shards, small_config,
+    PATIENCE, builder, connect, eventually, real_directory, small_config, with_shards,
 };
 
 /// Sends one request on a new connection. `None` if the broker closes it without a response.
@@ -184,12 +184,11 @@ fn cursor_leads_through_all_partitions_once() {
 #[test]
 fn with_a_node_per_shard_each_port_belongs_to_its_shard() {
     let Some(directory) = real_directory() else { return };
-    let mut config = small_config(directory.path());
-    config.shards = shards();
+    let mut config = with_shards(small_config(directory.path()), 2);
     config.kafka.nodes = NodeLayout::Shards;
     config.kafka.advertise = "no.such.host:500".into();
     let (broker, _) = start_with_topics(config, &[("a", 4)]);
-    assert_eq!(broker.kafka_addresses().len(), shards());
+    assert_eq!(broker.kafka_addresses().len(), 2);
     for (shard, &address) in (0..).zip(broker.kafka_addresses()) {
         let id = 1000 + i32::from(shard);
         let all = ask(address, &all_topics(), 13).expect("a response");

@@ -1,5 +1,6 @@
 //! Tests with real brokers: processes, sockets and files.
 
+mod backends;
 mod bad_input;
 mod client_features;
 mod cluster;

@@ -72,7 +72,7 @@ fn object(context: &Context, status: &StatusReply) -> Value {
         json!({ "shard": shard.shard.0, "counters": values.collect::<Map<String, Value>>() })
     };
     let shards: Vec<Value> = status.shards.iter().map(shard).collect();
-    json!({ "broker": context.broker, "uptime_ms": status.uptime_ms, "shards": shards })
+    json!({ "broker": context.broker, "uptime_ms": status.uptime_ms, "io_backend": status.io_backend(), "shards": shards })
 }
 
 fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(), Failure> {
@@ -96,9 +96,10 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
     // Rounded to seconds.
     let uptime = Duration::from_secs(status.uptime_ms / 1_000);
     output.line(&format!(
-        "broker {}, up {}: connections {}, partitions {}, records in {}, requests forwarded {}",
+        "broker {}, up {}, I/O by {}: connections {}, partitions {}, records in {}, requests forwarded {}",
         context.broker,
         duration(uptime),
+        status.io_backend().unwrap_or("?"),
         count(status.total("connections").unwrap_or(0)),
         count(status.total("partitions").unwrap_or(0)),
         count(status.total("records_in").unwrap_or(0)),

@@ -64,6 +64,13 @@ impl StatusReply {
         Some(values.fold(0, |sum, value| sum.saturating_add(*value)))
     }
 
+    /// Returns the broker's I/O backend, `io_uring` or `threads`. `None` if the reply lacks the counter `driver_io_threads`.
+    #[must_use]
+    pub fn io_backend(&self) -> Option<&'static str> {
+        self.total("driver_io_threads")
+            .map(|shards| if shards == 0 { "io_uring" } else { "threads" })
+    }
+
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::StatusReply>(control, 1 + SHARDS_MAX)?;

@@ -187,7 +187,10 @@ impl Capacity {
         let capacity: Self = files::read_toml(path)?;
         let directory = &capacity.disk.directory;
         let reason = if capacity.host != host.title() {
-            format!("it is of another host ({}). Run `corelog-tune probe`.", capacity.host)
+            format!(
+                "it is of another host or I/O backend ({}). Run `corelog-tune probe`.",
+                capacity.host
+            )
         } else if host.volumes.first().is_some_and(|volume| volume.path != *directory) {
             format!(
                 "it was measured in {directory}. Give that as the first --data, or probe again."

@@ -59,6 +59,8 @@ pub struct Arguments {
 struct Comparison {
     /// A sentence about disturbances by the machine.
     quiet: String,
+    /// Names of A's backend and of B's.
+    io_backends: [String; 2],
     lines: Vec<Line>,
 }
 
@@ -197,9 +199,9 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
             format!("{name} is better: {figure} {change} ({interval} with 99 % confidence).")
         }
     };
-    let Comparison { quiet, lines } = comparison;
+    let Comparison { quiet, io_backends, lines } = comparison;
     if arguments.json {
-        let json = serde_json::json!({ "better": better, "conclusion": conclusion, "machine": quiet, "figures": lines });
+        let json = serde_json::json!({ "better": better, "conclusion": conclusion, "machine": quiet, "io_backends": io_backends, "figures": lines });
         return text::say(&json.to_string());
     }
     let row = |line: &Line| {
@@ -213,9 +215,10 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
     };
     let table =
         text::table(&["", "A", "B", "B to A", "99 % interval", "better"], lines.iter().map(row));
+    let [a_io, b_io] = io_backends;
     let Arguments { scenario, rounds, seconds, .. } = arguments;
     text::say(&format!(
-        "A: {a}\nB: {b}\n{scenario}, {rounds} pairs of {seconds} s in turns\n\n{table}\n"
+        "A: {a}, I/O by {a_io}\nB: {b}, I/O by {b_io}\n{scenario}, {rounds} pairs of {seconds} s in turns\n\n{table}\n"
     ));
     text::say_wrapped(&format!("{quiet}\n{conclusion}"));
 }

@@ -151,6 +151,8 @@ pub struct NetworkSettings {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RuntimeSettings {
+    /// How the shards reach disks and sockets.
+    pub io: IoChoice,
     /// Cores for the threads that are no shards. Empty: they are not moved.
     pub housekeeping_cores: Vec<usize>,
     /// Allows `cores` to list a core more than once. For experiments: such shards delay each other.
@@ -167,6 +169,18 @@ pub struct RuntimeSettings {
     pub stop_ms_max: u64,
     /// Keep histograms of stage times, and the slowest produce requests.
     pub record_requests: bool,
+}
+
+/// The values of `runtime.io`. Both backends give the same guarantees, and write the same files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IoChoice {
+    /// io_uring if the host allows it, and otherwise threads.
+    Auto,
+    /// The broker does not start without io_uring.
+    IoUring,
+    /// epoll, and a pool of threads for the disk.
+    Threads,
 }
 
 impl Default for Config {
@@ -232,6 +246,7 @@ impl Default for NetworkSettings {
 impl Default for RuntimeSettings {
     fn default() -> Self {
         Self {
+            io: IoChoice::Auto,
             housekeeping_cores: Vec::new(),
             share_cores: false,
             spin_us: 0,
@@ -365,6 +380,11 @@ impl Config {
                     "`cores` lists core {core} twice: give each shard a core of its own."
                 )));
             }
+        }
+        if self.runtime.io == IoChoice::Threads && self.runtime.spin_us > 0 {
+            return Err(ConfigError(
+                "`runtime.spin_us` needs io_uring, and `runtime.io` is \"threads\": remove one of them.".into(),
+            ));
         }
         // The key of a setting is the path of its field.
         macro_rules! within {
@@ -507,6 +527,8 @@ mod tests {
                 "`log.segment_bytes` is \"large\": write a number of bytes",
             ),
             ("[log]\nsegment_bytes = true", "`log.segment_bytes` has a wrong value"),
+            ("runtime.io = 'epoll'", "`auto`, `io_uring`, `threads`"),
+            ("runtime = { io = 'threads', spin_us = 5 }", "needs io_uring"),
             ("listen = ", "not valid TOML"),
         ] {
             let error = Config::parse(text).expect_err(text);

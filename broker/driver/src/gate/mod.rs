@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::verify::Credential;
 use corelog_keys::Keyring;
+use corelog_runtime::SHORTAGE_PAUSE;
 use rustix::event::{EventfdFlags, eventfd};
 
 use self::jobs::Jobs;
@@ -40,7 +41,6 @@ use crate::accept::Protocol;
 use crate::command::ShardHandle;
 use crate::config::Config;
 use crate::dial_queue::Dial;
-use crate::open_files::SHORTAGE_PAUSE;
 use crate::periodic_thread::wait_finished;
 
 /// Most jobs at a time. Each holds a descriptor, and at most 32 KiB of input.

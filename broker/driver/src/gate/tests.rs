@@ -12,6 +12,7 @@ use corelog_keys::{ClusterKey, KeyringSettings};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
+use corelog_runtime::{Executor, IoBackend};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -242,7 +243,7 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
     let fixture = Fixture::new();
     let (mut client, mut connection) = fixture.open(b"");
     socket2::SockRef::from(&connection.socket).set_send_buffer_size(4096).unwrap();
-    glommio::LocalExecutor::default().run(async {
+    Executor::new(IoBackend::Threads, Default::default()).unwrap().run(async {
         let (mut memory, data) = (DmaMemory::new(), pattern(1 << 20));
         let whole = memory.copy_in(&data);
         memory.retain(whole.slot);
@@ -283,7 +284,7 @@ fn incomplete_record_counts_in_the_budget_and_a_damaged_one_ends_the_connection(
     let last = records.pop().unwrap();
     client.sock.write_all(&records).unwrap();
     assert_eq!(read_exactly(&mut connection, 5), b"first");
-    glommio::LocalExecutor::default().run(async {
+    Executor::new(IoBackend::Threads, Default::default()).unwrap().run(async {
         let mut memory = DmaMemory::new();
         connection.count_buffers(&mut memory);
         assert!(memory.used_bytes() >= 2_000);

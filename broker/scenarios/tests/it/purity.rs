@@ -20,6 +20,8 @@ const BANNED: &[(&str, &str)] = &[
     ("libc::", "the operating system"),
     ("socket2", "a socket"),
     ("glommio", "the runtime"),
+    ("tokio", "the runtime"),
+    ("corelog_runtime", "the runtime"),
     ("io_uring::", "the operating system"),
     ("rustix", "the operating system"),
     ("std::fs", "a file"),

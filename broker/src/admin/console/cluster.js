@@ -68,6 +68,7 @@ const brokerCard = (broker) => h("section.card",
     h("span.muted", broker.address, broker.kafka && ` · Kafka ${broker.kafka}`, broker.rack && ` · rack ${broker.rack}`)),
   figures({
     Version: broker.version || "unknown",
+    "I/O backend": broker.io_backend || "unknown",
     "Lanes led": broker.leads == null ? "unknown" : `${broker.leads} of ${broker.replicas}`,
     ...traffic(broker.rates),
   }),

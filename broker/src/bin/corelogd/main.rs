@@ -35,8 +35,8 @@ Files of the systemd unit:
 
 Exit codes:
   64  a setting is wrong
-  65  io_uring is not available
-  66  too little memory may be locked
+  65  `runtime.io` demands io_uring, which is not available
+  66  `runtime.io` demands io_uring, and too little memory may be locked
   67  no direct I/O on the file system
   68  a port cannot be used
   69  the data directory is in use
@@ -145,7 +145,7 @@ fn main() {
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     // Also shows messages of the `log` crate, which glommio uses.
-    tracing_subscriber::registry().with(filter).with(HideIopollProbe).with(lines).init();
+    tracing_subscriber::registry().with(filter).with(HideGlommioNoise).with(lines).init();
     if arguments.check_config {
         check_config(&arguments, &config).unwrap_or_else(|error| refuse(&error));
         say("The configuration is valid.");
@@ -184,17 +184,23 @@ fn main() {
 /// Checks all that a start would check, but for the data directories and the ports.
 fn check_config(arguments: &Arguments, config: &Config) -> Result<(), StartError> {
     let (_, warnings) = corelog_driver::check_sizing(config, arguments.local_cluster.unwrap_or(1))?;
-    warnings.iter().for_each(|finding| tracing::warn!("{}", finding.sentence));
+    let io = corelog_driver::ChosenIo::new(config.runtime.io)?;
     let mut config = config.clone();
     if arguments.secure {
         // The key may not exist before the first start.
         config.security.key = KEY_FILE.into();
-        return Ok(config.check_security()?);
+        config.check_security()?;
+    } else {
+        if arguments.local_cluster.is_none() {
+            corelog_driver::find_own_number(&mut config)?;
+        }
+        corelog_driver::open_keyring(&config)?;
     }
-    if arguments.local_cluster.is_none() {
-        corelog_driver::find_own_number(&mut config)?;
+
+    for warning in warnings.into_iter().map(|finding| finding.sentence).chain(io.warning()) {
+        tracing::warn!("{warning}");
     }
-    corelog_driver::open_keyring(&config).map(drop)
+    Ok(())
 }
 
 fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
@@ -203,21 +209,28 @@ fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
     }
 }
 
-/// Drops a harmless error of glommio. Its probe for polled I/O can fail with EINVAL on a device with sectors of 4 KiB.
-/// glommio then uses interrupts, as on most disks.
-struct HideIopollProbe;
+/// Drops two harmless messages of glommio.
+struct HideGlommioNoise;
 
-impl<S: tracing::Subscriber> Layer<S> for HideIopollProbe {
+const GLOMMIO_NOISE: [&str; 2] = [
+    // The probe for polled I/O can fail on a device with sectors of 4 KiB. glommio then uses interrupts, as on most disks.
+    "got unexpected error when probing iopoll support",
+    // Five lines for each shard. The broker has its own warning about locked memory.
+    "Error: registering buffers",
+];
+
+impl<S: tracing::Subscriber> Layer<S> for HideGlommioNoise {
     fn event_enabled(&self, event: &tracing::Event<'_>, _: Context<'_, S>) -> bool {
-        let mut is_probe = false;
-        if *event.metadata().level() == tracing::Level::ERROR {
+        let mut is_noise = false;
+        if *event.metadata().level() <= tracing::Level::WARN {
             event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
-                is_probe |= field.name() == "message"
-                    && format!("{value:?}")
-                        .starts_with("got unexpected error when probing iopoll support");
+                if field.name() == "message" {
+                    let message = format!("{value:?}");
+                    is_noise = GLOMMIO_NOISE.iter().any(|start| message.starts_with(start));
+                }
             });
         }
-        !is_probe
+        !is_noise
     }
 }
 
@@ -380,15 +393,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_error_about_iopoll_is_hidden() {
+    fn only_the_noise_of_glommio_is_hidden() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let lines = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap());
-        let subscriber = tracing_subscriber::registry().with(HideIopollProbe).with(lines);
+        let subscriber = tracing_subscriber::registry().with(HideGlommioNoise).with(lines);
         tracing::subscriber::with_default(subscriber, || {
             tracing::error!("got unexpected error when probing iopoll support for file {:?}", "a");
+            tracing::warn!("Error: registering buffers in the main ring");
             tracing::error!("the disk has failed");
         });
         let log = std::fs::read_to_string(file.path()).unwrap();
-        assert!(log.contains("the disk has failed") && !log.contains("iopoll"), "{log}");
+        assert!(log.contains("the disk has failed") && log.lines().count() == 1, "{log}");
     }
 }

@@ -50,7 +50,11 @@ const VIEWS: [View; 17] = [
     view("queues", "queues", ["orders.dead", "hidden", UNKNOWN]),
     view("queue", "queue?topic=orders&queue=default", ["leased", "leased", UNKNOWN]),
     view("transactions", "transactions", [ATTACK_SHOWN, ATTACK_SHOWN, UNKNOWN]),
-    view("brokers", "brokers", [env!("CARGO_PKG_VERSION"), DENIED, "Lanes ledunknown"]),
+    view(
+        "brokers",
+        "brokers",
+        [concat!(env!("CARGO_PKG_VERSION"), "I/O backendio_uring"), DENIED, "Lanes ledunknown"],
+    ),
     view("lanes", "lanes", ["Lane 3healthyBroker", DENIED, "cannot know the leaders"]),
     view("clients", "clients", [ATTACK_SHOWN, DENIED, "No answer from broker 2, 3"]),
     view("users", "users", [ATTACK_SHOWN, DENIED, UNKNOWN]),

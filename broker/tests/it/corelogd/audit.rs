@@ -35,7 +35,7 @@ use tempfile::TempDir;
 
 use super::running::Process;
 use super::write_config;
-use crate::support::{PATIENCE, eventually, preamble, real_directory, shards};
+use crate::support::{PATIENCE, eventually, preamble, real_directory};
 
 const PASSWORD: &str = "MARKED-right-password";
 const WRONG_PASSWORD: &str = "MARKED-wrong-password";
@@ -79,10 +79,11 @@ impl Secured {
             .map(|()| TcpListener::bind("127.0.0.1:0").unwrap())
             .map(|listener| listener.local_addr().unwrap());
         let lines = format!(
-            "listen = '127.0.0.1:0'\nshards = {}\nlog_level = '{log_level}'\nsecurity.key = {:?}\n\
+            "listen = '127.0.0.1:0'\nshards = 2\ncores = {:?}\nruntime.share_cores = true\n\
+             log_level = '{log_level}'\nsecurity.key = {:?}\n\
              kafka.listen = '{kafka_address}'\nadmin.listen = '{admin_address}'\n\
              oauth = {{ keys = {:?}, issuer = '{}', audience = '{}' }}",
-            shards(),
+            corelog_testhost::cores(2),
             path("cluster/cluster.key"),
             path("keys.json"),
             TestIssuer::ISSUER,

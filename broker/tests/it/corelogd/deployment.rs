@@ -7,22 +7,28 @@ use std::process::{Child, Command, Stdio};
 
 use corelog::{Client, Position, Record};
 use corelog_broker::fatal::FatalReason;
+use corelog_testhost::skip;
 use seccompiler::BpfProgram;
 use serde_json::{Value, json};
 
 use super::write_config;
 use crate::support::{PATIENCE, eventually, real_directory};
 
+/// Calls to take out of the profile, for each backend.
+const WITH_AND_WITHOUT_IO_URING: [&[&str]; 2] = [&[], &["io_uring_setup"]];
+
 /// A broker with JSON logs under the seccomp profile. Killed when dropped.
 struct Service {
     child: Child,
     notifications: UnixDatagram,
+    _socket_folder: tempfile::TempDir,
 }
 
 impl Service {
     fn start(directory: &Path, options: &[&str], filter: BpfProgram) -> Self {
-        let socket = directory.join("notify");
-        _ = std::fs::remove_file(&socket);
+        // The path of a socket has at most 107 bytes, and `directory` may lie deep in the target folder.
+        let socket_folder = tempfile::tempdir().unwrap();
+        let socket = socket_folder.path().join("notify");
         let notifications = UnixDatagram::bind(&socket).unwrap();
         notifications.set_read_timeout(Some(PATIENCE)).unwrap();
         let config = write_config(directory, "log_format = 'json'\nlog.segment_bytes = 1048576");
@@ -33,7 +39,7 @@ impl Service {
             move || seccompiler::apply_filter(&filter).map_err(|_| std::io::Error::last_os_error());
         // SAFETY: the closure makes two system calls, and allocates nothing.
         unsafe { command.pre_exec(confine) };
-        Self { child: command.spawn().unwrap(), notifications }
+        Self { child: command.spawn().unwrap(), notifications, _socket_folder: socket_folder }
     }
 
     fn notification(&self) -> String {
@@ -71,7 +77,8 @@ fn profile_without(forbidden: &[&str]) -> BpfProgram {
             .remove("all")
     };
     let mut rules = Vec::new();
-    for group in profile["syscalls"].as_array().unwrap() {
+    let groups = profile["syscalls"].as_array().unwrap().iter();
+    for group in groups.filter(|group| group["action"] == "SCMP_ACT_ALLOW") {
         for name in group["names"].as_array().unwrap() {
             let mut rule = json!({ "syscall": name });
             if let Some(it) = group["args"].get(0) {
@@ -87,10 +94,10 @@ fn profile_without(forbidden: &[&str]) -> BpfProgram {
 }
 
 /// Rolls segments, restarts, reads the records back, and has their segments removed.
-fn serves_through_a_restart(directory: &Path, options: &[&str]) {
+fn serves_through_a_restart(directory: &Path, options: &[&str], forbidden: &[&str]) {
     let value = vec![7; 500_000];
     for is_restart in [false, true] {
-        let service = Service::start(directory, options, profile_without(&[]));
+        let service = Service::start(directory, options, profile_without(forbidden));
         let ready = service.notification();
         assert!(ready.starts_with("READY=1\nSTATUS=corelogd listens on "), "{ready}");
         let address = ready.split(' ').nth(3).unwrap();
@@ -124,24 +131,32 @@ fn serves_through_a_restart(directory: &Path, options: &[&str]) {
 
 #[test]
 fn broker_under_the_seccomp_profile_notifies_systemd_and_logs_json() {
-    let Some(directory) = real_directory() else { return };
-    serves_through_a_restart(directory.path(), &[]);
+    for forbidden in WITH_AND_WITHOUT_IO_URING {
+        let Some(directory) = real_directory() else { return };
+        serves_through_a_restart(directory.path(), &[], forbidden);
+    }
 }
 
 #[test]
 fn volatile_broker_serves_from_tmpfs() {
     let shm = corelog_tuning::DirectoryFacts::gather(Path::new("/dev/shm"));
     if shm.file_system != "tmpfs" || shm.free_bytes < 256 << 20 {
-        return println!("skipped: /dev/shm is no tmpfs with 256 MiB here");
+        return skip("/dev/shm is no tmpfs with 256 MiB here");
     }
-    serves_through_a_restart(tempfile::tempdir_in(shm.path).unwrap().path(), &["--volatile"]);
+    for forbidden in WITH_AND_WITHOUT_IO_URING {
+        let directory = tempfile::tempdir_in(&shm.path).unwrap();
+        serves_through_a_restart(directory.path(), &["--volatile"], forbidden);
+    }
 }
 
 #[test]
-fn profile_without_io_uring_is_reported_to_systemd_and_as_json() {
+fn missing_io_uring_that_is_demanded_is_reported_to_systemd_and_as_json() {
     let Some(directory) = real_directory() else { return };
-    let service = Service::start(directory.path(), &[], profile_without(&["io_uring_setup"]));
-    assert!(service.notification().starts_with("STATUS=io_uring is disabled"));
+    let layout = directory.path().join("layout.toml");
+    std::fs::write(&layout, "runtime.io = 'io_uring'").unwrap();
+    let options = ["--layout", layout.to_str().unwrap()];
+    let service = Service::start(directory.path(), &options, profile_without(&["io_uring_setup"]));
+    assert!(service.notification().starts_with("STATUS=io_uring is not available"));
     let (code, log) = service.end();
     assert_eq!(code, Some(FatalReason::IoUring.exit_code()));
     assert_eq!(log.last().unwrap()["exit_code"], json!(code));

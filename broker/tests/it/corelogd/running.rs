@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use corelog::{Client, Position, Record};
 use corelog_broker::fatal::FatalReason;
+use corelog_testhost::skip;
 
 use super::{corelogd, refusal, write_config};
 use crate::support::{PATIENCE, eventually, real_directory};
@@ -178,7 +179,7 @@ fn listener_takes_a_host_name_and_an_ipv6_address() {
     let Some(directory) = real_directory() else { return };
     for listen in ["localhost:0", "[::1]:0"] {
         if std::net::TcpListener::bind(listen).is_err() {
-            println!("skipped: this host has no {listen}");
+            skip(format!("this host has no {listen}"));
             continue;
         }
         let broker =
@@ -193,7 +194,7 @@ fn each_insecure_listener_warns_once() {
     let Some(directory) = real_directory() else { return };
     // The broker gets a network of its own, which no other host reaches.
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|it| it.success()) {
-        return println!("skipped: no network namespace");
+        return skip("no network namespace");
     }
     // SAFETY: between fork and exec, one system call that allocates nothing.
     let broker = Process::start(

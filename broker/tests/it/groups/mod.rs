@@ -14,7 +14,7 @@ use corelog::{Admin, Client, Error, ErrorCode, Offset, Position, Record, TopicCh
 use corelog_broker::Broker;
 use corelog_broker::config::Config;
 
-use crate::support::{PATIENCE, eventually, real_directory, shards, small_config};
+use crate::support::{PATIENCE, eventually, real_directory, small_config, with_shards};
 
 /// A broker with a topic `t`.
 struct Host {
@@ -27,7 +27,7 @@ struct Host {
 impl Host {
     fn start(partitions: u32) -> Option<Self> {
         let directory = real_directory()?;
-        let mut config = Config { shards: shards(), ..small_config(directory.path()) };
+        let mut config = with_shards(small_config(directory.path()), 2);
         (config.groups.heartbeat_interval_ms, config.groups.session_timeout_ms) = (100, 3_000);
         config.groups.snapshot_bytes = 1 << 10;
         let broker = Broker::start(config.clone()).unwrap();

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use crate::replicated::consume_topic;
 use crate::support::{
     PATIENCE, connect, eventually, preamble, produce_steadily, real_directory, send_numbered,
-    shards, small_config,
+    small_config, with_shards,
 };
 
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
@@ -244,7 +244,9 @@ fn revoked_client_certificate_closes_its_connection_and_no_other() {
 
 #[test]
 fn key_is_rotated_under_load_and_the_old_key_loses_its_connections() {
-    let Some((mut cluster, _directory)) = start(3, |config| config.shards = shards()) else {
+    let Some((mut cluster, _directory)) =
+        start(3, |config| *config = with_shards(config.clone(), 2))
+    else {
         return;
     };
     let (old_key, mut key) = (key_of(&cluster), key_of(&cluster));

@@ -14,35 +14,26 @@ use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;
+pub use corelog_testhost::{has_io_uring, real_directory};
 
 /// Time limit for anything that a test waits for, also on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Returns a directory on a file system with direct I/O. Without one it prints why the test is skipped, and returns
-/// `None`.
-pub fn real_directory() -> Option<tempfile::TempDir> {
-    let directory = tempfile::tempdir().expect("a directory");
-    let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
-    if let Some(reason) = facts.direct_io_error {
-        println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
-        return None;
-    }
-    Some(directory)
-}
 
 /// Settings of a small broker with one shard.
 pub fn small_config(directory: &Path) -> Config {
     let mut config = Config::embedded(directory);
     config.shards = 1;
     config.free_bytes_min = 0;
-    config.memory.io_bytes = 1 << 20;
     config.log.segment_bytes = 4 << 20;
     config
 }
 
-/// Number of shards for tests that want two, if the machine has two cores.
-pub fn shards() -> usize {
-    corelog_tuning::allowed_cores().len().min(2)
+/// Returns `config` with this many shards. They share cores if the host has too few.
+pub fn with_shards(mut config: Config, shards: usize) -> Config {
+    config.shards = shards;
+    config.cores = corelog_testhost::cores(shards);
+    config.runtime.share_cores = true;
+    config
 }
 
 /// Retries until `attempt` succeeds. Right after a start the lanes have no leaders yet.

@@ -17,16 +17,10 @@ pub struct Ran {
 
 /// A directory, and the settings of a small broker in it. None, with a message, if the file system has no direct I/O.
 pub fn small_broker() -> Option<(TempDir, Config)> {
-    let directory = tempfile::tempdir().expect("a directory");
-    let facts = corelog_tuning::DirectoryFacts::gather(directory.path());
-    if let Some(reason) = facts.direct_io_error {
-        println!("skipped: {} has no direct I/O ({reason})", directory.path().display());
-        return None;
-    }
+    let directory = corelog_testhost::real_directory()?;
     let mut config = Config::embedded(directory.path().join("data"));
     config.shards = 1;
     config.free_bytes_min = 0;
-    config.memory.io_bytes = 1 << 20;
     config.log.segment_bytes = 2 << 20;
     Some((directory, config))
 }

@@ -18,6 +18,8 @@ use crate::support::{PATIENCE, command, feed, small_broker};
 fn with_broker(test: impl FnOnce(&Client, &str)) {
     let Some((_directory, mut config)) = small_broker() else { return };
     config.shards = 2;
+    config.cores = corelog_testhost::cores(2);
+    config.runtime.share_cores = true;
     let broker = corelog_broker::Broker::start(config).expect("it starts");
     let address = broker.address().to_string();
     test(&Client::builder().address(&address).connect().unwrap(), &address);

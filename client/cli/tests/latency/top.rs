@@ -54,7 +54,7 @@ fn shards(screen: &str) -> Vec<&str> {
 #[test]
 fn operator_sorts_drills_down_pauses_resizes_and_quits() {
     if Command::new("tmux").arg("-V").output().is_err() {
-        return println!("skipped: tmux is not installed");
+        return corelog_testhost::skip("tmux is not installed");
     }
     let _alone = alone();
     let Some(mut scene) = Scene::start(3, |_| {}) else { return };

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use procfs_core::process::MountInfo;
 
 use crate::error::{Error, Result};
-pub use corelog_tuning::{Cgroup, parse_cores};
+pub use corelog_tuning::{Cgroup, IoBackend, MEMLOCK_BYTES_MIN, parse_cores};
 pub use devices::{Device, Interrupt, Volume};
 pub use topology::{CPU, Core, CoreKind, NODE, Topology};
 pub use tree::{Tree, active_choice};
@@ -77,10 +77,20 @@ impl Host {
         field("model name").or_else(arm)
     }
 
-    /// Processor and number of cores. A capacity is accepted only for a host with the same title.
+    /// Processor, number of cores and I/O backend. A capacity is accepted only for a host with the same title.
     pub fn title(&self) -> String {
         let model = self.model().unwrap_or_else(|| "unknown processor".into());
-        format!("{model}, {}", crate::text::plural(self.topology.cores.len(), "core"))
+        let cores = crate::text::plural(self.topology.cores.len(), "core");
+        format!("{model}, {cores}, I/O by {}", self.io_backend())
+    }
+
+    /// The backend that a broker gets, if its settings name none.
+    pub fn io_backend(&self) -> IoBackend {
+        let memlock = self.tree.quantity("proc/self/limits", "Max locked memory");
+        let uses_threads = memlock.is_some_and(|bytes| bytes < MEMLOCK_BYTES_MIN)
+            || self.tree.text("observed/io_uring").is_some_and(|outcome| outcome != "works")
+            || self.tree.text("observed/runtime_io").is_some_and(|choice| choice == "threads");
+        if uses_threads { IoBackend::Threads } else { IoBackend::IoUring }
     }
 
     pub fn has_cpu_flag(&self, flag: &str) -> Option<bool> {

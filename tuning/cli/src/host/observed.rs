@@ -10,7 +10,12 @@ use super::Tree;
 pub fn add(tree: &Tree, data: &[PathBuf]) {
     let outcome = |error: Option<String>| error.unwrap_or_else(|| "works".into());
     let facts = HostFacts::gather();
-    tree.insert("observed/io_uring", &outcome(facts.io_uring_error));
+    let refusal = corelog_tuning::try_io_uring().err().map(|error| error.to_string());
+    tree.insert("observed/io_uring", &outcome(refusal));
+    // The brokers of the bench obey this variable, so the probe must too.
+    if let Ok(choice) = std::env::var("CORELOG_RUNTIME_IO") {
+        tree.insert("observed/runtime_io", &choice);
+    }
     tree.insert("observed/may_lock_any", &facts.may_lock_any.to_string());
     // Not read through the tree: a recording must not list the processes.
     let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();

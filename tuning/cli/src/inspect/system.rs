@@ -2,7 +2,7 @@
 
 use corelog_tuning::MEMLOCK_BYTES_MIN;
 
-use super::Grade::{Advice, Blocker, Warning};
+use super::Grade::{Advice, Warning};
 use super::fact::Facts;
 use crate::capacity::Processor;
 use crate::host::Host;
@@ -35,14 +35,14 @@ fn kernel(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     let cure = match (disabled, seccomp) {
         (Some(1..), _) => "sysctl -w kernel.io_uring_disabled=0",
         (_, Some(1..)) => {
-            "# allow io_uring_setup, io_uring_enter and io_uring_register in the seccomp profile"
+            "# allow io_uring in the seccomp profile, as broker/deploy/seccomp.json does"
         }
         _ => "# install a kernel with CONFIG_IO_URING",
     };
     facts
         .add("io_uring.setup", tree.text("observed/io_uring"))
-        .why("All I/O of the broker uses io_uring. A ring was created to try that.")
-        .flag_unless(&["works"], Blocker, cure);
+        .why("Without io_uring the broker uses threads, which is as durable but slower.")
+        .flag_unless(&["works"], Warning, cure);
     facts
         .add("io_uring.disabled", disabled)
         .why("1 limits io_uring to root and `kernel.io_uring_group`, and 2 forbids it.")
@@ -81,7 +81,7 @@ fn limits(facts: &mut Facts, host: &Host) {
     facts
         .add("limit.memlock", shown)
         .why("io_uring needs 512 KiB. Below 30 MiB per shard, each I/O maps its pages anew.")
-        .flag(memlock < Some(MEMLOCK_BYTES_MIN), Blocker, cure)
+        .flag(memlock < Some(MEMLOCK_BYTES_MIN), Warning, cure)
         .flag(memlock < Some(shards * RINGS_PER_SHARD * IO_BYTES) && !is_exempt, Advice, cure);
     let files = limit("Max open files");
     facts
@@ -98,7 +98,7 @@ fn limits(facts: &mut Facts, host: &Host) {
             "limit.threads",
             threads.map(|it| if it == u64::MAX { "unlimited".into() } else { it.to_string() }),
         )
-        .why("io_uring runs flushes on worker threads, up to 64 per shard.")
+        .why("Flushes run on worker threads, up to 64 per shard.")
         .flag(
             threads < Some(64 * shards),
             Advice,

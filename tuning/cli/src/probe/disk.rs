@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use corelog_tuning::pin_thread;
+use corelog_tuning::{IoBackend, pin_thread};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use super::Schedule;
-use super::ring::{Job, Operation, Pattern, RING_DEPTH, Ring};
+use super::job::{Job, Operation, Pattern};
 use crate::capacity::FileState::{Growing, Reserved, Written};
 use crate::capacity::FlushMethod::{Dsync, Fdatasync};
 use crate::capacity::{
@@ -22,9 +22,16 @@ pub const STEPS: u64 = 1 + 5 + 26 + 1;
 /// Size of the file that is overwritten: one segment.
 const WRITTEN_BYTES_MAX: u64 = 256 << 20;
 const NEW_BYTES_MAX: u64 = 2 << 30;
+/// Random reads or writes in flight.
+const RANDOM_DEPTH: u64 = 32;
 
 /// Measures from the first of `cores`, and commits after a pause from each.
-pub fn measure(directory: &str, cores: &[usize], schedule: &Schedule) -> io::Result<Disk> {
+pub fn measure(
+    backend: IoBackend,
+    directory: &str,
+    cores: &[usize],
+    schedule: &Schedule,
+) -> io::Result<Disk> {
     let path = Path::new(directory);
     // Two files exist at a time, which leaves half of the free space.
     let room = (corelog_tuning::free_bytes(path)? / 4).min(NEW_BYTES_MAX);
@@ -35,27 +42,24 @@ pub fn measure(directory: &str, cores: &[usize], schedule: &Schedule) -> io::Res
         bytes: COMMIT_BYTES_MAX,
         depth: DEPTH_MAX,
     };
-    let random = Job { pattern: Pattern::Random, bytes: BLOCK_BYTES, depth: RING_DEPTH, ..large };
+    let random = Job { pattern: Pattern::Random, bytes: BLOCK_BYTES, depth: RANDOM_DEPTH, ..large };
     let small =
         Job { operation: Operation::Commit(Fdatasync), bytes: BLOCK_BYTES, depth: 1, ..large };
     pin_thread(&cores[..1])?;
-    let mut ring = Ring::new()?;
     let fill = Job { pattern: Pattern::Once, ..large };
-    let range = ring
-        .run(&file, room.min(WRITTEN_BYTES_MAX), fill, schedule.step("filling a file", 2.0))?
-        .bytes;
+    let time = schedule.step("filling a file", 2.0);
+    let range = fill.run(backend, &file, room.min(WRITTEN_BYTES_MAX), time)?.bytes;
     file.sync_all()?;
 
     let time = schedule.step("commits after a pause", 4.0) / cores.len() as u32;
     let mut idle_commits = Vec::new();
     for &core in cores {
         // The flush workers of io_uring belong to a thread, so each core gets a new one.
-        let paced =
-            || Ring::new()?.run(&file, range, Job { pattern: Pattern::Paced, ..small }, time);
+        let paced = || Job { pattern: Pattern::Paced, ..small }.run(backend, &file, range, time);
         idle_commits.push(IdleCommit { core, latency: super::on_core(core, paced)?.latency });
     }
-    let mut run = |name, job| {
-        let outcome = ring.run(&file, range, job, schedule.step(name, 1.0))?;
+    let run = |name, job: Job| {
+        let outcome = job.run(backend, &file, range, schedule.step(name, 1.0))?;
         file.sync_all().map(|()| outcome)
     };
     let reading = |job| Job { operation: Operation::Read, ..job };
@@ -80,13 +84,11 @@ pub fn measure(directory: &str, cores: &[usize], schedule: &Schedule) -> io::Res
         let time = schedule.step(&format!("commits of {}", text::bytes(bytes)), seconds);
         let job = Job { operation: Operation::Commit(method), bytes, depth, ..large };
         let outcome = match state {
-            Written => ring.run(&file, range, job, time)?,
-            _ => ring.run(
-                &create(path, state, room)?,
-                room,
-                Job { pattern: Pattern::Once, ..job },
-                time,
-            )?,
+            Written => job.run(backend, &file, range, time)?,
+            _ => {
+                let file = create(path, state, room)?;
+                Job { pattern: Pattern::Once, ..job }.run(backend, &file, room, time)?
+            }
         };
         let (latency, bytes_per_second) = (outcome.latency, outcome.bytes_per_second);
         disk.commits.push(Commit { method, state, bytes, depth, bytes_per_second, latency });

@@ -3,10 +3,11 @@
 mod broker;
 mod disk;
 mod disturbance;
+mod job;
 mod network;
 mod processor;
+mod queue;
 mod report;
-mod ring;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         text::warn(&format!("The probe was disturbed: {during}."));
     }
     capacity.disturbance = during.or(pressure);
+    text::say_wrapped(&format!("{}\n", host.title()));
     for Section { title, header, rows } in sections(&host, &capacity) {
         text::say(&format!("{}\n{}\n", console::style(title).bold(), text::table(&header, rows)));
     }
@@ -139,7 +141,7 @@ fn measure(arguments: &Arguments, host: &Host) -> Result<Capacity> {
             .map_err(Error::measuring("the cores"))?,
         loopback: network::loopback(pair, schedule.step("loopback", 1.0))
             .map_err(Error::measuring("the loopback"))?,
-        disk: disk::measure(directory, &sample, &schedule)
+        disk: disk::measure(host.io_backend(), directory, &sample, &schedule)
             .map_err(Error::measuring(format!("the disk of {directory}")))?,
         broker: program.map(broker).transpose()?,
     })

@@ -41,8 +41,12 @@ fn folder_and_its_recording_give_the_same_facts() {
 
 #[test]
 fn findings_fit_one_screen_with_blockers_first() {
-    let text = Folder::of("container").exits(&[1], "inspect --host host.toml");
-    assert!(text.lines().nth(2).unwrap().starts_with("blocker  io_uring.setup"), "{text}");
+    let folder = Folder::of("container");
+    assert_contains(&folder.run("inspect --host host.toml"), "I/O by threads");
+
+    folder.edit("host.toml", r#"direct_io" = "works"#, r#"direct_io" = "O_DIRECT is refused"#);
+    let text = folder.exits(&[1], "inspect --host host.toml");
+    assert!(text.split("\n\n").nth(1).unwrap().starts_with("blocker  "), "{text}");
     assert!(text.lines().count() <= 30, "{text}");
     assert_contains(&text, "in the seccomp profile");
     assert_contains(&text, "Further findings");
@@ -79,7 +83,7 @@ fn cgroup_version_1_and_arm_efficiency_cores_are_recognized() {
 
 #[test]
 fn live_directories_are_tried() {
-    let folder = Folder::new();
+    let Some(folder) = Folder::on_disk() else { return };
     assert_eq!(find(&facts(&folder, ""), "data.access")["value"], "works");
     assert_contains(
         &folder.exits(&[1], "inspect --data missing"),

@@ -27,6 +27,11 @@ impl Folder {
         Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap())
     }
 
+    /// Creates a folder with direct I/O. `None`: the test is skipped.
+    fn on_disk() -> Option<Self> {
+        corelog_testhost::real_directory().map(Self)
+    }
+
     /// Creates a folder with copies of all files of a machine.
     fn of(machine: &str) -> Self {
         let folder = Self::new();

@@ -12,9 +12,9 @@ esac; done
 
 #[test]
 fn probe_of_this_host_and_a_peer_feeds_the_plan_and_leaves_no_files() {
-    let folder = Folder::new();
+    let Some(folder) = Folder::on_disk() else { return };
     if folder.command("inspect").output().unwrap().status.code() == Some(1) {
-        return println!("skipped: the broker cannot run here");
+        return corelog_testhost::skip("the broker cannot run here");
     }
     folder.write("trial", TRIAL);
     let mut peer =

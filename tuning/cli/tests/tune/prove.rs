@@ -11,7 +11,11 @@ const TURNS: &str = "for side in A B A B; do echo turn $side; read go; cat root/
 fn prepare(figure: &str, [low, middle, high]: [f64; 3]) -> Folder {
     let folder = Folder::unpacked("cloud-steal");
     let line = json!({ "figure": figure, "a": "", "b": "", "ratio": { "low": low, "middle": middle, "high": high } });
-    folder.write("compare.json", &json!({ "quiet": "", "lines": [line] }).to_string());
+    folder.write(
+        "compare.json",
+        &json!({ "quiet": "", "io_backends": ["io_uring", "threads"], "lines": [line] })
+            .to_string(),
+    );
     folder.write("compare", TURNS);
     folder.write("layout.toml", "host.sysctl.'vm.swappiness' = 1");
     folder

@@ -10,7 +10,7 @@ use glommio::io::BufferedFile;
 use io_uring::{IoUring, squeue};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
-use crate::open_files::SHORTAGE_PAUSE;
+use crate::{SHORTAGE_PAUSE, sleep};
 
 pub struct SideRing {
     ring: RefCell<IoUring>,
@@ -19,7 +19,7 @@ pub struct SideRing {
 }
 
 impl SideRing {
-    /// Must be called on the shard's executor.
+    /// Must be called on an executor with io_uring.
     pub fn new() -> io::Result<Self> {
         let ring = IoUring::new(1)?;
         let completions = eventfd(0, EventfdFlags::CLOEXEC)?;
@@ -38,7 +38,7 @@ impl SideRing {
         let pushed = unsafe { self.ring.borrow_mut().submission().push(&operation) };
         pushed.expect("the previous operation has left the ring");
         while !self.try_submit() {
-            glommio::timer::sleep(SHORTAGE_PAUSE).await;
+            sleep(SHORTAGE_PAUSE).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl SideRing {
         loop {
             // The eventfd's counter may include earlier operations, so a read may return before the completion.
             if self.completions.read_at(0, size_of::<u64>()).await.is_err() {
-                glommio::timer::sleep(SHORTAGE_PAUSE).await;
+                sleep(SHORTAGE_PAUSE).await;
             }
             if let Some(result) = self.take_result() {
                 return result;

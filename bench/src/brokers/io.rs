@@ -1,0 +1,39 @@
+//! The I/O backend of the brokers that the bench starts. `CORELOG_RUNTIME_IO` chooses it, as it does for `corelogd`.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+
+use anyhow::Result;
+use corelog::{Client, Profile};
+use corelog_broker::config::Config;
+use corelog_broker::{ChosenIo, IoBackend};
+
+const VARIABLE: &str = "CORELOG_RUNTIME_IO";
+
+/// The variable, if it is set, for [`Config::load`].
+pub fn variable() -> Option<(String, String)> {
+    Some((VARIABLE.into(), std::env::var(VARIABLE).ok()?))
+}
+
+/// Fails if the variable has a wrong value, or demands io_uring on a host without it.
+pub fn choose() -> Result<ChosenIo> {
+    let choice = Config::load("", variable())?.runtime.io;
+    Ok(ChosenIo::new(choice)?)
+}
+
+/// The backend of a broker whose settings name none.
+pub fn backend() -> IoBackend {
+    static BACKEND: OnceLock<IoBackend> = OnceLock::new();
+    *BACKEND.get_or_init(|| choose().expect("`main` has checked the variable").backend())
+}
+
+/// Asks running brokers. One broker on threads sets the pace, so the result is `Threads` then.
+/// `None` if no broker tells: the profile may lack the right, or the brokers may be too old.
+pub fn backend_of(addresses: &[SocketAddr], profile: &Profile) -> Option<IoBackend> {
+    let backends = addresses.iter().filter_map(|address| {
+        let client = Client::builder().profile(profile).address(address).connect().ok()?;
+        let name = client.admin().status("driver_io").ok()?.io_backend()?;
+        IoBackend::ALL.into_iter().find(|backend| backend.name() == name)
+    });
+    backends.max_by_key(|backend| *backend == IoBackend::Threads)
+}

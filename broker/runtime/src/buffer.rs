@@ -1,0 +1,210 @@
+//! Memory for direct I/O, aligned to 4 KiB. A read or write owns its memory, so that it outlives the call.
+
+use std::alloc::{self, Layout};
+use std::mem::{ManuallyDrop, forget};
+use std::ops::{Deref, DerefMut};
+use std::ptr::{self, NonNull};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use glommio::io::{DmaBuffer, ReadResult};
+
+use crate::{IoBackend, backend};
+
+const ALIGNMENT_BYTES: usize = 4096;
+
+/// Bytes of which a prefix can be written to a file. They must not be changed while a write is in flight.
+pub struct Buffer(BufferKind);
+
+enum BufferKind {
+    IoUring(GlommioBuffer),
+    Threads(Arc<HeapBuffer>),
+}
+
+impl Buffer {
+    /// Allocates `len` zeros, at least one. They come from the executor's registered memory while that lasts.
+    pub fn new(len: usize) -> Self {
+        Self::allocate(len, glommio::allocate_dma_buffer)
+    }
+
+    /// Like [`Self::new`], but leaves the registered memory to other buffers.
+    pub fn unregistered(len: usize) -> Self {
+        Self::allocate(len, glommio::allocate_dma_buffer_global)
+    }
+
+    fn allocate(len: usize, from_glommio: fn(usize) -> DmaBuffer) -> Self {
+        Self(match backend() {
+            IoBackend::IoUring => BufferKind::IoUring(GlommioBuffer::new(from_glommio(len))),
+            IoBackend::Threads => BufferKind::Threads(Arc::new(HeapBuffer::new(len))),
+        })
+    }
+
+    /// Returns the first `len` bytes for a write, without a copy.
+    pub fn prefix(&mut self, len: usize) -> WriteBytes {
+        assert!(len <= self.len());
+        WriteBytes(match &mut self.0 {
+            BufferKind::IoUring(buffer) => WriteKind::IoUring(buffer.prefix(len)),
+            BufferKind::Threads(buffer) => WriteKind::Threads(Arc::clone(buffer), len),
+        })
+    }
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            BufferKind::IoUring(buffer) => buffer.full.as_bytes(),
+            BufferKind::Threads(buffer) => buffer,
+        }
+    }
+}
+
+impl DerefMut for Buffer {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut [u8] {
+        match &mut self.0 {
+            BufferKind::IoUring(buffer) => buffer.full.as_bytes_mut(),
+            BufferKind::Threads(buffer) => Arc::get_mut(buffer).expect("no write is in flight"),
+        }
+    }
+}
+
+/// The bytes of one write: a prefix of a [`Buffer`]. That buffer should outlive the write, or its memory may leak.
+pub struct WriteBytes(pub(crate) WriteKind);
+
+pub(crate) enum WriteKind {
+    IoUring(Rc<DmaBuffer>),
+    Threads(Arc<HeapBuffer>, usize),
+}
+
+impl WriteBytes {
+    /// Address and length for the kernel. They are valid until `self` is dropped.
+    pub fn as_ptr(&self) -> *const [u8] {
+        match &self.0 {
+            WriteKind::IoUring(buffer) => ptr::slice_from_raw_parts(buffer.as_ptr(), buffer.len()),
+            WriteKind::Threads(buffer, len) => &buffer[..*len],
+        }
+    }
+}
+
+/// The bytes that one read has returned.
+pub struct ReadBytes(pub(crate) ReadKind);
+
+pub(crate) enum ReadKind {
+    IoUring(ReadResult),
+    Threads(HeapBuffer, usize),
+}
+
+impl Deref for ReadBytes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            ReadKind::IoUring(result) => result,
+            ReadKind::Threads(buffer, len) => &buffer[..*len],
+        }
+    }
+}
+
+/// Like a `Box<[u8]>` that is aligned for direct I/O.
+pub(crate) struct HeapBuffer {
+    start: NonNull<u8>,
+    layout: Layout,
+}
+
+// SAFETY: the buffer alone owns its bytes, and changes them only through `&mut self`.
+unsafe impl Send for HeapBuffer {}
+// SAFETY: as above.
+unsafe impl Sync for HeapBuffer {}
+
+impl HeapBuffer {
+    pub(crate) fn new(len: usize) -> Self {
+        assert!(len > 0);
+        let layout = Layout::from_size_align(len, ALIGNMENT_BYTES).expect("a length below 2^63");
+        // SAFETY: the size is not zero.
+        let start = NonNull::new(unsafe { alloc::alloc_zeroed(layout) });
+        Self { start: start.unwrap_or_else(|| alloc::handle_alloc_error(layout)), layout }
+    }
+}
+
+impl Deref for HeapBuffer {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        // SAFETY: `new` has allocated and initialized this many bytes.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.layout.size()) }
+    }
+}
+
+impl DerefMut for HeapBuffer {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `deref`, and `self` is borrowed exclusively.
+        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.layout.size()) }
+    }
+}
+
+impl Drop for HeapBuffer {
+    fn drop(&mut self) {
+        // SAFETY: `new` has allocated the bytes with this layout.
+        unsafe { alloc::dealloc(self.start.as_ptr(), self.layout) };
+    }
+}
+
+/// A buffer of glommio of which a prefix can be written.
+///
+/// glommio always writes a whole buffer, and a buffer that was shortened cannot grow again. So each write gets a
+/// shortened bitwise copy of the buffer's handle. The copy is never dropped as a buffer and owns nothing.
+struct GlommioBuffer {
+    full: ManuallyDrop<DmaBuffer>,
+    /// One alias per write that was ever in flight at the same time. Reused.
+    aliases: Vec<Rc<ManuallyDrop<DmaBuffer>>>,
+}
+
+impl GlommioBuffer {
+    fn new(mut full: DmaBuffer) -> Self {
+        // Fresh memory is uninitialized. Filling it also maps its pages.
+        full.as_bytes_mut().fill(0);
+        Self { full: ManuallyDrop::new(full), aliases: Vec::new() }
+    }
+
+    /// Returns the first `len` bytes as a separate buffer.
+    fn prefix(&mut self, len: usize) -> Rc<DmaBuffer> {
+        // SAFETY: a bitwise copy of a live buffer. It is inside `ManuallyDrop`, so what it seems to
+        // own is freed once, by `full`, which outlives it (see `drop`).
+        let mut copy = ManuallyDrop::new(unsafe { ptr::read(&*self.full) });
+        copy.trim_to_size(len);
+        let alias = match self.aliases.iter_mut().position(|alias| Rc::strong_count(alias) == 1) {
+            Some(free) => {
+                let alias = &mut self.aliases[free];
+                *Rc::get_mut(alias).expect("counted above; there are no weak references") = copy;
+                alias
+            }
+            None => {
+                self.aliases.push(Rc::new(copy));
+                self.aliases.last().expect("just pushed")
+            }
+        };
+        let raw = Rc::into_raw(Rc::clone(alias)).cast::<DmaBuffer>();
+        // SAFETY: `ManuallyDrop` has its content's layout, and `from_raw` allows another type of
+        // the same size and alignment. This reference is never the last one: `aliases` keeps
+        // one until all others are gone, so no buffer is dropped through it.
+        unsafe { Rc::from_raw(raw) }
+    }
+}
+
+impl Drop for GlommioBuffer {
+    fn drop(&mut self) {
+        if self.aliases.iter().all(|alias| Rc::strong_count(alias) == 1) {
+            // SAFETY: dropped once, here, and no copy is left in use.
+            unsafe { ManuallyDrop::drop(&mut self.full) };
+        } else {
+            // The executor ends while a write is in flight: the kernel may still read the memory, so it is leaked.
+            forget(std::mem::take(&mut self.aliases));
+        }
+    }
+}

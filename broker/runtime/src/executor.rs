@@ -1,0 +1,126 @@
+//! The executor of one thread, with its pool of threads for calls that block.
+
+use std::cell::Cell;
+use std::ffi::CString;
+use std::io;
+use std::time::Duration;
+
+use corelog_tuning::pin_thread;
+use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
+use tokio::runtime::{LocalOptions, LocalRuntime};
+
+use crate::{IoBackend, io_error, task};
+
+/// Disk calls that an executor runs at the same time without a queue. With threads, each takes one thread of the pool.
+pub const DISK_CALLS_MAX: usize = 64;
+
+/// Threads of the pool beside io_uring: a second one, so that one slow call does not block the next.
+const IO_URING_POOL_THREADS: usize = 2;
+
+thread_local! {
+    static BACKEND: Cell<Option<IoBackend>> = const { Cell::new(None) };
+}
+
+/// Returns the backend of the calling thread's executor.
+///
+/// # Panics
+/// On a thread that has never run an executor.
+#[inline]
+pub fn backend() -> IoBackend {
+    BACKEND.get().expect("this thread runs an executor")
+}
+
+/// Settings of an [`Executor`].
+#[derive(Clone, Debug, Default)]
+pub struct ExecutorConfig {
+    /// The core to which the thread is pinned, if any.
+    pub core: Option<usize>,
+    /// Cores of the pool's threads. If empty, a pool beside io_uring is not pinned. A pool that replaces io_uring then
+    /// runs on the executor's core, as the kernel's workers for io_uring do.
+    pub pool_cores: Vec<usize>,
+    /// Name of the pool's threads, as `top` shows it.
+    pub pool_name: String,
+    /// With io_uring: memory that is registered with the kernel, at least 64 KiB.
+    pub io_bytes: usize,
+    /// With io_uring: time for which an idle executor spins before it sleeps.
+    pub spin: Duration,
+}
+
+/// Runs tasks on the thread that has created it. A panic in any task ends the executor.
+pub struct Executor(Kind);
+
+enum Kind {
+    IoUring(LocalExecutor),
+    Threads(LocalRuntime),
+}
+
+impl Executor {
+    /// Pins the calling thread, and creates its executor.
+    ///
+    /// # Errors
+    /// If the kernel refuses the core, a descriptor, or the locked memory of a ring.
+    pub fn new(backend: IoBackend, config: ExecutorConfig) -> io::Result<Self> {
+        Ok(Self(match backend {
+            IoBackend::IoUring => Kind::IoUring(with_io_uring(config)?),
+            IoBackend::Threads => Kind::Threads(with_threads(config)?),
+        }))
+    }
+
+    /// Runs `main` and the tasks that it spawns, until `main` is complete.
+    pub fn run<T>(self, main: impl Future<Output = T>) -> T {
+        match self.0 {
+            Kind::IoUring(executor) => {
+                BACKEND.set(Some(IoBackend::IoUring));
+                executor.run(main)
+            }
+            Kind::Threads(runtime) => {
+                BACKEND.set(Some(IoBackend::Threads));
+                runtime.block_on(task::until_a_task_panics(main))
+            }
+        }
+    }
+}
+
+fn with_io_uring(config: ExecutorConfig) -> io::Result<LocalExecutor> {
+    let pool = if config.pool_cores.is_empty() {
+        PoolPlacement::Unbound(IO_URING_POOL_THREADS)
+    } else {
+        let cores = CpuSet::online()?.filter(|core| config.pool_cores.contains(&core.cpu));
+        PoolPlacement::Fenced(IO_URING_POOL_THREADS, cores)
+    };
+    let placement = config.core.map_or(Placement::Unbound, Placement::Fixed);
+    let mut builder = LocalExecutorBuilder::new(placement)
+        .io_memory(config.io_bytes)
+        .blocking_thread_pool_placement(pool);
+    if !config.spin.is_zero() {
+        builder = builder.spin_before_park(config.spin);
+    }
+
+    // The threads of the pool are created here, and inherit the name of this one.
+    let own_name = rustix::thread::name()?;
+    rustix::thread::set_name(&CString::new(config.pool_name)?)?;
+    let executor = builder.make();
+    rustix::thread::set_name(&own_name)?;
+    executor.map_err(io_error)
+}
+
+fn with_threads(config: ExecutorConfig) -> io::Result<LocalRuntime> {
+    if let Some(core) = config.core {
+        pin_thread(&[core])?;
+    }
+    let pin_pool_thread = move || {
+        if !config.pool_cores.is_empty() {
+            // Fails only if all these cores have gone offline. The thread then stays on the executor's core.
+            _ = pin_thread(&config.pool_cores);
+        }
+    };
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        // The pool starts a thread when all others are busy, so a flush never waits in a queue behind reads.
+        .max_blocking_threads(DISK_CALLS_MAX)
+        // Keep idle threads: tokio panics if the pool is empty and the host refuses a new thread.
+        .thread_keep_alive(Duration::MAX)
+        .thread_name(config.pool_name)
+        .on_thread_start(pin_pool_thread)
+        .build_local(LocalOptions::default())
+}

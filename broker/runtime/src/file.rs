@@ -1,0 +1,184 @@
+//! Files with direct I/O. Both backends ask the kernel for the same operations, and return its counts and error numbers.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use glommio::io::DmaFile;
+use rustix::fs::{FallocateFlags, OFlags};
+use rustix::io::retry_on_intr;
+
+use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
+use crate::{IoBackend, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
+
+/// How a file is opened. The default opens an existing file.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OpenMode {
+    /// Creates the file with these permissions, and fails if it exists.
+    pub create: Option<u32>,
+    /// `O_DSYNC`: a write is durable when it completes.
+    pub is_dsync: bool,
+}
+
+/// A file that is read and written past the page cache, except on tmpfs. Positions and lengths are multiples of 4 KiB.
+pub struct DirectFile(Kind);
+
+enum Kind {
+    IoUring(DmaFile),
+    /// Each call on the pool holds a reference, so the descriptor stays open until the call returns.
+    Threads {
+        file: Arc<File>,
+        inode: u64,
+    },
+}
+
+impl DirectFile {
+    /// Opens a file for reading and writing.
+    ///
+    /// The first file that an executor opens on a device must have at least 4 KiB. glommio reads it to learn whether the
+    /// device supports polled I/O, and an empty file leads to a wrong decision.
+    pub async fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
+        let flags = if mode.is_dsync { libc::O_DSYNC } else { 0 };
+        let is_new = mode.create.is_some();
+        let permissions = mode.create.unwrap_or(0);
+        match backend() {
+            IoBackend::IoUring => {
+                let mut options = glommio::io::OpenOptions::new();
+                options.read(true).write(true).custom_flags(flags);
+                options.create_new(is_new).mode(permissions);
+                Ok(Self(Kind::IoUring(options.dma_open(path).await.map_err(io_error)?)))
+            }
+            IoBackend::Threads => {
+                let mut options = File::options();
+                options.read(true).write(true).custom_flags(flags);
+                options.create_new(is_new).mode(permissions);
+                let path = path.to_owned();
+                let (file, inode) = spawn_blocking(move || open_direct(&options, &path)).await?;
+                Ok(Self(Kind::Threads { file: Arc::new(file), inode }))
+            }
+        }
+    }
+
+    pub fn inode(&self) -> u64 {
+        match &self.0 {
+            Kind::IoUring(file) => file.inode(),
+            Kind::Threads { inode, .. } => *inode,
+        }
+    }
+
+    /// Returns the size in bytes.
+    pub async fn size(&self) -> io::Result<u64> {
+        match &self.0 {
+            Kind::IoUring(file) => file.file_size().await.map_err(io_error),
+            Kind::Threads { file, .. } => on_pool(file, |file| Ok(file.metadata()?.len())).await,
+        }
+    }
+
+    /// Reserves the first `bytes` on the disk, and extends the file to that size.
+    pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
+        match &self.0 {
+            Kind::IoUring(file) => file.pre_allocate(bytes, false).await.map_err(io_error),
+            Kind::Threads { file, .. } => {
+                on_pool(file, move |file| {
+                    let flags = FallocateFlags::empty();
+                    Ok(retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?)
+                })
+                .await
+            }
+        }
+    }
+
+    /// Reads once. Returns fewer than `len` bytes if the file ends before.
+    pub async fn read_at(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
+        Ok(ReadBytes(match &self.0 {
+            Kind::IoUring(file) => {
+                ReadKind::IoUring(file.read_at_aligned(position, len).await.map_err(io_error)?)
+            }
+            Kind::Threads { file, .. } => {
+                // Allocated here, so that the allocator keeps no memory for each thread of the pool.
+                let mut buffer = HeapBuffer::new(len);
+                let (buffer, count) = on_pool(file, move |file| {
+                    let count = retry_on_intr(|| rustix::io::pread(file, &mut *buffer, position))?;
+                    Ok((buffer, count))
+                })
+                .await?;
+                ReadKind::Threads(buffer, count)
+            }
+        }))
+    }
+
+    /// Writes once, and returns the number of bytes that the kernel has taken.
+    pub async fn write_at(&self, bytes: WriteBytes, position: u64) -> io::Result<usize> {
+        match (&self.0, bytes.0) {
+            (Kind::IoUring(file), WriteKind::IoUring(buffer)) => {
+                file.write_rc_at(buffer, position).await.map_err(io_error)
+            }
+            (Kind::Threads { file, .. }, WriteKind::Threads(buffer, len)) => {
+                on_pool(file, move |file| {
+                    Ok(retry_on_intr(|| rustix::io::pwrite(file, &buffer[..len], position))?)
+                })
+                .await
+            }
+            _ => unreachable!("neither a file nor a buffer can leave the thread of its executor"),
+        }
+    }
+
+    /// `fdatasync`: makes the writes durable that were complete before this call.
+    pub async fn flush(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::IoUring(file) => file.fdatasync().await.map_err(io_error),
+            Kind::Threads { file, .. } => on_pool(file, File::sync_data).await,
+        }
+    }
+
+    /// Returns a second handle of the same open file.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self(match &self.0 {
+            Kind::IoUring(file) => Kind::IoUring(file.dup().map_err(io_error)?),
+            Kind::Threads { file, inode } => {
+                Kind::Threads { file: Arc::clone(file), inode: *inode }
+            }
+        }))
+    }
+
+    /// Closes the file. One that is only dropped may stay open until the process ends.
+    pub async fn close(self) -> io::Result<()> {
+        match self.0 {
+            Kind::IoUring(file) => file.close().await.map_err(io_error)?,
+            Kind::Threads { file, .. } => spawn_blocking(move || drop(file)).await,
+        }
+        Ok(())
+    }
+}
+
+impl AsFd for DirectFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.0 {
+            // SAFETY: the file keeps its descriptor open, and is borrowed as long as the result.
+            Kind::IoUring(file) => unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) },
+            Kind::Threads { file, .. } => file.as_fd(),
+        }
+    }
+}
+
+/// Returns the open file and its inode. Blocks.
+fn open_direct(options: &std::fs::OpenOptions, path: &Path) -> io::Result<(File, u64)> {
+    let file = options.open(path)?;
+    // Before Linux 6.6, tmpfs refuses the flag.
+    if rustix::fs::fstatfs(&file)?.f_type != libc::TMPFS_MAGIC {
+        rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
+    }
+    let inode = file.metadata()?.ino();
+    Ok((file, inode))
+}
+
+async fn on_pool<T: Send + 'static>(
+    file: &Arc<File>,
+    call: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let file = Arc::clone(file);
+    spawn_blocking(move || call(&file)).await
+}

@@ -1,0 +1,143 @@
+//! Keeps a fixed number of direct reads or writes in flight, as the broker and `fio` do.
+
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::time::{Duration, Instant};
+
+use corelog_tuning::IoBackend;
+use rustix::io::ReadWriteFlags;
+
+use super::nanos_since;
+use super::queue::{Call, Queue};
+use crate::capacity::{FlushMethod, Latency};
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Operation {
+    Read,
+    Write,
+    Commit(FlushMethod),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Pattern {
+    /// Sequential. The job ends early at the end of the range.
+    Once,
+    /// Sequential, from the start again at the end of the range.
+    Cyclic,
+    /// Like `Cyclic`, with a sleep before each operation.
+    Paced,
+    Random,
+}
+
+#[derive(Clone, Copy)]
+pub struct Job {
+    pub operation: Operation,
+    pub pattern: Pattern,
+    /// Size of one operation.
+    pub bytes: u64,
+    /// Operations in flight, at least 1.
+    pub depth: u64,
+}
+
+pub struct Outcome {
+    pub latency: Latency,
+    /// Latency of the `fdatasync` calls alone.
+    pub flush: Latency,
+    pub bytes: u64,
+    pub bytes_per_second: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Slot {
+    Free,
+    Transferring { since: Instant },
+    Flushing { since: Instant, written: Instant },
+}
+
+impl Job {
+    /// Runs within the first `range` bytes of the file for `time`, and at least once per slot.
+    pub fn run(
+        self,
+        backend: IoBackend,
+        file: &File,
+        range: u64,
+        time: Duration,
+    ) -> io::Result<Outcome> {
+        std::thread::scope(|scope| {
+            let queue = Queue::new(backend, scope, file, self.depth as usize, self.bytes as usize)?;
+            self.run_on(queue, range, time)
+        })
+    }
+
+    fn run_on(self, mut queue: Queue<'_>, range: u64, time: Duration) -> io::Result<Outcome> {
+        let random = RandomState::new();
+        let places = (range / self.bytes).max(1);
+        let mut slots = vec![Slot::Free; self.depth as usize];
+        let (mut latencies, mut flushes, mut started) = (Vec::new(), Vec::new(), 0);
+        let begin = Instant::now();
+        let mut free: Vec<usize> = (0..slots.len()).collect();
+        loop {
+            while (started < self.depth || begin.elapsed() < time)
+                && (self.pattern != Pattern::Once || started < places)
+                && let Some(index) = free.pop()
+            {
+                if self.pattern == Pattern::Paced {
+                    std::thread::sleep(super::PAUSE);
+                }
+                let place = if self.pattern == Pattern::Random {
+                    random.hash_one(started)
+                } else {
+                    started
+                };
+                slots[index] = Slot::Transferring { since: Instant::now() };
+                queue.push(index, self.transfer(place % places * self.bytes))?;
+                started += 1;
+            }
+            if free.len() == slots.len() {
+                break;
+            }
+            for (index, result) in queue.completions()? {
+                let bytes = result? as u64;
+                let since = match std::mem::replace(&mut slots[index], Slot::Free) {
+                    Slot::Transferring { .. } if bytes != self.bytes => {
+                        return Err(io::Error::other("a transfer was cut short"));
+                    }
+                    Slot::Transferring { since }
+                        if self.operation == Operation::Commit(FlushMethod::Fdatasync) =>
+                    {
+                        slots[index] = Slot::Flushing { since, written: Instant::now() };
+                        queue.push(index, Call::Flush)?;
+                        continue;
+                    }
+                    Slot::Transferring { since } => since,
+                    Slot::Flushing { since, written } => {
+                        flushes.push(nanos_since(written));
+                        since
+                    }
+                    Slot::Free => unreachable!("a free slot has no operation"),
+                };
+                latencies.push(nanos_since(since));
+                free.push(index);
+            }
+        }
+        let bytes = started * self.bytes;
+        let bytes_per_second = super::per_second(bytes, nanos_since(begin));
+        Ok(Outcome {
+            latency: Latency::of(latencies),
+            flush: Latency::of(flushes),
+            bytes,
+            bytes_per_second,
+        })
+    }
+
+    fn transfer(self, position: u64) -> Call {
+        match self.operation {
+            Operation::Read => Call::Read { position },
+            Operation::Commit(FlushMethod::Dsync) => {
+                Call::Write { position, flags: ReadWriteFlags::DSYNC }
+            }
+            _ => Call::Write { position, flags: ReadWriteFlags::empty() },
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Recognizes a data directory that is deleted together with its container.
+
+use std::path::Path;
+
+use procfs_core::process::MountInfo;
+
+use crate::{Finding, Topic};
+
+/// Returns a warning if `directory`, an absolute path, will not outlive this process's container.
+pub fn check_directory(directory: &Path) -> Option<Finding> {
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+    let place = transient_place(directory, &mounts)?;
+    Some(Topic::Directory.advice(format!(
+        "Data directory {path} is in {place}, so its records will end with the container: \
+         mount a lasting volume there, as with `--volume corelog:{path}`.",
+        path = directory.display()
+    )))
+}
+
+fn transient_place(directory: &Path, mountinfo: &str) -> Option<&'static str> {
+    let mounts = mountinfo.lines().filter_map(|line| MountInfo::from_line(line).ok());
+    // Of two mounts at one point, the later one hides the earlier.
+    let mount = mounts
+        .filter(|mount| directory.starts_with(&mount.mount_point))
+        .max_by_key(|mount| mount.mount_point.as_os_str().len())?;
+
+    // Docker and Podman name an anonymous volume with 64 hexadecimal digits.
+    let volume = mount.root.strip_suffix("/_data").and_then(|path| path.rsplit('/').next());
+    let is_generated =
+        |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+    if mount.mount_point == Path::new("/") && mount.fs_type.contains("overlay") {
+        Some("the container's own file system")
+    } else if volume.is_some_and(is_generated) {
+        Some("an anonymous volume")
+    } else if mount.root.contains("/kubernetes.io~empty-dir/") {
+        Some("an emptyDir volume")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_named_volumes_and_the_disks_of_a_host_outlive_a_container() {
+        let container = format!(
+            "1 0 0:50 / / rw - overlay overlay rw\n\
+             2 1 8:1 /var/lib/docker/volumes/corelog/_data /named rw - ext4 /dev/sda1 rw\n\
+             3 1 8:1 /var/lib/docker/volumes/{}/_data /anonymous rw - ext4 /dev/sda1 rw\n\
+             4 1 8:1 /var/lib/kubelet/pods/1/volumes/kubernetes.io~empty-dir/data /scratch rw - ext4 /dev/sda1 rw",
+            "5f".repeat(32)
+        );
+        let place = |path| transient_place(Path::new(path), &container);
+        assert_eq!(place("/named/1"), None);
+        assert_eq!(place("/named-too"), Some("the container's own file system"));
+        assert_eq!(place("/anonymous"), Some("an anonymous volume"));
+        assert_eq!(place("/scratch"), Some("an emptyDir volume"));
+
+        let host = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:50 / /data rw - overlay overlay rw";
+        assert_eq!(transient_place(Path::new("/data"), host), None);
+    }
+}

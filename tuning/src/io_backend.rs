@@ -1,0 +1,105 @@
+//! The two backends of the broker's I/O, and whether this host allows io_uring.
+
+use std::{fmt, io};
+
+use io_uring::{IoUring, Probe, opcode};
+
+use crate::{Finding, HostFacts, Topic};
+
+/// Minimum limit of locked memory with which glommio creates its rings, also with CAP_IPC_LOCK.
+pub const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
+
+const MEMLOCK_CURE: &str = "set `ulimit -l unlimited`, `LimitMEMLOCK=infinity` in the service file, \
+     or `--ulimit memlock=-1` for a container";
+
+/// How a shard reaches disks and sockets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IoBackend {
+    /// The faster one.
+    IoUring,
+    /// epoll, and a pool of threads for the disk.
+    Threads,
+}
+
+impl IoBackend {
+    /// Both backends.
+    pub const ALL: [Self; 2] = [Self::IoUring, Self::Threads];
+
+    /// The name in settings and reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::IoUring => "io_uring",
+            Self::Threads => "threads",
+        }
+    }
+}
+
+impl fmt::Display for IoBackend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Creates a ring, and makes each of io_uring's three system calls.
+///
+/// # Errors
+/// If the kernel or a seccomp filter refuses a call, the kernel lacks the operations of Linux 5.15, or locked memory is used up.
+pub fn try_io_uring() -> io::Result<()> {
+    let ring = IoUring::new(2)?;
+    let mut operations = Probe::new();
+    ring.submitter().register_probe(&mut operations)?;
+    // `linkat` came with Linux 5.15, and serves only as a marker. A check of the version would miss backports.
+    if !operations.is_supported(opcode::LinkAt::CODE) {
+        return Err(io::Error::other("the kernel lacks the operations of Linux 5.15"));
+    }
+    ring.submit()?;
+
+    // glommio panics if it cannot list the cores.
+    std::fs::metadata("/sys/devices/system/cpu/online")?;
+
+    // glommio panics if no locked memory is left for its first ring. A registered buffer counts against the same limit.
+    let mut room = vec![0_u8; 128 << 10];
+    let buffer = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
+    // SAFETY: no operation uses the buffer, and it is unregistered before it is freed.
+    unsafe { ring.submitter().register_buffers(&[buffer]) }?;
+    ring.submitter().unregister_buffers()
+}
+
+/// Checks that this process can use io_uring.
+///
+/// # Errors
+/// The finding has the reason and the cure.
+pub fn check_io_uring() -> Result<(), Finding> {
+    try_io_uring().map_err(|error| Finding::of_io_uring_error(&error))?;
+
+    let memlock_bytes = HostFacts::gather().memlock_bytes;
+    if memlock_bytes < MEMLOCK_BYTES_MIN {
+        return Err(Topic::Memlock.advice(format!(
+            "Only {} KiB of memory may be locked, and io_uring needs at least {} KiB: {MEMLOCK_CURE}.",
+            memlock_bytes >> 10,
+            MEMLOCK_BYTES_MIN >> 10
+        )));
+    }
+    Ok(())
+}
+
+impl Finding {
+    /// Explains an error from the creation of a ring.
+    pub fn of_io_uring_error(error: &io::Error) -> Self {
+        let cure = match error.raw_os_error() {
+            Some(libc::ENOMEM) => {
+                return Topic::Memlock.advice(format!(
+                    "This user has too little locked memory left for io_uring: {MEMLOCK_CURE}."
+                ));
+            }
+            Some(libc::EMFILE | libc::ENFILE) => "raise the limit of open files",
+            Some(libc::EAGAIN) => "raise the limit of threads",
+            Some(libc::ENOENT) => "check that /sys is mounted",
+            _ => {
+                "give a container Corelog's profile, with `--security-opt seccomp=broker/deploy/seccomp.json`; \
+                 elsewhere `corelog-tune inspect` names the cause: Linux before 5.15, `kernel.io_uring_disabled`, or a seccomp filter"
+            }
+        };
+        Topic::IoUring.advice(format!("io_uring is not available ({error}): {cure}."))
+    }
+}
