@@ -3,8 +3,8 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo install --locked --profile dist --root /installed --path broker \
- && cargo install --locked --profile dist --root /installed --path client/cli
+    cargo build --locked --profile dist --package corelog-broker --package corelog-cli \
+ && install -D --target-directory /installed/bin target/dist/corelogd target/dist/corelog
 
 FROM debian:bookworm-slim
 RUN install --directory --owner 7420 --group 7420 /var/lib/corelog
