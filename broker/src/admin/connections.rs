@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use corelog_tools::clients::connection_json;
+use corelog_admin::clients::connection_json;
 use serde_json::{Value, json};
 
 use super::Site;

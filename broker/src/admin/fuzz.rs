@@ -1,4 +1,4 @@
-//! The fuzz target of the admin port: an input is one HTTP request of a stranger. `broker/fuzz` runs it.
+//! The fuzz target of the admin port: an input is one HTTP request of a stranger. `broker/testing/fuzz` runs it.
 
 use std::io::Read;
 use std::net::Ipv4Addr;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use corelog::{BrokerId, ShardId, SlowRequest};
+use corelog_admin::causes::{SHARE_MIN, causes_of, longest_stage, rank, slow_from_us};
 use corelog_controller::View;
 use corelog_controller::topic::is_internal_name;
 use corelog_controller::view::lane_shard;
 use corelog_health::activity::Backlog;
 use corelog_replica::Traffic;
-use corelog_tools::causes::{SHARE_MIN, causes_of, longest_stage, rank, slow_from_us};
 use serde_json::{Value, json};
 
 use super::history::{Core, History, Load, SLOT_MS, SLOTS, Series, Slot};

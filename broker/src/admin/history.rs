@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog::{BrokerId, ShardId, SlowRequest, TopicId};
+use corelog_admin::figures::{percent, time_of_rank};
 use corelog_health::activity::{BOUNDS, Backlog, FIRST_BOUND_US, ShardTotals};
 use corelog_health::report::BrokerReport;
 use corelog_replica::Traffic;
-use corelog_tools::figures::{percent, time_of_rank};
 use serde::Serialize;
 
 pub const SLOT_MS: u64 = 10_000;

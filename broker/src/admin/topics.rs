@@ -10,11 +10,11 @@ use corelog::access::Operation::Describe;
 use corelog::access::ResourceKind;
 use corelog::engine::PartitionOffsets;
 use corelog::{Admin, Position};
+use corelog_admin::units;
 use corelog_controller::ConfigKey;
 use corelog_controller::topic::{Topic, is_internal_name};
 use corelog_protocol::ids::TopicId;
 use corelog_replica::Traffic;
-use corelog_tools::units;
 use serde_json::{Value, json};
 
 use super::actions::{self, Target};

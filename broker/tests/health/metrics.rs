@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Broker, prepared, start};
 use crate::{Process, free_address, http, load, run, until};
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/monitoring");
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 
 fn file(name: &str) -> String {
     fs::read_to_string(format!("{FOLDER}/{name}")).unwrap()

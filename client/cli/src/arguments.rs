@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use corelog::{
     CleanupPolicy, Compression, Durability, Isolation, PARTITIONS_PER_TOPIC_MAX, TopicConfig,
 };
-use corelog_tools::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
+use corelog_admin::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
 
 use crate::place::Place;
 

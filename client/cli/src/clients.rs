@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog::{BrokerId, ClientConnection};
-use corelog_tools::clients::{connection_json, protocol_name};
-use corelog_tools::units::{bytes, duration};
+use corelog_admin::clients::{connection_json, protocol_name};
+use corelog_admin::units::{bytes, duration};
 
 use crate::context::Context;
 use crate::failure::{Failure, warn};

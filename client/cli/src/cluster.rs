@@ -14,8 +14,8 @@ use corelog::cluster::{
     ReplicaStatus, Standing, planned_transfers, standing,
 };
 use corelog::{Admin, BrokerId, LaneId};
+use corelog_admin::units::{bytes, count, rate};
 use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
-use corelog_tools::units::{bytes, count, rate};
 use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::{Builder, Error, Header, ObjectiveState, Record};
-use corelog_tools::units::count;
+use corelog_admin::units::count;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 

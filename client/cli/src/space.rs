@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply, TopicId};
-use corelog_tools::units::{bytes, count, rough_duration};
+use corelog_admin::units::{bytes, count, rough_duration};
 use serde_json::{Value, json};
 
 use crate::arguments::CleanerAction;

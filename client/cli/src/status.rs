@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog::{Admin, Brokers, StatusReply};
-use corelog_tools::units::{bytes, count, duration};
+use corelog_admin::units::{bytes, count, duration};
 use serde_json::{Map, Value, json};
 
 use crate::arguments::Status;

@@ -7,7 +7,7 @@ use corelog::{
     BrokerId, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, Position,
     TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSummary,
 };
-use corelog_tools::units::{age, bytes, count};
+use corelog_admin::units::{age, bytes, count};
 use serde_json::{Value, json};
 
 use crate::arguments::{Retention, TopicCommand};
@@ -66,7 +66,7 @@ fn changes_of(retention: &Retention) -> TopicChanges {
 }
 
 fn new_settings(partitions: u32, retention: &Retention) -> Result<TopicSettings, Failure> {
-    let settings = corelog_tools::topic::new_settings(partitions, changes_of(retention));
+    let settings = corelog_admin::topic::new_settings(partitions, changes_of(retention));
     let policy = settings.cleanup.policy;
     if !policy.compacts() && settings.cleanup != (Cleanup { policy, ..Cleanup::default() }) {
         let what = "times of compaction are given, but the topic is not compacted";

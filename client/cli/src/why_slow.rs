@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
-use corelog_tools::causes::{
+use corelog_admin::causes::{
     Advice, Ranked, SHARE_MIN, causes_of, longest_stage, rank, slow_from_us,
 };
-use corelog_tools::units::{duration, span};
+use corelog_admin::units::{duration, span};
 use serde_json::{Map, Value, json};
 
 use crate::context::Context;

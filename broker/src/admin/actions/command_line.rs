@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use corelog_tools::shell::quoted;
+use corelog_admin::shell::quoted;
 
 #[derive(Clone, Debug, Default)]
 pub struct CommandLine {

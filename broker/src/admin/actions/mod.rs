@@ -163,5 +163,5 @@ fn parse<T: FromStr<Err: std::fmt::Display>>(
 
 /// `1 record`, `1,200 records`.
 fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", corelog_tools::units::count(count), if count == 1 { "" } else { "s" })
+    format!("{} {noun}{}", corelog_admin::units::count(count), if count == 1 { "" } else { "s" })
 }

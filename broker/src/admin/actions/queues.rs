@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog::Offset;
 use corelog::queue::DeadLetters;
-use corelog_tools::units::{JobPlace, job_place};
+use corelog_admin::units::{JobPlace, job_place};
 use serde::Deserialize;
 
 use super::{Action, CommandLine, Context, Preview, counted};

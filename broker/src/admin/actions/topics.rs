@@ -6,9 +6,9 @@ use corelog::{
     Admin, CleanupChanges, CleanupPolicy, ConfigChange, Header, Position, Record, TopicChanges,
     TopicConfig,
 };
+use corelog_admin::topic::new_settings;
+use corelog_admin::units::{self, Age, Bytes};
 use corelog_controller::topic::Topic;
-use corelog_tools::topic::new_settings;
-use corelog_tools::units::{self, Age, Bytes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use corelog::Admin;
 use corelog::access::{AccessChangeReply, Principal, Quota, QuotaKind};
-use corelog_tools::units;
+use corelog_admin::units;
 use serde_json::{Value, json};
 
 use super::report_brokers_behind;

@@ -11,7 +11,7 @@ use corelog::access::{
 };
 use corelog::queue::QueueConfig;
 use corelog::transaction::TRANSACTIONS_TOPIC;
-use corelog_tools::shell::quoted;
+use corelog_admin::shell::quoted;
 
 use crate::audit::AUDIT_TOPIC;
 use crate::failure::Failure;

@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Subcommand;
 use corelog::access::{AccessChangeReply, Principal};
 use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
-use corelog_tools::units::{duration, span};
+use corelog_admin::units::{duration, span};
 use serde_json::{Value, json};
 
 use super::client_file::{ClientFile, FileOptions};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corelog::cluster::{ClusterStatusReply, Operation, Standing};
 use corelog::{Admin, BrokerId, LaneId};
-use corelog_tools::units::bytes;
+use corelog_admin::units::bytes;
 use serde_json::json;
 
 use super::progress::Meter;

@@ -8,7 +8,7 @@ use corelog::cluster::{
     plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
 use corelog::{Admin, BrokerId, LaneId};
-use corelog_tools::units::bytes;
+use corelog_admin::units::bytes;
 use serde_json::{Value, json};
 
 use super::progress::Meter;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, Operation, Standing, bytes_left};
-use corelog_tools::units::{bytes, duration};
+use corelog_admin::units::{bytes, duration};
 
 use super::{brokers_text, listed};
 use crate::output::{Output, Progress};

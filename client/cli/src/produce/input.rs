@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
-use corelog_tools::units::Text;
+use corelog_admin::units::Text;
 
 use crate::arguments::{Format, Produce};
 use crate::failure::{Exit, Failure};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use corelog::queue::{DeadLetters, QueueConfig, QueueSettings, Receipt};
-use corelog_tools::units::{Bytes, JobPlace, job_place, span};
+use corelog_admin::units::{Bytes, JobPlace, job_place, span};
 
 use crate::arguments::Produce;
 use crate::place::time_of;

@@ -12,9 +12,9 @@ use corelog::{
     Admin, Compression, Error, ErrorCode, FetchedBatch, FetchedRecord, Offset, Position,
     TopicSettings,
 };
+use corelog_admin::units::{JobPlace, duration};
 use corelog_protocol::batch::Delays;
 use corelog_protocol::message::EditAction;
-use corelog_tools::units::{JobPlace, duration};
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use clap::ValueEnum;
-use corelog_tools::figures::{ShardFigures, percent};
-use corelog_tools::units::{bytes, count};
+use corelog_admin::figures::{ShardFigures, percent};
+use corelog_admin::units::{bytes, count};
 
 use super::readings::Snapshot;
 use crate::status::micros;

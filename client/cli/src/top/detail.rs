@@ -2,8 +2,8 @@
 
 use corelog::BrokerId;
 use corelog::cluster::LaneStatus;
-use corelog_tools::figures::{CommitTimes, ShardFigures, percent};
-use corelog_tools::units::{bytes, count};
+use corelog_admin::figures::{CommitTimes, ShardFigures, percent};
+use corelog_admin::units::{bytes, count};
 
 use super::columns::bar;
 use super::readings::{Reading, Snapshot};

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use corelog_tools::units::span;
+use corelog_admin::units::span;
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corelog::cluster::{ClusterStatusReply, LaneStatus};
 use corelog::{BrokerId, SlowRequest};
-use corelog_tools::figures::ShardFigures;
+use corelog_admin::figures::ShardFigures;
 
 use crate::context::Context;
 use crate::failure::Failure;

@@ -1,7 +1,7 @@
 //! The state that keys change, and the lines of the screen. No I/O.
 
-use corelog_tools::figures::Rates;
-use corelog_tools::units::{count, rate};
+use corelog_admin::figures::Rates;
+use corelog_admin::units::{count, rate};
 use crossterm::event::KeyCode;
 
 use super::columns::{Column, headings, row};

@@ -1,0 +1,570 @@
+//! The coordinator of transactions: a two-phase commit whose participants are lanes.
+//!
+//! ```text
+//! producer       write ─────────────────────────► answered    End ──────────► answered
+//! coordinator             adds the lane ─ commit                  decides ─ commit
+//! lane               Join ┘               Joined └ appends                   Decide └ End, markers, Done ─ commit ─ Confirm
+//! ```
+//! A transactional id lives in one partition of an internal topic, its *home*. Like a group's, its coordinator knows neither log
+//! nor connection. `handler` has the rules for one id, and `state` its records. `broker/testing/model/TRANSACTIONS.md` says why the rules
+//! are safe.
+
+mod handler;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use corelog_api::refusal::{OVERLOADED, TRANSACTIONAL_ID_DENIED};
+use corelog_api::transaction::{Action, CommitMessage, Coordination};
+use corelog_api::{Refusal, Rights, Subject};
+use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_controller::state::State;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::{Operation, ResourceKind};
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    TransactionChanged, TransactionList, TransactionListReply, TransactionStatus,
+};
+use corelog_protocol::random::Random;
+
+use handler::{ABORTED, FENCED, Id, IdHandler, NOT_ADDED, TOO_MANY_LANES, UNKNOWN_ID};
+use state::IdState;
+pub use state::Record;
+
+/// Pause before a lane gets an unconfirmed decision again.
+const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
+/// A lane repeats its request to join, so the coordinator may forget an unanswered one.
+const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
+/// An id without a transaction for so long is forgotten, in ms: 7 days, as in Kafka.
+const IDLE_MS_MAX: i64 = 7 * 24 * 3_600_000;
+/// When memory is short, an id that has been idle for so long makes room for a new one, in ms.
+const IDLE_MS_WHEN_FULL: i64 = 10 * 60_000;
+/// Ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
+const PAGE: usize = 200;
+/// Estimate of an id's heap bytes with its indexes, without its name and its lanes.
+const ID_BYTES: usize = 640;
+
+const NO_ROOM: Refusal = Refusal {
+    message: "transactional ids fill their share of the shard's memory: use fewer ids, or raise memory.shard_bytes",
+    ..OVERLOADED
+};
+
+pub type Journal = crate::journal::Journal<Record>;
+
+/// The surroundings of a coordinator during one call.
+pub struct Context<'a> {
+    pub now: Now,
+    pub metadata: &'a State,
+    pub journal: &'a mut Journal,
+    /// High watermark of the home.
+    pub committed_end: Offset,
+    pub random: &'a mut Random,
+    pub counts: &'a mut Counts,
+    /// The last epoch of a producer id.
+    pub epoch_max: u16,
+    /// Whether the shard has memory for further ids.
+    pub has_room: bool,
+}
+
+/// Transactions that were decided.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    pub committed: u64,
+    /// Includes the transactions that timed out.
+    pub aborted: u64,
+    pub timed_out: u64,
+}
+
+/// When a request that was not refused gets its answer.
+#[derive(Debug)]
+pub enum Answer {
+    Now(TransactionChanged),
+    /// When the journal is committed up to its present end.
+    AfterCommit(TransactionChanged),
+    /// The request must be handled again after the next commit or confirmation.
+    Later,
+}
+
+/// The transactional ids of one home.
+#[derive(Debug, Default)]
+pub struct Coordinator {
+    ids: BTreeMap<Arc<str>, Id>,
+    /// Has the present producer id of each id, and those of its latest decisions.
+    by_producer: BTreeMap<ProducerId, Arc<str>>,
+    /// The ids with an open or ending transaction.
+    unfinished: BTreeSet<Arc<str>>,
+    /// The ids without such a transaction, sorted by their last use.
+    idle: BTreeSet<(Wall, Arc<str>)>,
+    /// The ids whose ending transaction is complete in memory, and not yet in the journal. No answer waits for that record, and
+    /// the id's next change mostly saves it a flush.
+    completed: BTreeSet<Arc<str>>,
+    joins: BTreeMap<(ProducerId, LaneId), PendingJoin>,
+    /// Messages that wait until the journal is committed up to an offset.
+    held: Vec<(Offset, CommitMessage)>,
+    loaded_at: Monotonic,
+    /// Name of the last id that the snapshot in progress has written. Empty between snapshots.
+    snapshot_at: Arc<str>,
+    bytes: usize,
+}
+
+/// A lane that is part of the open transaction, and waits until it may append.
+#[derive(Debug)]
+struct PendingJoin {
+    epoch: u16,
+    until: Monotonic,
+}
+
+impl Coordinator {
+    /// Applies a record during the replay.
+    pub fn apply_committed(&mut self, name: &str, record: Record) {
+        match record {
+            Record::State(state) => self.insert(name.into(), Id::new(state)),
+            Record::Forgotten => _ = self.remove(name),
+            Record::Barrier => {}
+        }
+    }
+
+    /// Ends the replay. The timeout of an open transaction goes on, or frequent changes of the leader would keep it open for ever.
+    ///
+    /// At least a tenth of the timeout remains. So a producer can still commit after an outage, or if the clocks differ.
+    pub fn start(&mut self, now: Now) {
+        self.loaded_at = now.monotonic;
+        for id in self.ids.values_mut() {
+            let Some(open) = &id.state.open else { continue };
+            let timeout_ms = u64::from(id.state.timeout_ms);
+            let age_ms = u64::try_from(now.wall.0.saturating_sub(open.began_at.0)).unwrap_or(0);
+            let left_ms = timeout_ms.saturating_sub(age_ms).max(timeout_ms / 10);
+            id.deadline = now.monotonic + Nanos::from_millis(left_ms);
+        }
+    }
+
+    /// Executes a client's request. A refusal may be sent only when the journal is committed up to its end.
+    pub fn handle(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: &Coordination,
+    ) -> Result<Answer, Refusal> {
+        let Coordination { id: name, action, connected_at } = request;
+        let (loaded_at, journal_end) = (self.loaded_at, cx.journal.end());
+        let result = match (
+            self.change(cx, name, |handler| handler.handle(action, *connected_at, loaded_at)),
+            action,
+        ) {
+            (Some(result), _) => result,
+            (None, Action::Init { timeout_ms, current }) => {
+                self.create(cx, name, *timeout_ms, *current, *connected_at)
+            }
+            (None, _) => Err(UNKNOWN_ID),
+        };
+        // I19: a deposed coordinator must give no final answer, and only a commit shows that it is not deposed.
+        if cx.journal.end() == journal_end && !matches!(result, Ok(Answer::Now(_) | Answer::Later))
+        {
+            write_barrier(cx.journal);
+        }
+        result
+    }
+
+    fn create(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &str,
+        timeout_ms: u32,
+        current: Option<ProducerEpoch>,
+        connected_at: Option<Monotonic>,
+    ) -> Result<Answer, Refusal> {
+        if !cx.has_room && self.forget_idle(cx, IDLE_MS_WHEN_FULL, 2) == 0 {
+            return Err(NO_ROOM);
+        }
+        let producer = handler::new_producer(cx, name);
+        // The producer of an expired id may repeat this request. It must not name the producer of another id.
+        let previous = current.filter(|current| !self.by_producer.contains_key(&current.id));
+        let (open, ending, last_end) = Default::default();
+        let state = IdState {
+            producer,
+            previous,
+            timeout_ms,
+            used_at: cx.now.wall,
+            open,
+            ending,
+            last_end,
+        };
+        self.insert(name.into(), Id { newest_connection: connected_at, ..Id::new(state) });
+        self.change(cx, name, |handler| handler.write());
+        Ok(Answer::AfterCommit(handler::changed(producer)))
+    }
+
+    /// Handles a message of a lane. [`Self::take_messages`] has the answer.
+    pub fn on_message(&mut self, cx: &mut Context<'_>, message: CommitMessage) {
+        match message {
+            CommitMessage::Join {
+                producer,
+                lane,
+                partition,
+                may_open,
+                subject,
+                token,
+                decided_end,
+            } => {
+                // A journal that was recovered from an older copy must catch up, or the lane would refuse all its answers.
+                while cx.journal.end() < decided_end && cx.journal.backlog() < PAGE {
+                    cx.journal.push(&Arc::default(), Record::Barrier);
+                }
+                if let Err(Refusal { code, .. }) =
+                    self.join(cx, producer, (lane, partition), may_open, &subject)
+                {
+                    self.hold(
+                        cx,
+                        CommitMessage::JoinRefused { producer: producer.id, lane, token, code },
+                    );
+                }
+            }
+            CommitMessage::Confirm { producer, lane, number } => {
+                self.confirm(cx, producer, lane, number)
+            }
+            CommitMessage::Abort { producer, lane, number } => {
+                self.abort_for_lane(cx, producer, lane, number)
+            }
+            CommitMessage::Joined { .. }
+            | CommitMessage::JoinRefused { .. }
+            | CommitMessage::Decide { .. } => {}
+        }
+    }
+
+    fn join(
+        &mut self,
+        cx: &mut Context<'_>,
+        producer: ProducerEpoch,
+        (lane, partition): (LaneId, PartitionId),
+        may_open: bool,
+        subject: &Subject,
+    ) -> Result<(), Refusal> {
+        let name = self.by_producer.get(&producer.id).cloned().ok_or(UNKNOWN_ID)?;
+        if !Rights::new(subject, cx.metadata).allows(
+            Operation::Write,
+            ResourceKind::TransactionalId,
+            &name,
+        ) {
+            return Err(TRANSACTIONAL_ID_DENIED);
+        }
+        let result = self.change(cx, &name, |handler| {
+            handler.check_producer(producer)?;
+            match &handler.id.state.open {
+                _ if may_open => handler.add_lanes([(lane, partition)].into_iter()),
+                Some(open) if open.has_lane(lane) => Ok(()),
+                _ => Err(NOT_ADDED),
+            }
+        });
+        result.unwrap_or(Err(UNKNOWN_ID))?;
+        self.joins.insert(
+            (producer.id, lane),
+            PendingJoin { epoch: producer.epoch, until: cx.now.monotonic + JOIN_WAIT_MAX },
+        );
+        Ok(())
+    }
+
+    fn confirm(
+        &mut self,
+        cx: &mut Context<'_>,
+        producer: ProducerId,
+        lane: LaneId,
+        number: Offset,
+    ) {
+        let Some(name) = self.by_producer.get(&producer).cloned() else { return };
+        let is_complete = self.change(cx, &name, |handler| {
+            let ending = &mut handler.id.state.ending;
+            if let Some(ending) =
+                ending.as_mut().filter(|ending| ending.transaction.number == number)
+            {
+                ending.transaction.lanes.retain(|(unconfirmed, _)| *unconfirmed != lane);
+            }
+            ending.take_if(|ending| ending.transaction.lanes.is_empty()).is_some()
+        });
+        if is_complete == Some(true) {
+            self.completed.insert(name);
+        }
+    }
+
+    /// An operator has named a transaction by its records. If it is known here, it ends in all its lanes. Otherwise corruption has
+    /// taken its outcome from the lane or from this journal, and the operator's word decides.
+    fn abort_for_lane(
+        &mut self,
+        cx: &mut Context<'_>,
+        producer: ProducerId,
+        lane: LaneId,
+        number: Offset,
+    ) {
+        let name = self.by_producer.get(&producer).cloned().unwrap_or_default();
+        let is_known = self.change(cx, &name, |handler| {
+            let IdState { open, ending, .. } = &handler.id.state;
+            if open.as_ref().is_some_and(|open| open.number == number) {
+                handler.abort();
+                return true;
+            }
+            ending.as_ref().is_some_and(|ending| {
+                ending.transaction.number == number && ending.transaction.has_lane(lane)
+            })
+        });
+        if is_known != Some(true) {
+            self.hold(
+                cx,
+                CommitMessage::Decide {
+                    producer,
+                    lane,
+                    number,
+                    outcome: TransactionOutcome::Abort,
+                    decided_end: Offset(0),
+                },
+            );
+        }
+    }
+
+    /// Holds a message that only the present coordinator may send.
+    fn hold(&mut self, cx: &mut Context<'_>, message: CommitMessage) {
+        if self.held.iter().all(|(_, held)| *held != message) {
+            write_barrier(cx.journal);
+            self.held.push((cx.journal.end(), message));
+        }
+    }
+
+    /// Adds the messages that are due to `out`. Answers to joins come first: behind a decision, a lane would have to ask again.
+    pub fn take_messages(&mut self, cx: &mut Context<'_>, out: &mut Vec<CommitMessage>) {
+        let (now, journal_end) = (cx.now.monotonic, cx.committed_end);
+        self.joins.retain(|&(producer_id, lane), join| {
+            let producer = ProducerEpoch { id: producer_id, epoch: join.epoch };
+            let Some((name, id)) = self
+                .by_producer
+                .get(&producer_id)
+                .and_then(|name| Some((name, self.ids.get_mut(name)?)))
+            else {
+                return false;
+            };
+            // The answer is checked now, and not when the lane asked. If the transaction has ended, the lane asks again.
+            let open = id
+                .state
+                .open
+                .as_ref()
+                .filter(|open| id.state.producer == producer && open.has_lane(lane));
+            let Some(number) = open.map(|open| open.number) else { return false };
+            let remaining_ms = (id.deadline - now).as_millis() as u32;
+            let is_ready = IdHandler { name, id, cx }.is_ready_for_writes();
+            out.extend(is_ready.then_some(CommitMessage::Joined {
+                producer,
+                lane,
+                number,
+                journal_end,
+                remaining_ms,
+            }));
+            !is_ready && now < join.until
+        });
+        out.extend(
+            self.held.extract_if(.., |(end, _)| *end <= journal_end).map(|(_, message)| message),
+        );
+        for name in &self.unfinished {
+            let Some(Id { state: IdState { ending: Some(ending), .. }, decide_at, .. }) =
+                self.ids.get_mut(name)
+            else {
+                continue;
+            };
+            let is_committed =
+                ending.decided_end <= journal_end || is_planted(Bug::DecisionSentBeforeCommit);
+            if is_committed && *decide_at <= now {
+                *decide_at = now + DECIDE_PAUSE;
+                let (producer, number) = (ending.producer.id, ending.transaction.number);
+                let (outcome, decided_end) = (ending.outcome, ending.decided_end);
+                let lanes = ending.transaction.lanes.iter();
+                out.extend(lanes.map(|&(lane, _)| CommitMessage::Decide {
+                    producer,
+                    lane,
+                    number,
+                    outcome,
+                    decided_end,
+                }));
+            }
+        }
+    }
+
+    /// Aborts overdue transactions, records completed ones, and forgets idle ids. `is_wall_trusted`: ids may expire.
+    pub fn on_tick(&mut self, cx: &mut Context<'_>, is_wall_trusted: bool) {
+        let is_overdue = |id: &Id| {
+            id.state.open.is_some() && id.state.ending.is_none() && id.deadline <= cx.now.monotonic
+        };
+        let overdue =
+            self.unfinished.iter().filter(|name| self.ids.get(*name).is_some_and(is_overdue));
+        for name in overdue.cloned().collect::<Vec<_>>() {
+            tracing::info!(transactional_id = &*name, "aborted a transaction after its timeout");
+            cx.counts.timed_out += 1;
+            self.change(cx, &name, |handler| handler.abort());
+        }
+        for name in std::mem::take(&mut self.completed) {
+            // Nothing that a client or a lane waits for has changed, so `written_end` stays.
+            if let Some(id) = self.ids.get(&name) {
+                cx.journal.push(&name, Record::State(id.state.clone()));
+            }
+        }
+        if is_wall_trusted {
+            self.forget_idle(cx, IDLE_MS_MAX, PAGE);
+        }
+    }
+
+    /// Forgets up to `count_max` of the ids that have been idle for `idle_ms`, and returns their number.
+    fn forget_idle(&mut self, cx: &mut Context<'_>, idle_ms: i64, count_max: usize) -> usize {
+        let expired = self
+            .idle
+            .iter()
+            .take_while(|(used_at, _)| cx.now.wall.0.saturating_sub(used_at.0) >= idle_ms);
+        let names: Vec<_> = expired.take(count_max).map(|(_, name)| Arc::clone(name)).collect();
+        for name in &names {
+            self.remove(name);
+            cx.journal.push(name, Record::Forgotten);
+        }
+        names.len()
+    }
+
+    /// One page of the ids that the subject may describe.
+    pub fn list(&self, rights: Rights<'_>, request: &TransactionList) -> TransactionListReply {
+        let names = match request.id.as_str() {
+            "" => (Bound::Excluded(request.after.as_str()), Bound::Unbounded),
+            id => (Bound::Included(id), Bound::Included(id)),
+        };
+        let wanted = self
+            .ids
+            .range::<str, _>(names)
+            .filter(|(_, id)| !request.unfinished_only || id.state.is_unfinished());
+        let mut visible = wanted.filter(|(name, _)| {
+            rights.allows(Operation::Describe, ResourceKind::TransactionalId, name)
+        });
+        let describe = |(name, Id { state, .. }): (&Arc<str>, &Id)| {
+            let unfinished = state.oldest_unfinished();
+            let partitions = unfinished
+                .iter()
+                .flat_map(|transaction| &transaction.lanes)
+                .map(|(_, partition)| *partition);
+            TransactionStatus {
+                id: name.to_string(),
+                producer: state.producer.id,
+                epoch: state.producer.epoch,
+                state: state.transaction_state(),
+                timeout_ms: state.timeout_ms,
+                began_ms: unfinished.map_or(0, |transaction| transaction.began_at.0),
+                partitions: partitions
+                    .filter(|partition| rights.on_partition(Operation::Describe, *partition))
+                    .map(|partition| partition.0)
+                    .collect(),
+            }
+        };
+        let transactions = visible.by_ref().take(PAGE).map(describe).collect();
+        TransactionListReply { transactions, more: visible.next().is_some() }
+    }
+
+    /// Adds the next ids of a snapshot to the journal. Returns true when the last id is written.
+    pub fn continue_snapshot(&mut self, journal: &mut Journal) -> bool {
+        let after = Arc::clone(&self.snapshot_at);
+        for (name, id) in self.ids.range((Bound::Excluded(after), Bound::Unbounded)) {
+            if journal.backlog() >= PAGE {
+                return false;
+            }
+            journal.push(name, Record::State(id.state.clone()));
+            self.snapshot_at = Arc::clone(name);
+        }
+        self.snapshot_at = Arc::default();
+        true
+    }
+
+    /// Whether a tick or a commit may give the coordinator work.
+    pub fn is_active(&self) -> bool {
+        !self.unfinished.is_empty()
+            || !self.completed.is_empty()
+            || !self.held.is_empty()
+            || !self.joins.is_empty()
+    }
+
+    pub fn id_count(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// Ids with a transaction that is open or ending.
+    pub fn unfinished_count(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    /// When the oldest transaction began that is open or ending.
+    pub fn oldest_began_at(&self) -> Option<Wall> {
+        let ids = self.unfinished.iter().filter_map(|name| self.ids.get(name));
+        ids.filter_map(|id| id.state.oldest_unfinished()).map(|oldest| oldest.began_at).min()
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes an id, and keeps the indexes up to date. `None` if the id is unknown.
+    fn change<R>(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &str,
+        change: impl FnOnce(&mut IdHandler<'_, '_>) -> R,
+    ) -> Option<R> {
+        let (name, mut id) = self.remove(name)?;
+        let written_end = id.written_end;
+        let result = change(&mut IdHandler { name: &name, id: &mut id, cx });
+        if id.written_end != written_end {
+            self.completed.remove(&name);
+        }
+        self.insert(name, id);
+        Some(result)
+    }
+
+    fn insert(&mut self, name: Arc<str>, id: Id) {
+        self.remove(&name);
+        self.bytes += bytes_of(&name, &id.state);
+        self.by_producer
+            .extend(producers_of(&id.state).map(|producer| (producer, Arc::clone(&name))));
+        match id.state.is_unfinished() {
+            true => self.unfinished.insert(Arc::clone(&name)),
+            false => self.idle.insert((id.state.used_at, Arc::clone(&name))),
+        };
+        self.ids.insert(name, id);
+    }
+
+    fn remove(&mut self, name: &str) -> Option<(Arc<str>, Id)> {
+        let (name, id) = self.ids.remove_entry(name)?;
+        self.bytes -= bytes_of(&name, &id.state);
+        producers_of(&id.state).for_each(|producer| _ = self.by_producer.remove(&producer));
+        self.unfinished.remove(&name);
+        self.idle.remove(&(id.state.used_at, Arc::clone(&name)));
+        Some((name, id))
+    }
+}
+
+/// The refusal that a coordinator means by this code in its answer to a lane.
+pub fn join_refusal(code: ErrorCode) -> Refusal {
+    let known = [FENCED, UNKNOWN_ID, ABORTED, NOT_ADDED, TOO_MANY_LANES, TRANSACTIONAL_ID_DENIED];
+    let unknown = Refusal::new(code, "the coordinator has refused the write");
+    known.into_iter().find(|refusal| refusal.code == code).unwrap_or(unknown)
+}
+
+/// A record that is not appended yet serves as well. So barriers never pile up while the log refuses them.
+fn write_barrier(journal: &mut Journal) {
+    if journal.backlog() == 0 {
+        journal.push(&Arc::default(), Record::Barrier);
+    }
+}
+
+fn producers_of(state: &IdState) -> impl Iterator<Item = ProducerId> {
+    let former = [
+        state.previous,
+        state.ending.as_ref().map(|ending| ending.producer),
+        state.last_end.map(|last| last.producer),
+    ];
+    former.into_iter().flatten().chain([state.producer]).map(|producer| producer.id)
+}
+
+fn bytes_of(name: &str, state: &IdState) -> usize {
+    ID_BYTES + name.len() + state.lane_count() * size_of::<(LaneId, PartitionId)>()
+}

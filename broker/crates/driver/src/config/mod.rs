@@ -1,0 +1,538 @@
+//! The settings of a broker: a TOML file, or this struct filled in by an embedding program. This module parses and
+//! validates them. It reads no files and does not inspect the host. `corelogd.toml` explains every key;
+//! `environment.rs` lets environment variables override the file.
+//!
+//! An unknown key is an error that suggests the nearest known one. Otherwise a typing error in a setting could go
+//! unnoticed for a long time.
+
+mod addresses;
+mod admin;
+mod cluster;
+pub mod environment;
+mod kafka;
+mod layout;
+mod listen;
+mod security;
+mod sizes;
+mod suggest;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+pub use addresses::is_reachable_address;
+pub use admin::AdminSettings;
+pub use cluster::{ClusterSettings, NamedBroker};
+use corelog_base::limits::{
+    COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
+    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX,
+    PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+};
+pub use corelog_controller::nodes::NodeLayout;
+pub use corelog_coordinator::group::GroupSettings;
+pub(crate) use kafka::Advertised;
+pub use kafka::KafkaSettings;
+pub use listen::Listen;
+pub use security::{OauthSettings, SecuritySettings, TlsSettings};
+use serde::{Deserialize, Serialize};
+
+/// The commented configuration file with the default of every key. It is shipped with the broker.
+pub const DOCUMENTED: &str = include_str!("../../../../corelogd.toml");
+
+/// All settings of a broker.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// Address for clients and other brokers. With port 0 the kernel chooses a free port.
+    pub listen: SocketAddr,
+    /// Data directories, one per disk. The first also holds the metadata.
+    pub data: Vec<PathBuf>,
+    /// Number of shards, each on its own core. 0: one per core in `cores`, or as many as the process's cores and its
+    /// cgroup allow.
+    pub shards: usize,
+    /// Cores for the shards, in order. Empty: the cores that the process may use.
+    pub cores: Vec<usize>,
+    /// Free disk space that each data directory must have at the first start. Later only the cleaner may use it.
+    pub free_bytes_min: u64,
+    /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
+    pub log_level: String,
+    /// Format of the log lines of `corelogd`.
+    pub log_format: LogFormat,
+    pub cluster: ClusterSettings,
+    pub security: SecuritySettings,
+    pub tls: TlsSettings,
+    pub oauth: OauthSettings,
+    pub admin: AdminSettings,
+    pub kafka: KafkaSettings,
+    pub groups: GroupSettings,
+    pub log: LogSettings,
+    pub memory: MemorySettings,
+    pub network: NetworkSettings,
+    pub runtime: RuntimeSettings,
+    /// Applies to one start and is not read from the file: accept data directories that may be outdated copies. Needed
+    /// when no newer copy exists.
+    #[serde(skip)]
+    pub accepts_outdated_copy: bool,
+    /// Applies to one start and is not read from the file: give up the records that only lost files had.
+    #[serde(skip)]
+    pub accepts_lost_files: bool,
+    /// Applies to one start and is not read from the file: a data directory is gone for good.
+    #[serde(skip)]
+    pub accepts_missing_disk: bool,
+    /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
+    #[serde(skip)]
+    pub is_volatile: bool,
+}
+
+/// Format of log lines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    Text,
+    /// One object per line.
+    Json,
+}
+
+/// Settings of the log on disk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogSettings {
+    /// Size of a segment file. The first segments of a lane are smaller.
+    pub segment_bytes: u64,
+    /// Rate at which each shard verifies the checksums of its older segments. 0: never.
+    pub scrub_bytes_per_second: u64,
+    /// Lanes led per shard. Fixed at the first start of a data directory.
+    pub lanes_per_shard: u32,
+    /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
+    pub commits_in_flight: u32,
+    /// How a commit becomes durable.
+    pub flush: FlushMethod,
+}
+
+/// How a commit becomes durable. Both methods give the same guarantee.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FlushMethod {
+    /// A write, then `fdatasync`.
+    Fdatasync,
+    /// Files are opened with `O_DSYNC`, so a write is durable when it completes.
+    Dsync,
+}
+
+/// Memory limits.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MemorySettings {
+    /// Memory budget of one shard for receive, commit, read and send buffers together. 0: 256 MiB, or less in a
+    /// cgroup with little memory.
+    pub shard_bytes: u64,
+    /// Registered I/O memory of one shard. Buffers are allocated from it first.
+    pub io_bytes: u64,
+}
+
+/// Limits on connections and frames.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NetworkSettings {
+    /// Largest frame: control table and payload together.
+    pub frame_bytes_max: u64,
+    /// Maximum number of connections per shard.
+    pub connections_max: u32,
+    /// Maximum number of connections per shard from one address.
+    pub connections_per_address_max: u32,
+    /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker
+    /// with a cluster key ignores it: there the address with the most handshakes loses one when 1,024 are pending.
+    pub preambles_per_address_max: u32,
+    /// Time limit for the first 16 bytes of a connection, including its TLS handshake.
+    pub preamble_ms_max: u64,
+}
+
+/// Settings of the executors.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RuntimeSettings {
+    /// How the shards reach disks and sockets.
+    pub io: IoChoice,
+    /// Cores for the threads that are no shards. Empty: they are not moved.
+    pub housekeeping_cores: Vec<usize>,
+    /// Allows `cores` to list a core more than once. For experiments: such shards delay each other.
+    pub share_cores: bool,
+    /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
+    /// same core.
+    pub spin_us: u64,
+    /// Longest time that an idle shard waits for a small write, a flush or the next request without parking its executor.
+    /// 0 turns this off. Timers, new connections and forwarded requests may be delayed by four times this.
+    pub disk_wait_us_max: u64,
+    /// The process aborts if a shard sends no heartbeat for this long.
+    pub watchdog_ms: u64,
+    /// Time limit for a graceful stop. Shards that are still running then are aborted.
+    pub stop_ms_max: u64,
+    /// Keep histograms of stage times, and the slowest produce requests.
+    pub record_requests: bool,
+}
+
+/// The values of `runtime.io`. Both backends give the same guarantees, and write the same files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IoChoice {
+    /// io_uring if the host allows it, and otherwise threads.
+    Auto,
+    /// The broker does not start without io_uring.
+    IoUring,
+    /// epoll, and a pool of threads for the disk.
+    Threads,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, PORT_DEFAULT)),
+            data: vec![PathBuf::from("data")],
+            shards: 0,
+            cores: Vec::new(),
+            free_bytes_min: 1 << 30,
+            log_level: "info".into(),
+            log_format: LogFormat::Text,
+            cluster: ClusterSettings::default(),
+            security: SecuritySettings::default(),
+            tls: TlsSettings::default(),
+            oauth: OauthSettings::default(),
+            admin: AdminSettings::default(),
+            kafka: KafkaSettings::default(),
+            groups: GroupSettings::default(),
+            log: LogSettings::default(),
+            memory: MemorySettings::default(),
+            network: NetworkSettings::default(),
+            runtime: RuntimeSettings::default(),
+            accepts_outdated_copy: false,
+            accepts_lost_files: false,
+            accepts_missing_disk: false,
+            is_volatile: false,
+        }
+    }
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self {
+            segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
+            scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
+            lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
+            commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
+            flush: FlushMethod::Fdatasync,
+        }
+    }
+}
+
+impl Default for MemorySettings {
+    fn default() -> Self {
+        // 10 MiB of registered memory hold ten commits of the largest size, open or in flight.
+        Self { shard_bytes: 0, io_bytes: 10 << 20 }
+    }
+}
+
+impl Default for NetworkSettings {
+    fn default() -> Self {
+        Self {
+            frame_bytes_max: FRAME_BYTES_DEFAULT as u64,
+            connections_max: CONNECTIONS_DEFAULT,
+            connections_per_address_max: CONNECTIONS_PER_ADDRESS_DEFAULT,
+            preambles_per_address_max: 256,
+            preamble_ms_max: 5_000,
+        }
+    }
+}
+
+impl Default for RuntimeSettings {
+    fn default() -> Self {
+        Self {
+            io: IoChoice::Auto,
+            housekeeping_cores: Vec::new(),
+            share_cores: false,
+            spin_us: 0,
+            disk_wait_us_max: 500,
+            watchdog_ms: 10_000,
+            stop_ms_max: 30_000,
+            record_requests: true,
+        }
+    }
+}
+
+/// Why a configuration is invalid: one sentence that includes the fix.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub String);
+
+impl Config {
+    /// Settings for tests and demos: a broker on loopback with one data directory and ports chosen by the kernel.
+    /// It has no admin port.
+    pub fn embedded(data: impl Into<PathBuf>) -> Self {
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        Self {
+            listen: any_port,
+            kafka: KafkaSettings { listen: Listen::At(any_port), ..KafkaSettings::default() },
+            data: vec![data.into()],
+            admin: AdminSettings { listen: Listen::Off, ..AdminSettings::default() },
+            ..Self::default()
+        }
+    }
+
+    /// Parses the text of a configuration file.
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        Self::load(text, [])
+    }
+
+    /// Parses the text of a configuration file, which may be empty, and overrides it with settings from environment
+    /// variables. Unrelated variables are ignored.
+    pub fn load(
+        text: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
+        Self::load_with_layout(text, "", variables)
+    }
+
+    /// Like [`Self::load`], with the text of a layout. The layout overrides the file, and variables override both.
+    pub fn load_with_layout(
+        text: &str,
+        layout: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
+        let mut table: toml::Table = toml::from_str(text)
+            .map_err(|error| ConfigError(format!("The file is not valid TOML: {error}")))?;
+        let known = known_keys();
+        if let Some(unknown) = suggest::unknown_key(&table, &known) {
+            return Err(ConfigError(unknown));
+        }
+        layout::overlay(&mut table, &known, layout)?;
+        environment::overlay(&mut table, &known, variables)?;
+        sizes::replace_with_numbers(&mut table, "")?;
+        if matches!(table.get("cluster"), Some(toml::Value::String(_))) {
+            return Err(ConfigError(
+                "`cluster` is a table now: write `id` in [cluster] for what was `cluster`.".into(),
+            ));
+        }
+        let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
+        config.check()?;
+        Ok(config)
+    }
+
+    /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Shrinks the
+    /// settings that still have their defaults, so that the broker fits a tmpfs of 256 MiB.
+    pub fn make_volatile(&mut self) {
+        let defaults = Self::default();
+        self.is_volatile = true;
+        if self.shards == defaults.shards && self.cores.is_empty() {
+            self.shards = 1;
+        }
+        if self.log.segment_bytes == defaults.log.segment_bytes {
+            self.log.segment_bytes = 8 << 20;
+        }
+        if self.free_bytes_min == defaults.free_bytes_min {
+            self.free_bytes_min = self.log.segment_bytes.saturating_mul(2);
+        }
+    }
+
+    /// Parses `log_level`.
+    pub fn level(&self) -> Result<tracing::Level, ConfigError> {
+        let text = &self.log_level;
+        text.parse().map_err(|_| {
+            ConfigError(format!(
+                "`log_level` is {text:?}: choose error, warn, info, debug or trace."
+            ))
+        })
+    }
+
+    /// Validates ranges, and relations between settings.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        fn within(key: &str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
+            if (low..=high).contains(&value) {
+                return Ok(());
+            }
+            Err(ConfigError(format!("`{key}` is {value}: choose a value from {low} to {high}.")))
+        }
+        if self.data.is_empty() {
+            return Err(ConfigError(
+                "`data` is empty: name at least one directory to keep the log in.".into(),
+            ));
+        }
+        for (index, path) in self.data.iter().enumerate() {
+            if self.data[..index].contains(path) {
+                return Err(ConfigError(format!(
+                    "`data` names {} twice: give each disk one directory.",
+                    path.display()
+                )));
+            }
+        }
+        self.level()?;
+        self.cluster.check()?;
+        self.kafka.check(&self.cluster)?;
+        within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
+        if !self.cores.is_empty() && self.shards > self.cores.len() {
+            return Err(ConfigError(format!(
+                "`shards` is {} but `cores` lists only {}: list a core for each shard.",
+                self.shards,
+                self.cores.len()
+            )));
+        }
+        for (index, core) in self.cores.iter().enumerate() {
+            if self.cores[..index].contains(core) && !self.runtime.share_cores {
+                return Err(ConfigError(format!(
+                    "`cores` lists core {core} twice: give each shard a core of its own."
+                )));
+            }
+        }
+        if self.runtime.io == IoChoice::Threads && self.runtime.spin_us > 0 {
+            return Err(ConfigError(
+                "`runtime.spin_us` needs io_uring, and `runtime.io` is \"threads\": remove one of them.".into(),
+            ));
+        }
+        // The key of a setting is the path of its field.
+        macro_rules! within {
+            ($section:ident.$key:ident, $low:expr, $high:expr) => {
+                let key = concat!(stringify!($section), ".", stringify!($key));
+                within(key, self.$section.$key.into(), $low, $high)?;
+            };
+        }
+        within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
+        within!(log.scrub_bytes_per_second, 0, 1 << 30);
+        within!(log.lanes_per_shard, 1, u64::from(LANES_PER_SHARD_MAX));
+        within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);
+        within!(memory.io_bytes, 64 << 10, 1 << 30);
+        if self.memory.shard_bytes != 0 {
+            within!(memory.shard_bytes, SHARD_MEMORY_BYTES_MIN as u64, 1 << 40);
+        }
+        within!(network.frame_bytes_max, 64 << 10, FRAME_BYTES_HARD as u64);
+        within!(network.connections_max, 1, 1 << 20);
+        within!(network.connections_per_address_max, 1, 1 << 20);
+        within!(network.preambles_per_address_max, 1, 1 << 20);
+        within!(network.preamble_ms_max, 10, 60_000);
+        within!(runtime.spin_us, 0, 1_000_000);
+        within!(runtime.disk_wait_us_max, 0, 1_000);
+        within!(runtime.watchdog_ms, 1_000, 3_600_000);
+        within!(runtime.stop_ms_max, 100, 3_600_000);
+        within!(admin.series_max, 1, 100_000);
+        within!(kafka.default_partitions, 1, u64::from(PARTITIONS_PER_TOPIC_MAX));
+        within!(groups.heartbeat_interval_ms, 10, 60_000);
+        within!(groups.session_timeout_ms, 500, 3_600_000);
+        within!(groups.reconnect_grace_ms, 100, 3_600_000);
+        within!(groups.member_timeout_ms_min, 100, 3_600_000);
+        within!(groups.member_timeout_ms_max, self.groups.member_timeout_ms_min.into(), 3_600_000);
+        within!(groups.first_rebalance_delay_ms, 0, 3_600_000);
+        within!(groups.offsets_retention_ms, 1_000, 1 << 50);
+        within!(groups.snapshot_bytes, 1 << 10, 1 << 30);
+        Ok(())
+    }
+}
+
+/// Returns an error that names the wrong setting. The parser's error for the whole file does not name it, so each
+/// setting is parsed alone.
+fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
+    let alone = |key: String, value| toml::Table::from_iter([(key, value)]);
+    for (key, value) in table {
+        let parts = match value {
+            toml::Value::Table(section) => section
+                .into_iter()
+                .map(|(inner, value)| {
+                    let section = toml::Value::Table(alone(inner.clone(), value));
+                    (format!("{key}.{inner}"), alone(key.clone(), section))
+                })
+                .collect(),
+            value => vec![(key.clone(), alone(key, value))],
+        };
+        for (name, part) in parts {
+            if let Err(error) = part.try_into::<Config>() {
+                return ConfigError(format!("`{name}` has a wrong value: {}.", error.message()));
+            }
+        }
+    }
+    ConfigError(format!("A setting has a wrong value: {}", error.message()))
+}
+
+/// Returns the default configuration as TOML. Its keys are the valid ones.
+fn known_keys() -> toml::Table {
+    toml::Table::try_from(Config::default()).expect("the defaults can be written as TOML")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documented_file_equals_the_defaults() {
+        assert_eq!(Config::parse(DOCUMENTED).expect("valid"), Config::default());
+    }
+
+    #[test]
+    fn every_key_is_documented() {
+        fn walk(known: &toml::Table, documented: &toml::Table, path: &str) {
+            for (key, value) in known {
+                let path = format!("{path}{key}");
+                let here = documented.get(key).unwrap_or_else(|| panic!("{path} is undocumented"));
+                if let (toml::Value::Table(known), toml::Value::Table(here)) = (value, here) {
+                    walk(known, here, &format!("{path}."));
+                }
+            }
+        }
+        let documented: toml::Table = toml::from_str(DOCUMENTED).expect("valid");
+        walk(&known_keys(), &documented, "");
+    }
+
+    #[test]
+    fn every_key_has_a_comment_above_it() {
+        let lines: Vec<&str> = DOCUMENTED.lines().collect();
+        let mut keys = 0;
+        for (above, line) in lines.iter().zip(&lines[1..]) {
+            if line.contains(" = ") && !line.starts_with('#') {
+                assert!(above.starts_with("# "), "{line} has no comment");
+                keys += 1;
+            }
+        }
+        fn count(table: &toml::Table) -> usize {
+            let values = table.values();
+            values.map(|value| value.as_table().map_or(1, |inner| inner.len())).sum()
+        }
+        assert_eq!(keys, count(&known_keys()));
+    }
+
+    #[test]
+    fn unknown_key_is_rejected_with_a_suggestion() {
+        let error = Config::parse("[log]\nsegment_byte = 1\n").expect_err("unknown key");
+        assert_eq!(
+            error.0,
+            "Unknown setting `log.segment_byte`: did you mean `log.segment_bytes`?"
+        );
+        let error = Config::parse("lissten = \"127.0.0.1:1\"").expect_err("unknown key");
+        assert_eq!(error.0, "Unknown setting `lissten`: did you mean `listen`?");
+        let error = Config::parse("segment_bytes = 1").expect_err("in the wrong table");
+        assert_eq!(error.0, "Unknown setting `segment_bytes`: did you mean `log.segment_bytes`?");
+        let error = Config::parse("zzzzzzzzz = 1").expect_err("nothing near");
+        assert_eq!(
+            error.0,
+            "Unknown setting `zzzzzzzzz`: the known ones are listed in corelogd.toml."
+        );
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_with_the_fix() {
+        for (text, part) in [
+            ("data = []", "`data` is empty"),
+            ("data = [\"a\", \"a\"]", "twice"),
+            ("shards = 3\ncores = [0, 1]", "list a core for each shard"),
+            ("cores = [1, 1]", "a core of its own"),
+            ("[log]\nsegment_bytes = 1", "`log.segment_bytes` is 1: choose a value from 65536"),
+            ("cluster = \"0\"", "write `id` in [cluster]"),
+            ("listen = \"nowhere\"", "`listen` has a wrong value"),
+            (
+                "[log]\nsegment_bytes = \"large\"",
+                "`log.segment_bytes` is \"large\": write a number of bytes",
+            ),
+            ("[log]\nsegment_bytes = true", "`log.segment_bytes` has a wrong value"),
+            ("runtime.io = 'epoll'", "`auto`, `io_uring`, `threads`"),
+            ("runtime = { io = 'threads', spin_us = 5 }", "needs io_uring"),
+            ("listen = ", "not valid TOML"),
+        ] {
+            let error = Config::parse(text).expect_err(text);
+            assert!(error.0.contains(part), "{text}: {error}");
+        }
+    }
+}

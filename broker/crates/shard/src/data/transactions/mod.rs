@@ -1,0 +1,411 @@
+//! A lane's side of transactions: it joins them, takes their writes, and ends them.
+//!
+//! The durable state is in the log (`corelog_log::Transactions`). A [`Participant`] has only what waits, for one leadership:
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `joining` | the writes of each producer, in order, and the question to the coordinator that the first one may need |
+//! | `write` | a native write or a commit of offsets, step by step; atomic writes |
+//! | `ending` | a decision, from `End` to `Done` and its confirmation |
+//!
+//! The log may refuse any append for the moment, and a new leader may have any prefix of the entries. So each step looks at the
+//! log to see what is left, and can be repeated. The rules are numbered as in `broker/testing/model/TRANSACTIONS.md`.
+
+mod ending;
+mod joining;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use corelog_api::refusal::NOT_LEADER;
+use corelog_api::transaction::CommitMessage;
+use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_health::report::Fault;
+use corelog_log::{AppendError, LaneTransaction, Log, TransactionEntry, TransactionNumber};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ProducerId};
+
+use super::fetch::Fetches;
+use super::produce::ProduceHandler;
+use crate::hosted::groups::{Groups, GroupsHandler};
+use crate::hosted::queues::{Queues, QueuesHandler};
+use crate::lanes::Lanes;
+use crate::lanes::inspection::Inspector;
+use crate::lanes::lane::{Lane, LaneState};
+use crate::lanes::own_batch::{append_for_transaction, append_refusal};
+use crate::lanes::partitions::Partitions;
+use crate::observe::recorder::Recorder;
+use crate::wire::Connections;
+use crate::{Cx, LaneIndex};
+use ending::Decision;
+use joining::WriteQueue;
+
+/// Interval at which questions are repeated, and waiting writes time out.
+const TICK: Nanos = Nanos::from_millis(50);
+/// Time for which a write waits for its transaction, and an answer for its commit.
+const WAIT_MAX: Nanos = Nanos::from_secs(3);
+/// A transaction is a fault once it is open for so long after its deadline, in ms.
+const OVERDUE_MS: i64 = 60_000;
+/// Such faults that one shard reports.
+const FAULTS_MAX: usize = 8;
+
+pub(super) const LANE_FULL: Refusal = Refusal::retry_soon(
+    ErrorCode::TransactionBusy,
+    "the lane has too many open and aborted transactions, and is purging the aborted ones: see `corelog cluster status`",
+);
+const NOT_COMMITTED: Refusal = Refusal::new(
+    ErrorCode::OutcomeUnknown,
+    "the lane could not commit the write: repeat the request to learn its result",
+);
+
+/// The lanes that this shard leads, and that have had a transaction in this leadership.
+#[derive(Debug, Default)]
+pub(crate) struct Participants {
+    lanes: BTreeMap<LaneIndex, Participant>,
+    /// `None` while no lane has anything to repeat or to expire.
+    tick_at: Option<Monotonic>,
+}
+
+#[derive(Debug)]
+struct Participant {
+    /// The epoch of the leadership.
+    epoch: Epoch,
+    queues: BTreeMap<ProducerId, WriteQueue>,
+    /// The producers whose oldest write may be able to go on.
+    ready: BTreeSet<ProducerId>,
+    /// Decisions whose `End` is not appended yet.
+    decisions: VecDeque<Decision>,
+    /// The transactions between `End` and `Done`, each with the journals that have its outcome so far.
+    endings: BTreeMap<ProducerId, Journals>,
+    /// Oldest first.
+    held: VecDeque<Held>,
+}
+
+/// Partitions of groups and queues, each with the offset up to which its journal must reach the log.
+#[derive(Debug, Default)]
+struct Journals(BTreeMap<PartitionId, Offset>);
+
+/// An answer that waits until the lane is committed up to `end`.
+#[derive(Debug)]
+struct Held {
+    end: Lsn,
+    until: Monotonic,
+    answer: Answer,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Confirm(CommitMessage),
+    Reply(Caller, Result<Reply, Refusal>),
+}
+
+/// Why a step was not done.
+#[derive(Clone, Copy, Debug)]
+enum Halt {
+    /// The log or a journal has no room, or a state partition is loading.
+    Blocked,
+    /// The transaction is not open in the lane.
+    NeedsJoin,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Halt {
+    fn from(refusal: Refusal) -> Self {
+        if refusal.code == ErrorCode::Recovering { Self::Blocked } else { Self::Refused(refusal) }
+    }
+}
+
+/// The producer's transaction, if it takes writes of this epoch and of this kind.
+pub(super) fn open_transaction(
+    log: &Log,
+    producer: ProducerEpoch,
+    is_atomic: bool,
+) -> Option<&LaneTransaction> {
+    log.transactions().get(producer.id).filter(|transaction| {
+        let has_kind = matches!(transaction.number, TransactionNumber::Atomic(_)) == is_atomic;
+        transaction.producer == producer && transaction.outcome.is_none() && has_kind
+    })
+}
+
+/// The epoch in which this shard serves the lane as its leader.
+fn leadership(lanes: &Lanes, index: LaneIndex) -> Option<Epoch> {
+    let lane = &lanes[index];
+    let is_serving = lane.state() == LaneState::Serving
+        && lane.read_error().is_none()
+        && !lanes.is_removed(index);
+    is_serving.then(|| lane.log().epoch())
+}
+
+impl Journals {
+    fn are_appended(&self, log: &Log) -> bool {
+        self.0.iter().all(|(partition, end)| {
+            log.partition(*partition).is_none_or(|bounds| bounds.next_offset >= *end)
+        })
+    }
+}
+
+impl Participant {
+    fn has_work(&self) -> bool {
+        !self.ready.is_empty()
+            || !self.decisions.is_empty()
+            || !self.endings.is_empty()
+            || !self.held.is_empty()
+    }
+
+    /// Holds an answer until everything that the lane has appended so far is committed.
+    fn hold(&mut self, cx: &Cx<'_>, lane: &Lane, answer: Answer) {
+        self.held.push_back(Held {
+            end: lane.log().next_lsn(),
+            until: cx.now.monotonic + WAIT_MAX,
+            answer,
+        });
+    }
+
+    /// The leadership has ended: fails everything that waits.
+    fn close(self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        self.queues.into_values().for_each(|queue| queue.fail(cx, connections, NOT_LEADER));
+        for held in self.held {
+            if let Answer::Reply(caller, _) = held.answer {
+                connections.refuse(cx, caller, NOT_COMMITTED);
+            }
+        }
+    }
+}
+
+impl Participants {
+    /// Whether the end of this step has anything to do. A new leader finds its work in the log.
+    #[inline]
+    pub fn has_work(&self, now: Monotonic, lanes: &Lanes) -> bool {
+        match self.tick_at {
+            Some(at) => at <= now || self.lanes.values().any(Participant::has_work),
+            None => lanes.iter().any(|lane| lane.log().transactions().has_unfinished()),
+        }
+    }
+
+    pub fn next_tick(&self) -> Option<Monotonic> {
+        self.tick_at
+    }
+
+    /// Whether no request waits here.
+    pub fn is_idle(&self) -> bool {
+        self.lanes
+            .values()
+            .all(|participant| participant.queues.is_empty() && participant.held.is_empty())
+    }
+
+    /// Returns the participant of the lane's present leadership, and ends that of an earlier one.
+    fn follow_leadership(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        lanes: &Lanes,
+        lane: LaneIndex,
+    ) -> Option<&mut Participant> {
+        let epoch = leadership(lanes, lane);
+        if self.lanes.get(&lane).is_some_and(|participant| Some(participant.epoch) != epoch)
+            && let Some(ended) = self.lanes.remove(&lane)
+        {
+            ended.close(cx, connections);
+        }
+        let epoch = epoch?;
+        self.tick_at.get_or_insert(cx.now.monotonic);
+        Some(self.lanes.entry(lane).or_insert_with(|| {
+            let (queues, ready, decisions, endings, held) = Default::default();
+            Participant { epoch, queues, ready, decisions, endings, held }
+        }))
+    }
+
+    /// The shard stops: fails everything that waits.
+    pub fn close_all(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        std::mem::take(&mut self.lanes)
+            .into_values()
+            .for_each(|participant| participant.close(cx, connections));
+    }
+}
+
+/// The problems of transactions in the lanes that this shard leads, for the health.
+pub(crate) fn faults(cx: &Cx<'_>, lanes: &Lanes) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for lane in
+        lanes.indexes().filter(|lane| leadership(lanes, *lane).is_some()).map(|lane| &lanes[lane])
+    {
+        if lane.log().is_full_of_transactions() {
+            faults.push(Fault::LaneFullOfTransactions { lane: lane.id() });
+        }
+        let is_overdue = |transaction: &&LaneTransaction| {
+            cx.now.wall.0.saturating_sub(transaction.deadline.0) > OVERDUE_MS
+        };
+        for transaction in
+            lane.log().transactions().unfinished().filter(is_overdue).take(FAULTS_MAX)
+        {
+            let written = transaction.spans.iter().map(|(partition, _)| *partition);
+            let mut partitions =
+                written.chain(transaction.states.iter().map(|state| state.without_queue_state()));
+            faults.extend(partitions.find_map(|partition| {
+                let topic = cx.view.state().topic_of(partition)?;
+                let (producer, index) = (transaction.producer.id, topic.index_of(partition)?);
+                Some(Fault::TransactionOverdue { producer, topic: topic.name.clone(), index })
+            }));
+        }
+    }
+    faults.truncate(FAULTS_MAX);
+    faults
+}
+
+/// Borrows what a transaction may change in a lane.
+pub(crate) struct ParticipantHandler<'a> {
+    pub participants: &'a mut Participants,
+    pub groups: &'a mut Groups,
+    pub queues: &'a mut Queues,
+    pub connections: &'a mut Connections,
+    pub lanes: &'a mut Lanes,
+    pub partitions: &'a mut Partitions,
+    pub fetches: &'a mut Fetches,
+    pub inspector: &'a mut Inspector,
+    pub recorder: &'a mut Recorder,
+    /// Messages for coordinators.
+    pub out: &'a mut Vec<CommitMessage>,
+}
+
+impl ParticipantHandler<'_> {
+    /// Handles a message of a coordinator. It is dropped unless this shard leads the lane, and its sender repeats it.
+    pub fn on_message(&mut self, cx: &mut Cx<'_>, lane: LaneId, message: CommitMessage) {
+        let Some(lane) = self.lanes.index_of(lane) else { return };
+        let Some(participant) =
+            self.participants.follow_leadership(cx, self.connections, self.lanes, lane)
+        else {
+            return;
+        };
+        match message {
+            CommitMessage::Joined { producer, number, journal_end, remaining_ms, .. } => {
+                participant.on_joined(
+                    cx,
+                    &mut self.lanes[lane],
+                    producer,
+                    number,
+                    journal_end,
+                    remaining_ms,
+                );
+            }
+            CommitMessage::JoinRefused { producer, token, code, .. } => {
+                participant.on_join_refused(cx, self.connections, producer, token, code);
+            }
+            CommitMessage::Decide { producer, number, outcome, decided_end, .. } => {
+                participant.on_decision(Decision { producer, number, outcome, decided_end });
+            }
+            CommitMessage::Join { .. }
+            | CommitMessage::Confirm { .. }
+            | CommitMessage::Abort { .. } => {}
+        }
+    }
+
+    /// Does everything that has become possible.
+    pub fn advance(&mut self, cx: &mut Cx<'_>) {
+        let now = cx.now.monotonic;
+        let is_tick = self.participants.tick_at.is_none_or(|at| at <= now);
+        let mut needs_tick = false;
+        for lane in self.lanes.indexes() {
+            if !self.participants.lanes.contains_key(&lane)
+                && !self.lanes[lane].log().transactions().has_unfinished()
+            {
+                continue;
+            }
+            self.participants.follow_leadership(cx, self.connections, self.lanes, lane);
+            // The participant is taken out, since its work borrows all others.
+            if let Some(mut participant) = self.participants.lanes.remove(&lane) {
+                self.advance_lane(cx, lane, &mut participant, is_tick);
+                needs_tick |= participant.has_work() || !participant.queues.is_empty();
+                self.participants.lanes.insert(lane, participant);
+            }
+            // A follower looks at each tick whether it has become the leader.
+            needs_tick |= self.lanes[lane].log().transactions().has_unfinished();
+        }
+        if is_tick {
+            self.participants.tick_at = needs_tick.then_some(now + TICK);
+        }
+    }
+
+    fn advance_lane(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        participant: &mut Participant,
+        is_tick: bool,
+    ) {
+        if is_tick {
+            participant.ready.extend(participant.queues.keys());
+            self.adopt_unfinished(cx, lane, participant);
+        }
+        // An ending lets the producer's next writes go on, and an atomic write begins an ending.
+        self.advance_endings(cx, lane, participant);
+        for producer in std::mem::take(&mut participant.ready) {
+            self.advance_writes(cx, lane, participant, producer);
+        }
+        let committed_end = self.lanes[lane].log().committed_end();
+        let is_committed =
+            |held: &Held| held.end <= committed_end || is_planted(Bug::ConfirmedBeforeDone);
+        while let Some(held) = participant
+            .held
+            .pop_front_if(|held| is_committed(held) || held.until <= cx.now.monotonic)
+        {
+            match (is_committed(&held), held.answer) {
+                (true, Answer::Confirm(message)) => self.out.push(message),
+                (true, Answer::Reply(caller, result)) => self.connections.reply(cx, caller, result),
+                (false, Answer::Confirm(_)) => {}
+                (false, Answer::Reply(caller, _)) => {
+                    self.connections.refuse(cx, caller, NOT_COMMITTED)
+                }
+            }
+        }
+    }
+
+    fn produce(&mut self) -> ProduceHandler<'_> {
+        let Self {
+            participants,
+            groups,
+            queues,
+            connections,
+            lanes,
+            partitions,
+            fetches,
+            inspector,
+            recorder,
+            ..
+        } = self;
+        ProduceHandler {
+            participants,
+            groups,
+            queues,
+            connections,
+            lanes,
+            partitions,
+            fetches,
+            inspector,
+            recorder,
+        }
+    }
+
+    fn groups(&mut self) -> GroupsHandler<'_> {
+        let Self { groups, connections, lanes, partitions, .. } = self;
+        GroupsHandler { groups, connections, lanes, partitions }
+    }
+
+    fn queues(&mut self) -> QueuesHandler<'_> {
+        let Self { queues, groups, connections, lanes, partitions, .. } = self;
+        QueuesHandler { queues, groups, connections, lanes, partitions }
+    }
+}
+
+fn append_entry(cx: &mut Cx<'_>, lane: &mut Lane, entry: &TransactionEntry) -> Result<(), Halt> {
+    halt_unless_appended(append_for_transaction(lane, |log| {
+        log.append_transaction_entry(&mut cx.io(), entry)
+    }))
+    .map(drop)
+}
+
+fn halt_unless_appended<T>(result: Result<Option<T>, AppendError>) -> Result<T, Halt> {
+    result.map_err(append_refusal)?.ok_or(Halt::Blocked)
+}

@@ -1,0 +1,18 @@
+//! Transactions in a cluster. `broker/testing/model/TRANSACTIONS.md` has the properties T1 to T5, and the numbered rules.
+//!
+//! `scene`, `producer` and `reader` are the tools. `planted` names the scenario that catches each planted bug.
+
+mod atomic;
+mod basics;
+mod cleaning;
+mod corruption;
+mod failures;
+mod flushes;
+mod groups;
+mod kafka;
+mod planted;
+mod producer;
+mod queues;
+mod reader;
+mod refusals;
+mod scene;

@@ -1,0 +1,144 @@
+//! Tests that the source text keeps the shape that makes it quick to change: short functions, and folders of
+//! the shard that form no circle.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::purity::{code_of, sources};
+
+/// The folders of the shard, lowest first. Each may import only from those before it.
+const SHARD_FOLDERS: [&str; 10] =
+    ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "parts"];
+/// The names that a folder may take from the root of the crate. All but `Shard` belong to `step`.
+const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
+
+const FUNCTION_LINES_MAX: usize = 100;
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().expect("the repository")
+}
+
+fn files_below(folder: &Path) -> Vec<(PathBuf, String)> {
+    let mut paths = Vec::new();
+    sources(folder, &mut paths);
+    assert!(!paths.is_empty(), "{} has no sources", folder.display());
+    paths
+        .into_iter()
+        .map(|path| (path.clone(), fs::read_to_string(path).expect("readable")))
+        .collect()
+}
+
+fn code(text: &str) -> String {
+    text.lines().map(code_of).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the names that a file takes from the root of its crate. `depth`: the number of `super::` that lead there.
+fn root_names(code: &str, depth: usize) -> Vec<String> {
+    let is_in_name = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let first_name = |path: &str| {
+        path.trim_start().chars().take_while(|letter| is_in_name(*letter)).collect::<String>()
+    };
+    let mut names = Vec::new();
+    for prefix in ["crate::".to_owned(), "super::".repeat(depth)] {
+        for (start, _) in code.match_indices(&prefix) {
+            let rest = &code[start + prefix.len()..];
+            match rest.strip_prefix('{').and_then(|list| list.split_once('}')) {
+                Some((list, _)) => names.extend(list.split(',').map(first_name)),
+                None => names.push(first_name(rest)),
+            }
+        }
+    }
+    // `super::*` in a test module names nothing.
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+#[test]
+fn folders_of_the_shard_import_only_from_lower_folders() {
+    let root = repository().join("broker/crates/shard/src");
+    let mut found = Vec::new();
+    for (path, text) in files_below(&root) {
+        let relative = path.strip_prefix(&root).expect("below it");
+        let Some(folder) = relative.parent().and_then(|parent| parent.iter().next()) else {
+            assert_eq!(relative, Path::new("lib.rs"), "every other file belongs into a folder");
+            continue;
+        };
+        let rank = SHARD_FOLDERS.iter().position(|known| folder == *known).expect("a known folder");
+        let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
+        for name in root_names(&code(&text), depth) {
+            let is_allowed = match name.as_str() {
+                "Shard" => SHARD_FOLDERS[rank] == "parts",
+                name => SHARD_ROOT_NAMES.contains(&name) || SHARD_FOLDERS[..=rank].contains(&name),
+            };
+            if !is_allowed {
+                found.push(format!("{} imports {name}", relative.display()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "imports from above:\n{}", found.join("\n"));
+}
+
+#[test]
+fn scan_finds_imports_in_every_spelling() {
+    let code =
+        "use crate::data::x;\nuse crate::{Cx,\n parts};\nsuper::super::admin::f(); use super::own;";
+    assert_eq!(root_names(code, 2), ["data", "Cx", "parts", "admin"]);
+}
+
+#[test]
+fn only_wire_and_cluster_name_a_kind_of_frame() {
+    let crates = repository().join("broker/crates");
+    let allowed = ["shard/src/wire", "shard/src/cluster"].map(|folder| crates.join(folder));
+    let mut naming = Vec::new();
+    for name in
+        ["api", "base", "controller", "coordinator", "health", "kafka", "log", "replica", "shard"]
+    {
+        let files = files_below(&crates.join(name).join("src")).into_iter();
+        naming.extend(
+            files.filter(|(_, text)| code(text).contains("FrameKind")).map(|(path, _)| path),
+        );
+    }
+    assert!(!naming.is_empty(), "the type has another name now");
+    naming.retain(|path| !allowed.iter().any(|folder| path.starts_with(folder)));
+    assert!(naming.is_empty(), "handlers must not know frames: {naming:?}");
+}
+
+/// Returns the first line and the length of each function, as rustfmt lays them out.
+fn functions(text: &str) -> Vec<(&str, usize)> {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut found = Vec::new();
+    for (start, line) in lines.iter().enumerate() {
+        let code = code_of(line);
+        if !code.split_whitespace().any(|word| word == "fn") {
+            continue;
+        }
+        let indent = &line[..line.len() - line.trim_start().len()];
+        // A function without a body ends with a semicolon.
+        let is_last = |line: &&str| {
+            line.strip_prefix(indent)
+                .is_some_and(|rest| !rest.starts_with(' ') && rest.ends_with(['}', ';']))
+        };
+        found.extend(lines[start..].iter().position(is_last).map(|last| (line.trim(), last + 1)));
+    }
+    found
+}
+
+#[test]
+fn no_function_of_the_broker_has_more_than_100_lines() {
+    let mut long = Vec::new();
+    for (path, text) in files_below(&repository().join("broker")) {
+        for (head, lines) in
+            functions(&text).into_iter().filter(|(_, lines)| *lines > FUNCTION_LINES_MAX)
+        {
+            long.push(format!("{}: {lines} lines: {head}", path.display()));
+        }
+    }
+    assert!(long.is_empty(), "divide these into named steps:\n{}", long.join("\n"));
+}
+
+#[test]
+fn scan_measures_functions_with_and_without_a_body() {
+    let text =
+        "trait T {\n    fn a(\n    );\n    pub fn b() {\n        if x {\n        }\n    }\n}\n";
+    assert_eq!(functions(text), [("fn a(", 2), ("pub fn b() {", 4)]);
+}
