@@ -1,7 +1,7 @@
 //! Plans for scripted cluster states. `carry_out` changes the state as the cluster would.
 
 use super::*;
-use crate::{Standing, standing};
+use crate::cluster::{Standing, standing};
 use corelog_protocol::ids::{Epoch, Incarnation};
 use corelog_protocol::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
 use corelog_protocol::random::Random;
