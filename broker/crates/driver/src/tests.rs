@@ -1,28 +1,48 @@
 //! Tests of the driver alone: real executors, sockets and files around a test state machine. Each runs on both backends.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::io::Read;
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::net::SocketAddr;
+use std::net::TcpListener;
+use std::net::TcpStream;
 use std::time::Duration;
 
-use corelog_base::io::connection::{Conn, DialId};
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, OpId};
-use corelog_base::io::memory::{Memory, Piece, Slot};
-use corelog_base::io::time::{Nanos, Now};
-use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::connection::DialId;
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::disk::DiskError;
+use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskPath;
+use corelog_base::io::disk::FileId;
+use corelog_base::io::disk::OpId;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::memory::Slot;
+use corelog_base::io::time::Nanos;
+use corelog_base::io::time::Now;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
-use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
+use corelog_runtime::Executor;
+use corelog_runtime::ExecutorConfig;
+use corelog_runtime::IoBackend;
 use corelog_shard::ShardConfig;
-use corelog_shard::effect::{Effect, Effects};
+use corelog_shard::effect::Effect;
+use corelog_shard::effect::Effects;
 use corelog_shard::event::Event;
 use corelog_shard::message::ShardMessage;
-use corelog_testhost::{has_io_uring, real_directory};
+use corelog_testhost::has_io_uring;
+use corelog_testhost::real_directory;
 
 use crate::Driver;
-use crate::config::{Config, IoChoice};
-use crate::fatal::FatalReason;
-use crate::machine::Machine;
-use crate::memory::DmaMemory;
+use crate::config::Config;
+use crate::config::IoChoice;
+use crate::executor::machine::Machine;
+use crate::executor::memory::DmaMemory;
+use crate::process::fatal::FatalReason;
 
 /// Answers each line that a connection sends. The first word is the command:
 ///
@@ -665,7 +685,7 @@ fn more_ready_connections_than_one_round_takes_are_all_served() {
             assert_eq!(ask(&mut stream, "who"), "0");
             stream
         };
-        let mut streams: Vec<_> = (0..crate::readiness::EVENTS_MAX + 10).map(open).collect();
+        let mut streams: Vec<_> = (0..crate::net::readiness::EVENTS_MAX + 10).map(open).collect();
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         writeln!(streams[0], "block {}", listener.local_addr().expect("bound")).expect("asked");
@@ -699,5 +719,10 @@ fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
 
 fn start_driver(config: Config) -> Result<Driver, crate::StartError> {
     let prepared = crate::prepare(&config)?;
-    Driver::start_with(&config, prepared, crate::monitor::Monitor::new(&config), TestMachine::make)
+    Driver::start_with(
+        &config,
+        prepared,
+        crate::process::monitor::Monitor::new(&config),
+        TestMachine::make,
+    )
 }

@@ -6,7 +6,7 @@
 //!                                      to and from all other brokers
 //! ```
 //! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. No decision of the
-//! cluster depends on the result. This crate is pure; `driver/src/monitor.rs` runs it off the shards' threads.
+//! cluster depends on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards' threads.
 //!
 //! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks) and `broker_rules` (disks, data, clients).
 

@@ -1,6 +1,7 @@
 //! Settings of the admin port: probes, metrics and the web console.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde::Serialize;
 
 use super::Listen;
 

@@ -1,7 +1,8 @@
 //! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name takes one in place of a number.
 
 use bytesize::ByteSize;
-use toml::{Table, Value};
+use toml::Table;
+use toml::Value;
 
 use super::ConfigError;
 

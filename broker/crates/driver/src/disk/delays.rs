@@ -1,0 +1,107 @@
+//! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test set a clock wrong.
+//! Both work only in builds with debug assertions, so never in a release.
+//!
+//! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
+
+use std::cell::Cell;
+use std::time::Duration;
+use std::time::Instant;
+
+use corelog_base::io::disk::DiskOrder;
+use corelog_runtime::sleep;
+
+/// Whether this build applies delays and a wrong clock.
+pub const IS_ENABLED: bool = cfg!(debug_assertions);
+
+/// Shorter delays spin: a timer would add about as much again.
+const SPIN_MAX: Duration = Duration::from_micros(200);
+
+thread_local! {
+    /// How far the wall clock of this thread's shard runs ahead.
+    pub static CLOCK_AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    pub static DELAYS: Cell<Delays> = {
+        let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
+        Cell::new(parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}")))
+    };
+    /// End of the delayed order that occupies the device.
+    static OCCUPIED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Additional time for each disk order of a kind.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Delays {
+    pub write: Duration,
+    pub flush: Duration,
+    pub create: Duration,
+    /// Reads and zeros occupy the device: writes wait behind them.
+    pub read: Duration,
+    pub zero: Duration,
+}
+
+/// Fails a test that would otherwise run without its fault.
+pub fn assert_enabled() {
+    if !IS_ENABLED {
+        panic!("delays and wrong clocks need a build with debug assertions");
+    }
+}
+
+/// Waits for the configured delay of this kind of order.
+pub async fn before(order: &DiskOrder) {
+    let delays = DELAYS.get();
+    let occupy = |delay: Duration| {
+        if !delay.is_zero() {
+            OCCUPIED_UNTIL.set(Some(Instant::now() + delay));
+        }
+        delay
+    };
+    let occupied = || OCCUPIED_UNTIL.get().map_or(Duration::ZERO, |until| until - Instant::now());
+    let delay = match order {
+        DiskOrder::Read { .. } => occupy(delays.read),
+        DiskOrder::Zero { .. } => occupy(delays.zero),
+        DiskOrder::Create { .. } => delays.create,
+        DiskOrder::Write { .. } => delays.write + occupied(),
+        DiskOrder::Flush { .. } => delays.flush,
+        _ => return,
+    };
+    if delay > SPIN_MAX {
+        return sleep(delay).await;
+    }
+    let start = Instant::now();
+    while start.elapsed() < delay {
+        std::hint::spin_loop();
+    }
+}
+
+fn parse(text: &str) -> Result<Delays, String> {
+    let mut delays = Delays::default();
+    for entry in text.split(',').filter(|entry| !entry.trim().is_empty()) {
+        let wrong = || format!("`{entry}` is not `write` or `flush` with microseconds: flush=1000");
+        let (name, micros) = entry.split_once('=').ok_or_else(wrong)?;
+        let delay = Duration::from_micros(micros.trim().parse().map_err(|_| wrong())?);
+        match name.trim() {
+            "write" => delays.write = delay,
+            "flush" => delays.flush = delay,
+            _ => return Err(wrong()),
+        }
+    }
+    Ok(delays)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_and_flushes_have_their_own_delays() {
+        let (write, flush) = (Duration::from_micros(50), Duration::from_millis(1));
+        assert_eq!(parse("flush=1000, write=50"), Ok(Delays { write, flush, ..Delays::default() }));
+        assert_eq!(parse(""), Ok(Delays::default()));
+    }
+
+    #[test]
+    fn invalid_entry_is_quoted_in_the_error() {
+        for wrong in ["flsh=1000", "flush", "flush=soon"] {
+            assert!(parse(wrong).unwrap_err().contains(wrong));
+        }
+    }
+}

@@ -1,0 +1,669 @@
+//! Finds out at a start which of the broker's data directories the configuration lists, and records that in their identities.
+//!
+//! Each directory has a number for life, and the metadata places replicas by it. So the order in the configuration does not
+//! matter, except that the first directory has the metadata: a start moves it there.
+//!
+//! A directory without an identity is accepted only if it holds no lanes, and gets a new number. So data without an identity
+//! is never used, and a disk that lost all files is never mistaken for an empty log.
+
+use std::fs::File;
+use std::fs::{self};
+use std::io;
+use std::path::Path;
+use std::path::PathBuf;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_log::format::manifest::Manifest;
+use corelog_protocol::ids::ClusterId;
+use corelog_protocol::ids::Incarnation;
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::DISKS_MAX;
+
+use super::identity::DirectorySet;
+use super::identity::Identity;
+use super::identity::MANIFESTS;
+use super::identity::STANDALONE;
+use super::identity::{self};
+use super::recover;
+use crate::config::ConfigError;
+use crate::net::kafka_ports::CLAIM_FILE;
+use crate::process::start_error::StartError;
+
+/// The files of the metadata, in its directory.
+pub const METADATA_FOLDER: &str = "lanes/0";
+pub const METADATA_MANIFEST: &str = "manifests/0.manifest";
+
+/// Added to the age when the operator accepts an outdated copy: more than any copy can be behind.
+const ACCEPTED_COPY_AGE_STEP: u32 = 1 << 20;
+
+/// The data directories by their numbers. `None`: the broker no longer has this one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Directories(Vec<Option<PathBuf>>);
+
+impl Directories {
+    /// Number of directories that the broker has had.
+    pub fn count(&self) -> u16 {
+        self.0.len() as u16
+    }
+
+    pub fn all_paths(&self) -> impl Iterator<Item = Option<&Path>> {
+        self.0.iter().map(Option::as_deref)
+    }
+
+    /// The directories that the broker has.
+    pub fn iter(&self) -> impl Iterator<Item = (DirectoryId, &Path)> {
+        (0..).zip(self.all_paths()).filter_map(|(number, path)| Some((DirectoryId(number), path?)))
+    }
+
+    pub fn missing(&self) -> impl Iterator<Item = DirectoryId> {
+        (0..)
+            .zip(self.all_paths())
+            .filter(|(_, path)| path.is_none())
+            .map(|(number, _)| DirectoryId(number))
+    }
+
+    /// # Panics
+    /// If the directory is missing. Shards give no orders for such a one.
+    pub fn path(&self, id: DirectoryId) -> &Path {
+        self.0[usize::from(id.0)].as_deref().expect("a directory that the broker has")
+    }
+}
+
+/// Expectations from the configuration about the data directories.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Expected {
+    /// The required cluster, if one is configured.
+    pub cluster: Option<ClusterId>,
+    /// The broker's number in the cluster. 0: no cluster is configured.
+    pub number: u32,
+    /// The operator accepts the directories although they may be outdated copies.
+    pub accepts_outdated_copy: bool,
+    /// The operator says that a missing directory is gone for good.
+    pub accepts_missing_disk: bool,
+    /// The other brokers are a quorum, so they can send the metadata.
+    pub may_copy_metadata: bool,
+    /// The broker has a cluster key.
+    pub has_key: bool,
+}
+
+/// A directory of the configuration, and its identity if it has one.
+pub struct Listed<'a> {
+    pub path: &'a Path,
+    pub identity: Option<Identity>,
+}
+
+/// Reads the identities of these directories.
+pub fn read_all(paths: &[PathBuf]) -> Result<Vec<Listed<'_>>, StartError> {
+    paths.iter().map(|path| Ok(Listed { path, identity: identity::read(path)? })).collect()
+}
+
+/// The identity that the broker has written last.
+pub fn newest(listed: &[Listed<'_>]) -> Option<Identity> {
+    // Reversed, so that the first directory wins among equal ones.
+    listed
+        .iter()
+        .rev()
+        .filter_map(|directory| directory.identity)
+        .max_by_key(|identity| identity.generation)
+}
+
+/// Reads the identities of a broker's directories, or creates them at the first start. The directories must exist and
+/// be locked.
+pub fn establish(
+    paths: &[PathBuf],
+    expected: Expected,
+    random: impl FnMut() -> u128,
+) -> Result<(Identity, Directories), StartError> {
+    let mut listed = read_all(paths)?;
+    paths.iter().try_for_each(|path| recover::check_finished(path))?;
+    if let Some(secured) = listed.iter().find(|directory| {
+        !expected.has_key && directory.identity.is_some_and(|identity| identity.is_secured)
+    }) {
+        return Err(StartError::KeyMissing { path: secured.path.to_owned() });
+    }
+    let is_of_first_start = |directory: &Listed<'_>| {
+        directory.identity.is_none_or(|identity| identity.generation == 0)
+            && !holds_lanes(directory.path)
+    };
+    if listed[0].identity.is_none()
+        && listed.iter().all(is_of_first_start)
+        && newest(&listed).is_none_or(|identity| identity.age <= 1)
+    {
+        // A first start was interrupted between two directories. No data was stored yet, so it starts again.
+        listed.iter_mut().for_each(|directory| directory.identity = None);
+    }
+    let known = newest(&listed);
+    let last = known.unwrap_or_else(|| first_identity(&paths[0], expected, random));
+    if let Some(cluster) = expected.cluster.filter(|cluster| *cluster != last.cluster) {
+        if cluster == last.files_cluster {
+            return Err(StartError::RecoveredFromCluster { path: paths[0].clone() });
+        }
+        return Err(foreign(&paths[0], &name(last.cluster), &name(cluster)));
+    }
+    let number = number_to_store(&paths[0], known.is_some(), last.number, expected.number)?;
+    let newest_age = listed
+        .iter()
+        .filter_map(|directory| Some(directory.identity?.age))
+        .max()
+        .unwrap_or_default();
+    // Directories are updated one after the other, so a difference of one is normal.
+    let (age, age_min) = match expected.accepts_outdated_copy {
+        true => (newest_age.saturating_add(ACCEPTED_COPY_AGE_STEP), 0),
+        false => (newest_age.max(1), newest_age.saturating_sub(1)),
+    };
+    listed.iter().try_for_each(|directory| check_directory(directory, &last, age_min))?;
+    // A recovery has given up the directories that it was not shown. Their lanes have started empty elsewhere.
+    for Listed { path, identity } in &listed {
+        if let Some(old) = identity.filter(|identity| identity.cluster != last.cluster) {
+            return Err(foreign(path, &name(old.cluster), &name(last.cluster)));
+        }
+    }
+    let (directories, numbers) = assign_numbers(&listed, &last, expected)?;
+    let mut next = Identity {
+        directory_index: numbers[0],
+        directory_count: directories.count(),
+        metadata_directory: DirectoryId(numbers[0]),
+        in_use: DirectorySet::default(),
+        is_secured: expected.has_key,
+        age,
+        number,
+        ..last
+    };
+    numbers.iter().for_each(|number| next.in_use.insert(*number));
+    if known.is_some() {
+        bring_metadata(&directories, &last, &paths[0], expected)?;
+        let has_changed =
+            (next.in_use, next.metadata_directory) != (last.in_use, last.metadata_directory);
+        next.generation += u32::from(has_changed);
+    }
+    // New directories are written before the old ones name them as in use. At a first start the first one is written last:
+    // until it has its identity, an interrupted start begins again.
+    let mut writes: Vec<_> = listed.iter().zip(numbers).rev().collect();
+    writes.sort_by_key(|(it, _)| it.identity.is_some());
+    for (it, directory_index) in writes {
+        let wanted = Identity { directory_index, ..next };
+        if it.identity != Some(wanted) {
+            identity::write(it.path, it.identity, &wanted)?;
+        }
+    }
+    for path in &paths[1..] {
+        remove_metadata(path)
+            .map_err(|error| StartError::directory(path, "remove old metadata from", error))?;
+    }
+    for (id, path) in directories.iter().filter(|_| directories.count() > 1) {
+        tracing::info!(disk = id.0, path = %path.display(), "data directory");
+    }
+    Ok((next, directories))
+}
+
+fn first_identity(path: &Path, expected: Expected, mut random: impl FnMut() -> u128) -> Identity {
+    tracing::info!(directory = %path.display(), "first start: the data directory is empty");
+    let cluster = expected.cluster.unwrap_or_else(|| ClusterId(random()));
+    Identity {
+        cluster,
+        broker: random(),
+        incarnation: Incarnation(random() as u64),
+        directory_index: 0,
+        directory_count: 0,
+        age: 0,
+        number: 0,
+        is_secured: false,
+        files_cluster: cluster,
+        generation: 0,
+        metadata_directory: DirectoryId(0),
+        in_use: DirectorySet::default(),
+    }
+}
+
+/// Returns the broker's number for its identity, from the `stored` and the `configured` one. `has_identity`: the first
+/// `directory` had an identity before this start.
+fn number_to_store(
+    directory: &Path,
+    has_identity: bool,
+    stored: u32,
+    configured: u32,
+) -> Result<u32, StartError> {
+    let number = match (stored, configured) {
+        // The broker may have been in a cluster, and its configuration may be missing by mistake.
+        (0, 0) if has_identity => 0,
+        (0 | STANDALONE, 0) => STANDALONE,
+        // A newly configured number may be a mistake, and is stored only after the cluster has registered the broker.
+        (0, _) => 0,
+        (STANDALONE, 1) => STANDALONE,
+        (known, configured) if known == configured => known,
+        (known, configured) => {
+            let path = directory.to_owned();
+            let found = if known == STANDALONE { 1 } else { known };
+            return Err(StartError::BrokerNumberMismatch { path, found, configured });
+        }
+    };
+    Ok(number)
+}
+
+/// Checks that a directory is empty, or belongs to the broker of `last`. One with an age below `age_min` is an outdated
+/// copy, unless it was drained and taken away.
+pub fn check_directory(
+    &Listed { path, identity }: &Listed<'_>,
+    last: &Identity,
+    age_min: u32,
+) -> Result<(), StartError> {
+    match identity {
+        // Metadata without an identity is an interrupted copy from another directory, unless this is the first start.
+        None if holds_data_lanes(path) || holds_lanes(path) && last.directory_count == 0 => {
+            Err(foreign(path, "no broker (it holds data without an identity)", "a broker"))
+        }
+        None => Ok(()),
+        Some(identity) if identity.broker != last.broker && identity.cluster != last.cluster => {
+            Err(foreign(path, &name(identity.cluster), &name(last.cluster)))
+        }
+        Some(identity)
+            if identity.broker != last.broker || identity.files_cluster != last.files_cluster =>
+        {
+            Err(foreign(path, "another broker of the cluster", "this one"))
+        }
+        Some(identity)
+            if identity.age < age_min
+                && (last.in_use.contains(identity.directory_index) || holds_data_lanes(path)) =>
+        {
+            Err(StartError::OutdatedCopy { path: path.to_owned() })
+        }
+        Some(_) if !holds_lanes(path) && !path.join(MANIFESTS).exists() => {
+            Err(StartError::DataGone { path: path.to_owned() })
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns the directories by number, and the numbers in the order of `listed`.
+fn assign_numbers(
+    listed: &[Listed<'_>],
+    last: &Identity,
+    expected: Expected,
+) -> Result<(Directories, Vec<u16>), StartError> {
+    let (mut by_number, mut numbers) = (vec![None; usize::from(last.directory_count)], Vec::new());
+    for it in listed {
+        let number =
+            it.identity.map_or(by_number.len(), |identity| usize::from(identity.directory_index));
+        by_number.resize(by_number.len().max(number + 1), None);
+        if by_number[number].replace(it.path.to_owned()).is_some() {
+            return Err(foreign(
+                it.path,
+                &format!("disk {number}, like another directory of the list"),
+                "a disk of its own",
+            ));
+        }
+        numbers.push(number as u16);
+    }
+    if by_number.len() > DISKS_MAX {
+        let sentence = format!(
+            "A broker has at most {DISKS_MAX} data directories in its life: replace it by a new broker."
+        );
+        return Err(ConfigError(sentence).into());
+    }
+    let directories = Directories(by_number);
+    let gone = directories.missing().find(|id| last.in_use.contains(id.0));
+    match (gone, listed.iter().find(|directory| directory.identity.is_none())) {
+        (Some(DirectoryId(disk)), Some(empty)) if !expected.accepts_missing_disk => {
+            Err(StartError::DiskReplaced { path: empty.path.to_owned(), disk })
+        }
+        _ => Ok((directories, numbers)),
+    }
+}
+
+/// Gives the `first` directory the metadata, unless it has it. The identities then switch to that copy.
+fn bring_metadata(
+    directories: &Directories,
+    last: &Identity,
+    first: &Path,
+    expected: Expected,
+) -> Result<(), StartError> {
+    let holder =
+        directories.iter().find(|(id, _)| *id == last.metadata_directory).map(|(_, path)| path);
+    let brought = match holder {
+        Some(holder) if has_lost_metadata(holder, directories) => {
+            return Err(StartError::MetadataGone { path: holder.to_owned() });
+        }
+        Some(holder) if holder == first => return Ok(()),
+        Some(holder) => copy_metadata(holder, first),
+        None if expected.accepts_missing_disk && expected.may_copy_metadata => {
+            mark_metadata_lost(first, last)
+        }
+        None => return Err(StartError::MetadataDiskMissing { disk: last.metadata_directory.0 }),
+    };
+    brought.map_err(|error| StartError::directory(first, "move the metadata to", error))
+}
+
+fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
+    tracing::info!(from = %from.display(), to = %to.display(), "moving the metadata to the first data directory");
+    clear_for_metadata(to)?;
+    let mut files =
+        [METADATA_MANIFEST, recover::METADATA_FILE, CLAIM_FILE].map(PathBuf::from).to_vec();
+    for entry in fs::read_dir(from.join(METADATA_FOLDER)).into_iter().flatten() {
+        files.push(Path::new(METADATA_FOLDER).join(entry?.file_name()));
+    }
+    for file in files.iter().filter(|file| from.join(file).exists()) {
+        fs::copy(from.join(file), to.join(file))?;
+        File::open(to.join(file))?.sync_all()?;
+    }
+    sync_folders(to)
+}
+
+/// Writes a manifest that lists a missing segment. The broker then waits for the metadata of the other brokers.
+fn mark_metadata_lost(directory: &Path, identity: &Identity) -> io::Result<()> {
+    clear_for_metadata(directory)?;
+    let mut block = [0; BLOCK_BYTES];
+    Manifest::of_vanished_log().encode(LaneId::METADATA, identity.incarnation, &mut block);
+    fs::write(directory.join(METADATA_MANIFEST), block)?;
+    File::open(directory.join(METADATA_MANIFEST))?.sync_all()?;
+    sync_folders(directory)
+}
+
+fn clear_for_metadata(directory: &Path) -> io::Result<()> {
+    remove_metadata(directory)?;
+    [METADATA_FOLDER, MANIFESTS]
+        .iter()
+        .try_for_each(|it| identity::make_private_folder(&directory.join(it)))
+}
+
+/// Removes the log of the metadata, if the directory has one.
+pub fn remove_metadata(directory: &Path) -> io::Result<()> {
+    let (folder, manifest) = (directory.join(METADATA_FOLDER), directory.join(METADATA_MANIFEST));
+    let recovered = directory.join(recover::METADATA_FILE);
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    [manifest, recovered].iter().filter(|file| file.exists()).try_for_each(fs::remove_file)
+}
+
+/// Makes the changes to the folders of the metadata durable.
+pub fn sync_folders(directory: &Path) -> io::Result<()> {
+    let folders = [METADATA_FOLDER, "lanes", MANIFESTS, ""].map(|it| directory.join(it));
+    folders
+        .iter()
+        .filter(|folder| folder.exists())
+        .try_for_each(|folder| File::open(folder)?.sync_all())
+}
+
+/// True if lane 0 has neither a manifest nor a file, although another lane has a manifest. Lane 0 always starts first.
+fn has_lost_metadata(holder: &Path, directories: &Directories) -> bool {
+    !holder.join(METADATA_MANIFEST).exists()
+        && !holder.join(recover::METADATA_FILE).exists()
+        && names_in(&holder.join(METADATA_FOLDER)).next().is_none()
+        && directories.iter().any(|(_, path)| names_in(&path.join(MANIFESTS)).next().is_some())
+}
+
+/// True if the directory has files of a data lane. Those of the metadata may be an unfinished copy.
+fn holds_data_lanes(directory: &Path) -> bool {
+    let mut names =
+        ["lanes", MANIFESTS].into_iter().flat_map(|folder| names_in(&directory.join(folder)));
+    names.any(|name| name != "0" && name != "0.manifest")
+}
+
+fn holds_lanes(directory: &Path) -> bool {
+    ["lanes", MANIFESTS]
+        .into_iter()
+        .any(|folder| names_in(&directory.join(folder)).next().is_some())
+}
+
+fn names_in(folder: &Path) -> impl Iterator<Item = std::ffi::OsString> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name())
+}
+
+fn name(cluster: ClusterId) -> String {
+    format!("cluster {:032x}", cluster.0)
+}
+
+fn foreign(path: &Path, found: &str, expected: &str) -> StartError {
+    StartError::ForeignDirectory {
+        path: path.to_owned(),
+        found: found.to_owned(),
+        expected: expected.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::identity::FILE;
+    use crate::disk::identity::increase_age;
+    use crate::process::fatal::FatalReason;
+
+    fn identity_of(
+        paths: &[PathBuf],
+        expected: Expected,
+        random: impl FnMut() -> u128,
+    ) -> Result<Identity, StartError> {
+        establish(paths, expected, random).map(|(identity, _)| identity)
+    }
+
+    fn numbered(paths: &[PathBuf]) -> Directories {
+        Directories(paths.iter().cloned().map(Some).collect())
+    }
+
+    fn numbers() -> impl FnMut() -> u128 {
+        let mut last = 0;
+        move || {
+            last += 1;
+            last
+        }
+    }
+
+    fn folders(count: usize) -> (tempfile::TempDir, Vec<PathBuf>) {
+        let root = tempfile::tempdir().expect("a folder");
+        let paths: Vec<PathBuf> = (0..count).map(|i| root.path().join(i.to_string())).collect();
+        for path in &paths {
+            fs::create_dir(path).expect("a folder");
+        }
+        (root, paths)
+    }
+
+    #[test]
+    fn identity_is_created_at_first_start_and_kept() {
+        let (_root, paths) = folders(2);
+        let given = start_as(&paths, 0).expect("new");
+        let mut later = numbers();
+        later();
+        let known = identity_of(&paths, Expected::default(), later).expect("known");
+        assert_eq!(known, given);
+    }
+
+    #[test]
+    fn outdated_copy_of_a_directory_is_refused_unless_accepted() {
+        let (_root, paths) = folders(2);
+        let first = Expected { number: 1, ..Expected::default() };
+        let mut identity = identity_of(&paths, first, numbers()).expect("new");
+        let copy = fs::read(paths[1].join(FILE)).expect("written");
+        increase_age(&numbered(&paths), &mut identity, 1).expect("older");
+        assert_eq!(identity.age, 2);
+        // The broker ended between the updates of the two directories, before it reported the new age.
+        fs::write(paths[1].join(FILE), &copy).expect("written");
+        let known = identity_of(&paths, first, numbers()).expect("known");
+        assert_eq!(known, identity);
+        increase_age(&numbered(&paths), &mut identity, 1).expect("older");
+        fs::write(paths[1].join(FILE), &copy).expect("restored");
+        let error = identity_of(&paths, first, numbers()).expect_err("a copy");
+        assert!(
+            matches!(&error, StartError::OutdatedCopy { path } if *path == paths[1]),
+            "{error}"
+        );
+        let accepted =
+            identity_of(&paths, Expected { accepts_outdated_copy: true, ..first }, numbers())
+                .expect("the operator says so");
+        assert!(accepted.age > ACCEPTED_COPY_AGE_STEP);
+        let known = identity_of(&paths, first, numbers()).expect("known");
+        assert_eq!(known, accepted);
+    }
+
+    fn start_as(paths: &[PathBuf], number: u32) -> Result<Identity, StartError> {
+        identity_of(paths, Expected { number, ..Expected::default() }, numbers())
+    }
+
+    #[test]
+    fn broker_number_is_fixed_once_the_cluster_has_registered_it() {
+        let (_root, paths) = folders(2);
+        let start = |number| start_as(&paths, number);
+        start(3).expect("new, and by mistake");
+        start(0).expect("without its settings, by another one");
+        let mut identity = start(2).expect("the cluster has not registered the number");
+        increase_age(&numbered(&paths), &mut identity, 2).expect("older");
+        assert_eq!(start(2).expect("known"), identity);
+        for other in [0, 1, 3] {
+            let error = start(other).expect_err("another one's, or without its settings");
+            assert!(error.to_string().contains("belongs to broker 2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn standalone_broker_can_only_become_broker_1() {
+        let (_root, paths) = folders(1);
+        let start = |number| start_as(&paths, number);
+        start(0).expect("new");
+        start(2).expect_err("there was no second one");
+        let mut identity = start(1).expect("the first");
+        start(0).expect("nobody knows of that yet");
+        increase_age(&numbered(&paths), &mut identity, 1).expect("older");
+        start(0).expect_err("its settings are forgotten");
+    }
+
+    #[test]
+    fn one_damaged_copy_is_tolerated_and_two_are_refused() {
+        let (_root, paths) = folders(1);
+        let given = start_as(&paths, 0).expect("new");
+        let file = paths[0].join(FILE);
+        let mut bytes = fs::read(&file).expect("written");
+        bytes[20] ^= 1;
+        fs::write(&file, &bytes).expect("damaged");
+        let known = start_as(&paths, 0).expect("second copy");
+        assert_eq!(known, given);
+        bytes[identity::COPIES[1] as usize + 20] ^= 1;
+        fs::write(&file, &bytes).expect("damaged");
+        let error = start_as(&paths, 0).expect_err("both damaged");
+        assert_eq!(error.reason(), FatalReason::IdentityDamaged);
+    }
+
+    #[test]
+    fn foreign_repeated_and_emptied_directories_are_refused() {
+        let (_root, paths) = folders(2);
+        start_as(&paths, 0).expect("new");
+
+        let twice = vec![paths[0].clone(), paths[0].clone()];
+        let reason = |result: Result<Identity, StartError>| result.expect_err("refused").reason();
+        assert_eq!(reason(start_as(&twice, 0)), FatalReason::ForeignDirectory);
+        let in_99 = Expected { cluster: Some(ClusterId(99)), ..Expected::default() };
+        assert_eq!(reason(identity_of(&paths, in_99, numbers())), FatalReason::ForeignDirectory);
+
+        let (_other_root, others) = folders(1);
+        identity_of(&others, in_99, numbers()).expect("new");
+        let mixed = vec![paths[0].clone(), others[0].clone()];
+        assert_eq!(reason(start_as(&mixed, 0)), FatalReason::ForeignDirectory);
+
+        fs::remove_file(paths[1].join(FILE)).expect("lost");
+        assert_eq!(reason(start_as(&paths, 0)), FatalReason::ForeignDirectory);
+    }
+
+    #[test]
+    fn directories_keep_their_numbers_when_others_come_and_go() {
+        let (_root, paths) = folders(4);
+        let start = |list: &[usize], accepts_missing_disk| {
+            let list: Vec<PathBuf> = list.iter().map(|at| paths[*at].clone()).collect();
+            let expected = Expected { accepts_missing_disk, ..Expected::default() };
+            establish(&list, expected, numbers()).map(|(_, directories)| directories)
+        };
+        let with = |list: &[Option<usize>]| {
+            Directories(list.iter().map(|at| at.map(|at| paths[at].clone())).collect())
+        };
+        start(&[0, 1], false).expect("new");
+        assert_eq!(start(&[0, 2, 1], false).expect("added"), with(&[Some(0), Some(1), Some(2)]));
+        let replaced = start(&[0, 3, 2], false).expect_err("perhaps not mounted");
+        assert!(matches!(replaced, StartError::DiskReplaced { disk: 1, .. }), "{replaced}");
+        assert_eq!(
+            start(&[0, 3, 2], true).expect("replaced"),
+            with(&[Some(0), None, Some(2), Some(3)])
+        );
+        assert_eq!(
+            start(&[0, 2], false).expect("taken away"),
+            with(&[Some(0), None, Some(2), None])
+        );
+        assert_eq!(
+            start(&[0, 1], false).expect("back again"),
+            with(&[Some(0), Some(1), None, None])
+        );
+    }
+
+    #[test]
+    fn outdated_copy_with_lanes_is_refused_also_after_a_start_without_it() {
+        let (_root, paths) = folders(2);
+        start_as(&paths, 0).expect("new");
+        let mut identity = start_as(&paths[..1], 0).expect("taken away");
+        for _ in 0..2 {
+            increase_age(&numbered(&paths[..1]), &mut identity, 0).expect("older");
+        }
+        fs::create_dir_all(paths[1].join("lanes/1")).expect("a lane");
+        let error = start_as(&paths, 0).expect_err("perhaps from a backup");
+        assert!(matches!(error, StartError::OutdatedCopy { .. }), "{error}");
+        fs::remove_dir(paths[1].join("lanes/1")).expect("drained");
+        start_as(&paths, 0).expect("nothing on it can be outdated");
+    }
+
+    #[test]
+    fn metadata_follows_the_first_directory_and_its_disk_is_not_dropped_by_mistake() {
+        let (_root, paths) = folders(2);
+        start_as(&paths, 0).expect("new");
+        fs::create_dir_all(paths[0].join("lanes/0")).expect("a folder");
+        for file in ["lanes/0/00000000000000000001.seg", METADATA_MANIFEST] {
+            fs::write(paths[0].join(file), file).expect("written");
+        }
+        let refused = start_as(&paths[1..], 0).expect_err("the only copy");
+        assert!(matches!(refused, StartError::MetadataDiskMissing { disk: 0 }), "{refused}");
+        let moved = start_as(&[paths[1].clone(), paths[0].clone()], 0).expect("in another order");
+        assert_eq!(moved.metadata_directory, DirectoryId(1));
+        assert_eq!(
+            fs::read_to_string(paths[1].join(METADATA_MANIFEST)).expect("moved"),
+            METADATA_MANIFEST
+        );
+        assert!(
+            paths[1].join("lanes/0/00000000000000000001.seg").exists()
+                && !paths[0].join("lanes/0").exists()
+        );
+        start_as(&paths[1..], 0).expect("no longer needed");
+    }
+
+    #[test]
+    fn interrupted_first_start_is_repeated() {
+        let (_root, paths) = folders(2);
+        let given = start_as(&paths, 0).expect("new");
+        fs::remove_file(paths[0].join(FILE)).expect("not yet written");
+        assert_eq!(start_as(&paths, 0).expect("anew"), given);
+        fs::remove_file(paths[0].join(FILE)).expect("lost");
+        fs::create_dir_all(paths[1].join("lanes/1")).expect("a lane");
+        let error = start_as(&paths, 0).expect_err("not without the metadata");
+        assert_eq!(error.reason(), FatalReason::ForeignDirectory);
+    }
+
+    #[test]
+    fn directory_with_nothing_but_its_identity_is_refused() {
+        let (_root, paths) = folders(1);
+        start_as(&paths, 0).expect("new");
+        fs::remove_dir(paths[0].join(MANIFESTS)).expect("made with the identity");
+        let error = start_as(&paths, 0).expect_err("refused");
+        assert!(matches!(error, StartError::DataGone { .. }), "{error}");
+    }
+
+    #[test]
+    fn lanes_without_any_file_of_the_metadata_are_refused() {
+        let (_root, paths) = folders(1);
+        start_as(&paths, 0).expect("new");
+        fs::write(paths[0].join("manifests/1.manifest"), []).expect("written");
+        let error = start_as(&paths, 0).expect_err("refused");
+        assert!(matches!(error, StartError::MetadataGone { .. }), "{error}");
+    }
+
+    #[test]
+    fn directory_with_data_but_no_identity_is_refused() {
+        let (_root, paths) = folders(1);
+        fs::create_dir_all(paths[0].join("lanes/1")).expect("a lane");
+        let error = start_as(&paths, 0).expect_err("refused");
+        assert_eq!(error.reason(), FatalReason::ForeignDirectory);
+    }
+}

@@ -1,0 +1,108 @@
+//! Notices files that are removed, replaced or cut while the broker runs.
+//!
+//! Linux lets a process write to a file that has no name any more. Every flush succeeds, and the data is gone at the next
+//! start. So a thread checks that the names still lead to the open files. If one does not, its data directory has failed.
+
+use std::fs::Metadata;
+use std::fs::{self};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::path::PathBuf;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::disk::FileId;
+
+use super::directories::Directories;
+use super::identity;
+use crate::executor::command::Command;
+use crate::executor::command::ShardHandle;
+use crate::process::periodic_thread::PeriodicThread;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// A file under the name by which the next start will look for it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NamedFile {
+    pub path: PathBuf,
+    pub directory: DirectoryId,
+    pub inode: u64,
+    pub bytes: u64,
+}
+
+impl NamedFile {
+    /// False if the name is gone, or leads to another file or to a shorter one. Other errors prove nothing.
+    fn is_in_place(&self) -> bool {
+        match fs::metadata(&self.path) {
+            Ok(found) => found.ino() == self.inode && found.len() >= self.bytes,
+            Err(error) => {
+                !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+            }
+        }
+    }
+
+    pub fn log_loss(&self) {
+        tracing::error!(
+            file = %self.path.display(),
+            "a file was removed, replaced or cut while the broker runs: nothing more is written to its data directory; \
+             put the files back if you can, and restart the broker"
+        );
+    }
+}
+
+/// Starts the thread. It checks the identity of each directory, and the files that the shards have open.
+pub fn start(directories: &Directories, shards: Vec<ShardHandle>) -> io::Result<PeriodicThread> {
+    let identity_of = |(directory, path): (DirectoryId, &Path)| {
+        let path = path.join(identity::FILE);
+        let found: Metadata = fs::metadata(&path)?;
+        Ok(NamedFile { path, directory, inode: found.ino(), bytes: found.len() })
+    };
+    let mut identities = directories.iter().map(identity_of).collect::<io::Result<Vec<_>>>()?;
+    PeriodicThread::start("corelog-files", INTERVAL, move || {
+        for lost in identities.extract_if(.., |file| !file.is_in_place()) {
+            lost.log_loss();
+            shards.iter().for_each(|shard| shard.send(Command::DirectoryLost(lost.directory)));
+        }
+        let (sender, answers) = mpsc::channel();
+        for (index, shard) in shards.iter().enumerate() {
+            shard.send(Command::ListFiles(index, sender.clone()));
+        }
+        drop(sender);
+        while let Ok((index, files)) = answers.recv_timeout(INTERVAL) {
+            let files: Vec<(FileId, NamedFile)> = files;
+            for (id, file) in files.into_iter().filter(|(_, file)| !file.is_in_place()) {
+                shards[index].send(Command::FileMissed(id, file));
+            }
+        }
+        INTERVAL
+    })
+}
+
+/// Returns the mount point that `fstab` promises for a new data directory, if nothing is mounted there. The directory
+/// would be on another disk, and look like that of a new broker. `mounts` has the format of `fstab`.
+pub fn missing_mount<'a>(directory: &Path, fstab: &'a str, mounts: &str) -> Option<&'a Path> {
+    fn mount_points(table: &str) -> impl Iterator<Item = &Path> {
+        let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+        lines.filter_map(|line| line.split_whitespace().nth(1)).map(Path::new)
+    }
+    let mut promised = mount_points(fstab).filter(|point| directory.starts_with(point));
+    promised.find(|point| point.parent().is_some() && mount_points(mounts).all(|it| it != *point))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_below_an_unmounted_disk_is_recognized() {
+        let fstab =
+            "UUID=1 / ext4 defaults 0 1\n# /dev/sdc /srv xfs\n/dev/sdb /mnt/fast/ xfs nofail 0 2\n";
+        let missing = |directory, mounts| missing_mount(Path::new(directory), fstab, mounts);
+        assert_eq!(missing("/mnt/fast/corelog", ""), Some(Path::new("/mnt/fast")));
+        assert_eq!(missing("/mnt/fast/corelog", "/dev/sdb /mnt/fast xfs rw 0 0"), None);
+        assert_eq!(missing("/mnt/faster", ""), None);
+        assert_eq!(missing("/srv/corelog", ""), None);
+    }
+}

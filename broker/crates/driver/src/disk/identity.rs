@@ -1,0 +1,315 @@
+//! `corelog.meta`: identifies the cluster, the broker and the disk that a data directory belongs to. The file holds two
+//! checksummed copies, one per 4 KiB block. It is replaced as a whole and made durable together with the directory.
+//!
+//! ```text
+//! 0  magic "CRLGMETA"   8  format u32   12  crc32c u32 (of the block with this field 0)
+//! 16 cluster u128      32  broker u128  48  incarnation u64
+//! 56 directory u16     58  directories so far u16      60  age u32    64  number u32    68  secured u8
+//! 70 directory of the metadata u16      72  generation u32            80  cluster of the files u128
+//! 96 directories in use, 256 bits       128 zeros to 4096
+//! ```
+//!
+//! The *age* detects disks that were restored from an old copy. It grows soon after each start and regularly while the
+//! broker runs. It is written to all directories before the cluster learns it, and it grows only when the cluster has
+//! registered the previous value. A restored disk therefore stays younger than the registered age. The two copies are
+//! overwritten in turn, since a full disk has no room for a new file.
+//!
+//! `directories.rs` compares the identities of a broker's directories at a start.
+
+use std::fs::File;
+use std::fs::{self};
+use std::io::Write;
+use std::io::{self};
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::FileExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_protocol::ids::ClusterId;
+use corelog_protocol::ids::Incarnation;
+use corelog_protocol::message::DISKS_MAX;
+
+use super::directories::Directories;
+use crate::process::start_error::StartError;
+
+/// The format of data directories, as of release 0.2.0. Earlier ones were never released, and are refused.
+pub const FORMAT: u32 = 6;
+
+pub const FILE: &str = "corelog.meta";
+
+/// The folders of a data directory.
+pub const FOLDERS: [&str; 3] = ["lanes", MANIFESTS, "votes"];
+/// This folder is made before the identity, so a directory without it has lost something.
+pub const MANIFESTS: &str = "manifests";
+
+/// Mode of the files in a data directory. They hold records and the verifiers of passwords.
+pub const FILE_MODE: u32 = 0o600;
+/// Mode of a data directory and of its folders.
+pub const FOLDER_MODE: u32 = 0o700;
+
+const MAGIC: &[u8; 8] = b"CRLGMETA";
+const BLOCK_BYTES: usize = 4096;
+
+/// Positions of the two copies.
+pub const COPIES: [u64; 2] = [0, BLOCK_BYTES as u64];
+
+/// Identity of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Identity {
+    pub cluster: ClusterId,
+    /// Random id, the same in all directories of one broker.
+    pub broker: u128,
+    pub incarnation: Incarnation,
+    /// Number of this directory, and how many the broker has had. A number is never used again.
+    pub directory_index: u16,
+    pub directory_count: u16,
+    /// Grows while the broker runs; see the module's documentation.
+    pub age: u32,
+    /// The broker's number in its cluster. Fixed once the cluster has registered the broker; 0 before that. [`STANDALONE`]:
+    /// the broker has run without a cluster.
+    pub number: u32,
+    /// The broker has started with a cluster key, and never starts without one again.
+    pub is_secured: bool,
+    /// The cluster that the headers of the segments name. A recovery gives the broker another `cluster`.
+    pub files_cluster: ClusterId,
+    /// Grows with each change of the directories or of the cluster. The directory with the highest one is right.
+    pub generation: u32,
+    pub metadata_directory: DirectoryId,
+    /// The directories of the broker's last start.
+    pub in_use: DirectorySet,
+}
+
+/// A set of directory numbers below 256.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DirectorySet([u8; 32]);
+
+impl DirectorySet {
+    pub fn contains(&self, number: u16) -> bool {
+        self.0.get(usize::from(number / 8)).is_some_and(|byte| byte & 1 << (number % 8) != 0)
+    }
+
+    pub fn insert(&mut self, number: u16) {
+        self.0[usize::from(number / 8)] |= 1 << (number % 8);
+    }
+}
+
+/// Stands for a broker without a cluster. Such a broker can later only become broker 1 of a cluster.
+pub const STANDALONE: u32 = u32::MAX;
+
+/// Why one of the two copies cannot be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Unreadable {
+    Damaged,
+    Format(u32),
+}
+
+impl Identity {
+    fn encode(&self) -> [u8; BLOCK_BYTES] {
+        let mut block = [0; BLOCK_BYTES];
+        block[..8].copy_from_slice(MAGIC);
+        block[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+        block[16..32].copy_from_slice(&self.cluster.0.to_le_bytes());
+        block[32..48].copy_from_slice(&self.broker.to_le_bytes());
+        block[48..56].copy_from_slice(&self.incarnation.0.to_le_bytes());
+        block[56..58].copy_from_slice(&self.directory_index.to_le_bytes());
+        block[58..60].copy_from_slice(&self.directory_count.to_le_bytes());
+        block[60..64].copy_from_slice(&self.age.to_le_bytes());
+        block[64..68].copy_from_slice(&self.number.to_le_bytes());
+        block[68] = u8::from(self.is_secured);
+        block[70..72].copy_from_slice(&self.metadata_directory.0.to_le_bytes());
+        block[72..76].copy_from_slice(&self.generation.to_le_bytes());
+        block[80..96].copy_from_slice(&self.files_cluster.0.to_le_bytes());
+        block[96..128].copy_from_slice(&self.in_use.0);
+        let crc = crc32c::crc32c(&block);
+        block[12..16].copy_from_slice(&crc.to_le_bytes());
+        block
+    }
+
+    fn decode(block: &[u8; BLOCK_BYTES]) -> Result<Self, Unreadable> {
+        fn at<const N: usize>(block: &[u8; BLOCK_BYTES], start: usize) -> [u8; N] {
+            std::array::from_fn(|index| block[start + index])
+        }
+        let mut zeroed = *block;
+        zeroed[12..16].fill(0);
+        let crc = u32::from_le_bytes(at(block, 12));
+        if at::<8>(block, 0) != *MAGIC || crc32c::crc32c(&zeroed) != crc {
+            return Err(Unreadable::Damaged);
+        }
+        let format = u32::from_le_bytes(at(block, 8));
+        if format != FORMAT {
+            return Err(Unreadable::Format(format));
+        }
+        let identity = Self {
+            cluster: ClusterId(u128::from_le_bytes(at(block, 16))),
+            broker: u128::from_le_bytes(at(block, 32)),
+            incarnation: Incarnation(u64::from_le_bytes(at(block, 48))),
+            directory_index: u16::from_le_bytes(at(block, 56)),
+            directory_count: u16::from_le_bytes(at(block, 58)),
+            age: u32::from_le_bytes(at(block, 60)),
+            number: u32::from_le_bytes(at(block, 64)),
+            is_secured: block[68] != 0,
+            metadata_directory: DirectoryId(u16::from_le_bytes(at(block, 70))),
+            generation: u32::from_le_bytes(at(block, 72)),
+            files_cluster: ClusterId(u128::from_le_bytes(at(block, 80))),
+            in_use: DirectorySet(at(block, 96)),
+        };
+        let is_possible = identity.directory_index.max(identity.metadata_directory.0)
+            < identity.directory_count
+            && usize::from(identity.directory_count) <= DISKS_MAX;
+        is_possible.then_some(identity).ok_or(Unreadable::Damaged)
+    }
+}
+
+/// Reads one of the two copies. An unreadable sector affects only this copy.
+fn read_copy(file: &File, at: u64) -> Result<Identity, Unreadable> {
+    let mut block = [0; BLOCK_BYTES];
+    file.read_exact_at(&mut block, at).map_err(|_| Unreadable::Damaged)?;
+    Identity::decode(&block)
+}
+
+/// Reads the identity of a directory, or returns `None` if it has none.
+pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
+    let file = match File::open(directory.join(FILE)) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            return Err(StartError::directory(directory, "read the identity of", error));
+        }
+    };
+    let copies = COPIES.map(|at| read_copy(&file, at));
+    let sound = copies.iter().filter_map(|copy| copy.as_ref().ok());
+    if let Some(newest) = sound.max_by_key(|identity| (identity.generation, identity.age)) {
+        return Ok(Some(*newest));
+    }
+    let other = copies.iter().find_map(|copy| match copy {
+        Err(Unreadable::Format(found)) => Some(*found),
+        _ => None,
+    });
+    Err(match other {
+        Some(found) => {
+            StartError::UnsupportedFormat { path: directory.to_owned(), found, known: FORMAT }
+        }
+        None => StartError::IdentityDamaged { path: directory.to_owned() },
+    })
+}
+
+/// Replaces the identity of a directory; `known` is the current one. Durable when it returns.
+pub fn write(
+    directory: &Path,
+    known: Option<Identity>,
+    identity: &Identity,
+) -> Result<(), StartError> {
+    let outcome = (|| -> io::Result<()> {
+        if known.is_some() {
+            return write_over(directory, identity);
+        }
+        make_private_folder(&directory.join(MANIFESTS))?;
+        File::open(directory)?.sync_all()?;
+        let block = identity.encode();
+        let new = directory.join("corelog.meta.new");
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
+        file.write_all(&block)?;
+        file.write_all(&block)?;
+        file.sync_all()?;
+        fs::rename(&new, directory.join(FILE))?;
+        File::open(directory)?.sync_all()?;
+        // Also syncs the entry of the directory itself, which may have been created just now.
+        if let Some(parent) = directory.canonicalize()?.parent() {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(())
+    })();
+    outcome.map_err(|error| StartError::directory(directory, "write the identity of", error))
+}
+
+/// Creates a folder with its parents, for this user only. One that exists keeps its mode.
+pub fn make_private_folder(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
+}
+
+/// Overwrites both copies in turn. A damaged copy is written first, so that one copy is valid at any time.
+fn write_over(directory: &Path, identity: &Identity) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(directory.join(FILE))?;
+    let [first, second] = COPIES;
+    let is_sound = read_copy(&file, first).is_ok();
+    for at in if is_sound { [second, first] } else { [first, second] } {
+        file.write_all_at(&identity.encode(), at)?;
+        file.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Increases the age of all directories of a running broker, and stores the `number` under which the cluster knows it.
+/// Durable when it returns.
+pub fn increase_age(
+    directories: &Directories,
+    identity: &mut Identity,
+    number: u32,
+) -> Result<(), StartError> {
+    let age = identity.age.saturating_add(1);
+    for (DirectoryId(directory_index), path) in directories.iter() {
+        let known = Identity { directory_index, ..*identity };
+        write(path, Some(known), &Identity { age, number, ..known })?;
+    }
+    (identity.age, identity.number) = (age, number);
+    Ok(())
+}
+
+/// The cluster of a data directory, as 32 hexadecimal digits. `None` if no broker has started with it.
+///
+/// # Errors
+/// If its identity cannot be read.
+pub fn cluster_of(directory: &Path) -> Result<Option<String>, StartError> {
+    Ok(read(directory)?.map(|identity| format!("{:032x}", identity.cluster.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::process::fatal::FatalReason;
+
+    const SAMPLE: Identity = Identity {
+        cluster: ClusterId(7),
+        broker: 8,
+        incarnation: Incarnation(9),
+        directory_index: 0,
+        directory_count: 2,
+        age: 5,
+        number: 3,
+        is_secured: true,
+        files_cluster: ClusterId(6),
+        generation: 4,
+        metadata_directory: DirectoryId(1),
+        in_use: DirectorySet([3; 32]),
+    };
+
+    #[test]
+    fn checksum_detects_every_single_bit_flip() {
+        let block = SAMPLE.encode();
+        for bit in 0..BLOCK_BYTES * 8 {
+            let mut flipped = block;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Identity::decode(&flipped), Err(Unreadable::Damaged), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn identity_round_trips_and_other_formats_are_refused() {
+        assert_eq!(Identity::decode(&SAMPLE.encode()), Ok(SAMPLE));
+        let root = tempfile::tempdir().expect("a folder");
+        let mut block = SAMPLE.encode();
+        for format in [FORMAT - 1, FORMAT + 1] {
+            block[8..12].copy_from_slice(&format.to_le_bytes());
+            block[12..16].fill(0);
+            let crc = crc32c::crc32c(&block);
+            block[12..16].copy_from_slice(&crc.to_le_bytes());
+            fs::write(root.path().join(FILE), block).expect("written");
+            assert_eq!(
+                read(root.path()).expect_err("refused").reason(),
+                FatalReason::UnsupportedFormat
+            );
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! `corelogd inspect --export`: reads the records of one topic from the files of a stopped broker.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use corelog_log::Item;
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::batch::Record;
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::ENTRY_HEADER_BYTES;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::ids::Offset;
+
+use super::Inspection;
+use crate::StartError;
+use crate::config::ConfigError;
+
+/// A record with the place that it had.
+#[derive(Debug)]
+pub struct ExportedRecord<'a> {
+    pub partition: u32,
+    pub offset: Offset,
+    pub record: Record<'a>,
+}
+
+/// Passes the records of a topic to `write`, those of each partition in the order of their offsets. Returns a sentence for
+/// each reason why records may be missing.
+///
+/// # Errors
+/// A directory is in use or cannot be read, the topic is unknown, or `write` has failed.
+pub fn export(
+    directories: &[PathBuf],
+    name: &str,
+    mut write: impl FnMut(ExportedRecord<'_>) -> io::Result<()>,
+) -> Result<Vec<String>, StartError> {
+    let inspection = Inspection::read(directories)?;
+    let topic = inspection.metadata.topic(name).ok_or_else(|| {
+        ConfigError(format!("These directories know no topic {name}: name all of one broker, and see `corelogd inspect` for its topics."))
+    })?;
+    let lanes: BTreeSet<_> = topic.assignments.iter().map(|assignment| assignment.lane).collect();
+    let mut problems = Vec::new();
+    for (number, (_, assignment)) in topic.partitions().enumerate() {
+        if !inspection.has_lane(assignment.lane) {
+            problems.push(format!(
+                "Partition {number} is in lane {}, which this broker does not have.",
+                assignment.lane
+            ));
+        }
+    }
+    let mut codec = Codec::default();
+    for segment in &inspection.segments {
+        let is_of_topic = lanes.iter().any(|lane| {
+            segment.path.parent().is_some_and(|it| it.ends_with(format!("lanes/{lane}")))
+        });
+        if is_of_topic && segment.is_damaged() {
+            problems.push(format!("{} is damaged or missing.", segment.path.display()));
+        }
+        let Some((header, void_from)) = segment.valid.filter(|_| is_of_topic) else { continue };
+        let starts = &inspection.lanes[&header.lane];
+        let start_of =
+            |entry: &EntryHeader| starts.get(&entry.partition).copied().unwrap_or_default();
+        // The walk shows only the head of each batch.
+        let mut batches = Vec::new();
+        let walked = segment.walk(&header, &mut |item| {
+            if let Item::Entry { header: entry, position, body: Some(_) } = item
+                && entry.kind == EntryKind::Batch
+                && entry.next_lsn() <= void_from
+                && entry.next_offset() > start_of(&entry)
+                && let Some(partition) = topic.index_of(entry.partition)
+            {
+                batches.push((partition, entry, position + ENTRY_HEADER_BYTES as u64));
+            }
+        });
+        // A file that cannot be read to its end is among the damaged ones.
+        let (_, Ok(file)) = (walked, File::open(&segment.path)) else { continue };
+        for (partition, entry, position) in batches {
+            let mut body = vec![0; entry.body_len as usize];
+            let plain = file
+                .read_exact_at(&mut body, position)
+                .ok()
+                .and_then(|()| codec.unpack(&body).ok());
+            let Some(batch) =
+                plain.as_deref().and_then(|plain| BatchView::parse_stored(plain).ok())
+            else {
+                let (first, end) = (entry.base_offset, entry.next_offset());
+                problems.push(format!(
+                    "Partition {partition} has unreadable records from offset {first} up to {end}."
+                ));
+                continue;
+            };
+            for record in batch.records().map_while(Result::ok) {
+                let offset = Offset(entry.base_offset.0 + u64::from(record.offset_delta));
+                if offset >= start_of(&entry) {
+                    write(ExportedRecord { partition, offset, record }).map_err(|error| {
+                        StartError::Runtime {
+                            sentence: format!("Cannot write the records ({error})."),
+                        }
+                    })?;
+                }
+            }
+        }
+    }
+    Ok(problems)
+}

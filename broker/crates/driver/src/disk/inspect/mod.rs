@@ -1,0 +1,269 @@
+//! `corelogd inspect`: verifies the data directories of a stopped broker, and reports their use. Never writes to them.
+
+mod export;
+mod lane;
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs;
+use std::path::Path;
+use std::path::PathBuf;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_controller::LaneRecord;
+use corelog_controller::Placement;
+use corelog_controller::State;
+use corelog_controller::metadata::Metadata;
+use corelog_controller::raft::LogReplay;
+use corelog_log::LossKind;
+use corelog_log::format::manifest::Manifest;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::Epoch;
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::PartitionId;
+use corelog_replica::VoteRecord;
+pub use export::ExportedRecord;
+pub use export::export;
+use lane::Condition;
+use lane::Lane;
+use lane::LaneFiles;
+use lane::Segment;
+use lane::Usage;
+
+use super::identity;
+use super::recover;
+use crate::StartError;
+use crate::process::start;
+
+/// Segments and topics of a broker's data directories. `Display` gives the report.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    segments: Vec<Segment>,
+    topics: BTreeMap<String, Usage>,
+    metadata: State,
+    /// The lanes that have files, each with the start of its partitions.
+    lanes: BTreeMap<LaneId, BTreeMap<PartitionId, Offset>>,
+    /// The directories with the files of replicas that the metadata places elsewhere.
+    leftovers: BTreeMap<LaneId, DirectoryId>,
+    /// Highest id of a partition that any lane knows.
+    last_partition: Option<PartitionId>,
+    /// Keep brokers away from the directories.
+    #[allow(dead_code, reason = "held, not read")]
+    locks: Vec<fs::File>,
+}
+
+impl Inspection {
+    /// Reads every segment. Topics have their names if the directory with the metadata is among `directories`.
+    ///
+    /// # Errors
+    /// A directory is in use, cannot be read, or is no data directory. Damage is no error.
+    pub fn read(directories: &[PathBuf]) -> Result<Self, StartError> {
+        let locks = directories.iter().map(start::lock).collect::<Result<Vec<_>, _>>()?;
+        let (mut lanes, mut recovered) = (Vec::new(), None);
+        for directory in directories {
+            let no_identity = || {
+                let path = directory.join(identity::FILE);
+                StartError::directory(&path, "read", std::io::ErrorKind::NotFound.into())
+            };
+            let identity = identity::read(directory)?.ok_or_else(no_identity)?;
+            recovered = recovered.or(recover::read_any_metadata(directory)?);
+            let has_metadata = identity.directory_index == identity.metadata_directory.0;
+            let is_in_use = |lane: &LaneId| *lane != LaneId::METADATA || has_metadata;
+            lanes.extend(
+                lanes_in(directory)?.into_iter().filter(is_in_use).map(|lane| LaneFiles {
+                    directory,
+                    lane,
+                    identity,
+                }),
+            );
+        }
+        // The metadata comes first.
+        lanes.sort_by_key(|files| files.lane);
+        lanes.retain(|files| files.lane != LaneId::METADATA || recovered.is_none());
+        let mut inspection =
+            Self { metadata: recovered.unwrap_or_default(), locks, ..Self::default() };
+        for files in lanes {
+            let id = files.lane;
+            if inspection.is_leftover(&files) {
+                inspection.segments.extend(lane::unused_files(&files));
+                if read_manifest(&files).is_some() {
+                    inspection.leftovers.insert(id, DirectoryId(files.identity.directory_index));
+                }
+                continue;
+            }
+            let found = read_manifest(&files);
+            let manifest = found.clone().unwrap_or_default();
+            let lane = Lane::read(&files, &manifest, &inspection.metadata).map_err(|error| {
+                StartError::directory(&files.directory.join(format!("lanes/{id}")), "read", error)
+            })?;
+            // A new log gets its manifest before its vote and its first record.
+            let has_vote = files.directory.join(format!("votes/{id}.vote")).exists();
+            if found.is_none()
+                && (has_vote || !lane.partitions.is_empty() || !lane.consensus.is_empty())
+            {
+                let reason = "the file is missing or unreadable, so lost segments may go unnoticed";
+                inspection.add_damaged(manifest_path(&files), Condition::Damaged(reason.into()));
+            }
+            // A lane with one copy does not use the vote that it may have had.
+            if inspection.metadata.lane(id).is_none_or(LaneRecord::is_replicated) {
+                inspection.check_vote(&files, &manifest, &lane);
+            }
+            if id == LaneId::METADATA {
+                let mut replay = LogReplay::default();
+                lane.consensus.values().for_each(|record| replay.on_record(record));
+                let mut metadata = Metadata::new(BrokerId(0));
+                metadata.salvage(&replay);
+                inspection.metadata = metadata.state().clone();
+            }
+            let known = lane.partitions.keys().chain(lane.log_starts.keys());
+            let last = known.map(|partition| partition.without_queue_state()).max();
+            inspection.last_partition = inspection.last_partition.max(last);
+            for (partition, usage) in lane.partitions {
+                let name = match inspection.metadata.topic_of(partition) {
+                    Some(topic) => topic.name.to_string(),
+                    None if inspection.metadata.is_deleted(partition) => {
+                        "(deleted topics)".to_owned()
+                    }
+                    None if partition == partition.queue_state() => "(state of queues)".to_owned(),
+                    None => format!("(partition id {partition})"),
+                };
+                let sum = inspection.topics.entry(name).or_default();
+                sum.records += usage.records;
+                sum.live_bytes += usage.live_bytes;
+                sum.dead_bytes += usage.dead_bytes;
+            }
+            inspection.segments.extend(lane.segments);
+            inspection.lanes.insert(id, lane.log_starts);
+        }
+        Ok(inspection)
+    }
+
+    /// True if the metadata places this broker's replica elsewhere. The broker deletes such files by itself.
+    fn is_leftover(&self, files: &LaneFiles<'_>) -> bool {
+        let own =
+            self.metadata.brokers().find(|broker| broker.incarnation == files.identity.incarnation);
+        let is_single = self.metadata.brokers().next().is_none();
+        let broker = own.map(|own| own.id).or(is_single.then_some(BrokerId(1)));
+        let is_here =
+            |placement: Placement| placement.directory.0 == files.identity.directory_index;
+        self.metadata
+            .lane(files.lane)
+            .zip(broker)
+            .is_some_and(|(lane, broker)| !lane.placement(broker).is_some_and(is_here))
+    }
+
+    /// The metadata as far as it could be read, with the commands that may not have been committed.
+    pub(crate) fn metadata(&self) -> &State {
+        &self.metadata
+    }
+
+    /// The directory that still has the files of a former replica of this lane.
+    pub(crate) fn leftover(&self, lane: LaneId) -> Option<DirectoryId> {
+        self.leftovers.get(&lane).copied()
+    }
+
+    /// Upper bound of the ids of the partitions in all lanes.
+    pub(crate) fn partition_end(&self) -> PartitionId {
+        self.last_partition.map_or(PartitionId(0), |last| PartitionId(last.0 + 1))
+    }
+
+    /// True if the directories have files of this lane's replica.
+    pub(crate) fn has_lane(&self, lane: LaneId) -> bool {
+        self.lanes.contains_key(&lane)
+    }
+
+    pub(crate) fn write_topics(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:>14} {:>14} {:>14}  TOPIC", "RECORDS", "LIVE BYTES", "DEAD BYTES")?;
+        for (name, Usage { records, live_bytes, dead_bytes }) in &self.topics {
+            writeln!(f, "{records:>14} {live_bytes:>14} {dead_bytes:>14}  {name}")?;
+        }
+        Ok(())
+    }
+
+    fn add_damaged(&mut self, path: PathBuf, condition: Condition) {
+        let file_bytes = fs::metadata(&path).map_or(0, |file| file.len());
+        self.segments.push(Segment::new(path, file_bytes, condition));
+    }
+
+    /// Checks the vote of a replica. The manifest of a lane with one copy has no promise.
+    fn check_vote(&mut self, files: &LaneFiles<'_>, manifest: &Manifest, lane: &Lane) {
+        let path = files.directory.join(format!("votes/{}.vote", files.lane));
+        let vote = match fs::read(&path) {
+            Err(_) if manifest.promised == Epoch(0) => return,
+            Err(_) => return self.add_damaged(path, Condition::lost(LossKind::Missing)),
+            Ok(bytes) => VoteRecord::decode(files.lane, files.identity.incarnation, &bytes),
+        };
+        // The accepted epoch may have been in the header of a lost segment.
+        let has_lost_segments = lane.segments.iter().any(Segment::is_damaged);
+        let is_current = |record: VoteRecord| {
+            record.vote.promised >= manifest.promised.max(lane.accepted)
+                && (has_lost_segments
+                    || record.vote.accepted.max(lane.accepted)
+                        >= manifest.accepted.max(lane.last_epoch))
+        };
+        if !vote.is_some_and(is_current) {
+            let reason = "the file is unreadable, of another broker, or an old copy";
+            self.add_damaged(path, Condition::Damaged(reason.into()));
+        }
+    }
+
+    /// Number of files in which durable data is corrupt or missing.
+    pub fn damaged_files(&self) -> usize {
+        self.segments.iter().filter(|it| it.is_damaged()).count()
+    }
+}
+
+fn manifest_path(files: &LaneFiles<'_>) -> PathBuf {
+    files.directory.join(format!("manifests/{}.manifest", files.lane))
+}
+
+fn read_manifest(files: &LaneFiles<'_>) -> Option<Manifest> {
+    let block = fs::read(manifest_path(files)).ok()?;
+    Manifest::decode(files.lane, files.identity.incarnation, &block)
+}
+
+/// The lanes that have left a folder, a manifest or a vote in a data directory.
+fn lanes_in(directory: &Path) -> Result<BTreeSet<LaneId>, StartError> {
+    let mut lanes = BTreeSet::new();
+    let folders = identity::FOLDERS.map(|name| directory.join(name));
+    if !folders.iter().any(|folder| folder.exists()) {
+        return Err(StartError::DataGone { path: directory.to_owned() });
+    }
+    for folder in folders.iter().filter(|folder| folder.exists()) {
+        let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        for entry in entries.map_err(|error| StartError::directory(folder, "read", error))? {
+            let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+            lanes.extend(number.map(LaneId));
+        }
+    }
+    Ok(lanes)
+}
+
+impl fmt::Display for Inspection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:>14} {:>14} {:>14}  FILE", "BYTES", "LIVE BYTES", "LIVE SHARE")?;
+        for Segment { path, file_bytes, live_bytes, condition, .. } in &self.segments {
+            let percent = (100 * live_bytes).checked_div(*file_bytes).unwrap_or(0);
+            write!(f, "{file_bytes:>14} {live_bytes:>14} {percent:>13}%  {}: ", path.display())?;
+            match condition {
+                Condition::Intact => writeln!(f, "intact"),
+                Condition::Unused => writeln!(f, "unused"),
+                Condition::Torn(position) => {
+                    writeln!(f, "torn write at byte {position}, as after a crash")
+                }
+                Condition::Damaged(reason) => writeln!(f, "damaged: {reason}"),
+            }?;
+        }
+        writeln!(f)?;
+        self.write_topics(f)?;
+        let bytes: u64 = self.segments.iter().map(|it| it.file_bytes).sum();
+        write!(
+            f,
+            "\n{} files, {bytes} bytes, {} with damage.",
+            self.segments.len(),
+            self.damaged_files()
+        )
+    }
+}

@@ -1,0 +1,222 @@
+//! The disk orders of one shard that are not complete yet, and its open files.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::path::Path;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::task::Context;
+use std::task::Poll;
+use std::task::Waker;
+
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::disk::DiskError;
+use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskPath;
+use corelog_base::io::disk::FileId;
+use corelog_base::io::disk::OpId;
+use corelog_runtime::Buffer;
+use corelog_runtime::DirectFile;
+
+use super::commit_ring::CommitRing;
+use super::directories::Directories;
+use super::file_watch::NamedFile;
+use super::reclaim::Reclaimer;
+use crate::config::FlushMethod;
+use crate::net::log_limit::LogLimit;
+
+/// Files that one check of names takes besides the written ones: 10,000 files have their turn within two minutes.
+const FILES_PER_CHECK: usize = 256;
+
+/// A file that the shard has open.
+pub struct OpenFile {
+    pub direct: DirectFile,
+    pub path: PathBuf,
+    /// False once a file with `O_DSYNC` was flushed: each later write is durable when it completes. The first flush is
+    /// needed for the file's allocation, and for writes of an earlier process.
+    pub needs_flush: Cell<bool>,
+    /// The file was written since the last check of names.
+    pub was_written: Cell<bool>,
+}
+
+impl OpenFile {
+    pub fn new(direct: DirectFile, path: PathBuf) -> Self {
+        Self { direct, path, needs_flush: Cell::new(true), was_written: Cell::new(false) }
+    }
+}
+
+/// The queue of orders, and the open files.
+pub struct Disks {
+    directories: Directories,
+    pub flush: FlushMethod,
+    /// None without io_uring, if the operator has turned it off, or if the kernel has refused it.
+    pub commit_ring: Option<Rc<CommitRing>>,
+    pub files: BTreeMap<FileId, Rc<OpenFile>>,
+    /// The open files that should have their name now. A file is not listed while the shard renames or replaces it.
+    named: BTreeMap<FileId, NamedFile>,
+    /// Where the next check of names goes on.
+    next_checked: FileId,
+    queue: VecDeque<(OpId, DiskOrder)>,
+    idle_workers: Vec<Waker>,
+    in_flight: usize,
+    /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
+    pub zeros: Option<Buffer>,
+    /// The last file or folder that could not be opened or read.
+    pub unreadable: Option<PathBuf>,
+    pub reclaimer: Reclaimer,
+    failure_log: LogLimit,
+}
+
+impl Disks {
+    pub fn new(
+        directories: Directories,
+        flush: FlushMethod,
+        reclaimer: Reclaimer,
+        commit_ring: Option<CommitRing>,
+    ) -> Self {
+        Self {
+            directories,
+            flush,
+            commit_ring: commit_ring.map(Rc::new),
+            files: BTreeMap::new(),
+            named: BTreeMap::new(),
+            next_checked: FileId(0),
+            queue: VecDeque::new(),
+            idle_workers: Vec::new(),
+            in_flight: 0,
+            zeros: None,
+            unreadable: None,
+            reclaimer,
+            failure_log: LogLimit::default(),
+        }
+    }
+
+    pub fn push(&mut self, op: OpId, order: DiskOrder) {
+        self.queue.push_back((op, order));
+        if let Some(waker) = self.idle_workers.pop() {
+            waker.wake();
+        }
+    }
+
+    /// Ready with the next order for a worker.
+    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(OpId, DiskOrder)> {
+        match self.queue.pop_front() {
+            Some(order) => {
+                self.in_flight += 1;
+                Poll::Ready(order)
+            }
+            None => {
+                if !self.idle_workers.iter().any(|waker| waker.will_wake(cx.waker())) {
+                    self.idle_workers.push(cx.waker().clone());
+                }
+                Poll::Pending
+            }
+        }
+    }
+
+    pub fn finish_order(&mut self) {
+        self.in_flight -= 1;
+    }
+
+    /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
+    pub fn on_failed(&mut self, order: &DiskOrder, error: DiskError) {
+        if error != DiskError::Io {
+            return;
+        }
+        let of = |file| self.files.get(file).map(|open| open.path.clone()).unwrap_or_default();
+        let (action, path) = match order {
+            DiskOrder::Read { file, .. } => ("read", of(file)),
+            DiskOrder::Open { place, .. } | DiskOrder::List { place } => ("open", self.path(place)),
+            DiskOrder::Write { file, .. } | DiskOrder::Zero { file, .. } => ("write", of(file)),
+            DiskOrder::Flush { file } | DiskOrder::Close { file } => ("flush", of(file)),
+            DiskOrder::SyncFolder { place } => ("flush", self.path(place)),
+            DiskOrder::Create { place, .. } | DiskOrder::MakeFolder { place } => {
+                ("create", self.path(place))
+            }
+            DiskOrder::Rename { file, .. } => ("rename", of(file)),
+            DiskOrder::Remove { place } => ("remove", self.path(place)),
+            DiskOrder::Space { directory } => ("measure", self.directory(*directory)),
+        };
+        if let Some(left_out) = self.failure_log.pass() {
+            tracing::error!(
+                left_out,
+                "cannot {action} {}: check the disk and the permissions",
+                path.display()
+            );
+        }
+        if matches!(order, DiskOrder::Read { .. } | DiskOrder::Open { .. } | DiskOrder::List { .. })
+        {
+            self.unreadable = Some(path);
+        }
+    }
+
+    /// An open file has got this name.
+    pub fn on_named(&mut self, file: FileId, place: &DiskPath, bytes: u64) {
+        let Some(open) = self.files.get(&file) else { return };
+        let (path, inode) = (open.path.clone(), open.direct.inode());
+        self.named.insert(file, NamedFile { path, directory: place.directory, inode, bytes });
+    }
+
+    /// The shard is about to close or rename this file. Returns its size.
+    pub fn forget_name(&mut self, file: FileId) -> u64 {
+        self.named.remove(&file).map_or(0, |named| named.bytes)
+    }
+
+    /// The shard is about to remove or replace the file of this name.
+    pub fn forget_path(&mut self, path: &Path) {
+        self.named.retain(|_, named| named.path.as_os_str() != path.as_os_str());
+    }
+
+    /// Returns the files that were written since the last call, and the next [`FILES_PER_CHECK`] files in turn.
+    pub fn files_to_check(&mut self) -> Vec<(FileId, NamedFile)> {
+        let mut in_turn = self.named.range(self.next_checked..).map(|(id, _)| *id);
+        let mut ids: Vec<FileId> = in_turn.by_ref().take(FILES_PER_CHECK).collect();
+        self.next_checked = in_turn.next().unwrap_or(FileId(0));
+        ids.extend(
+            self.files.iter().filter(|(_, open)| open.was_written.take()).map(|(id, _)| *id),
+        );
+        ids.into_iter().filter_map(|id| Some((id, self.named.get(&id)?.clone()))).collect()
+    }
+
+    /// A check has missed this file. True if it should still have that name. The loss is logged then, once.
+    pub fn confirm_loss(&mut self, id: FileId, missed: &NamedFile) -> bool {
+        let is_lost = self.named.get(&id) == Some(missed);
+        if is_lost {
+            missed.log_loss();
+            self.named.retain(|_, named| named.directory != missed.directory);
+        }
+        is_lost
+    }
+
+    /// Number of orders that have started and not completed.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// Number of orders that are queued or in flight.
+    pub fn orders(&self) -> usize {
+        self.in_flight + self.queue.len()
+    }
+
+    /// Returns the commit ring if the caller's `own_orders` are the only orders.
+    pub fn commit_ring_for(&self, own_orders: usize) -> Option<Rc<CommitRing>> {
+        self.commit_ring.as_ref().filter(|_| self.orders() == own_orders).cloned()
+    }
+
+    /// Drops the orders that have not started, and wakes the idle workers so that they end.
+    pub fn clear_queue(&mut self) {
+        self.queue.clear();
+        for waker in self.idle_workers.drain(..) {
+            waker.wake();
+        }
+    }
+
+    pub fn directory(&self, id: DirectoryId) -> PathBuf {
+        self.directories.path(id).to_owned()
+    }
+
+    pub fn path(&self, place: &DiskPath) -> PathBuf {
+        self.directories.path(place.directory).join(&*place.path)
+    }
+}

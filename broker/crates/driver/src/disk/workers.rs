@@ -1,0 +1,427 @@
+//! Executes disk orders with the executor, or on the commit ring. A fixed set of worker tasks takes them from a queue, so that a
+//! commit spawns no task. Reads and writes are direct and at most 1 MiB each.
+//!
+//! Operations on names (creating folders, listings, removals) always run on the blocking pool. An
+//! order that has started is always awaited, also during an abort: memory that the kernel reads must outlive the write.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::disk::DiskError;
+use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::FileId;
+use corelog_base::io::disk::ListedFile;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::memory::Slot;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_runtime::Buffer;
+use corelog_runtime::DISK_CALLS_MAX;
+use corelog_runtime::DirectFile;
+use corelog_runtime::OpenMode;
+use corelog_runtime::SHORTAGE_PAUSE;
+use corelog_runtime::WriteBytes;
+use corelog_runtime::sleep;
+use corelog_runtime::spawn;
+use corelog_runtime::spawn_blocking;
+
+use super::commit_ring::CommitRing;
+use super::commit_ring::{self};
+use super::identity;
+use super::orders::OpenFile;
+use crate::config::FlushMethod;
+use crate::executor::core::Core;
+use crate::executor::core::Inner;
+use crate::executor::core::Life;
+
+/// Largest single read or write. Longer orders are split.
+const IO_BYTES_MAX: usize = 1 << 20;
+
+/// Shortest read that its slot adopts. Shorter ones are cheap to copy, and would split up glommio's registered memory.
+const ADOPTED_BYTES_MIN: usize = 64 << 10;
+
+type Outcome = Result<DiskDone, DiskError>;
+
+/// One worker: executes orders until the shard ends.
+pub async fn work(core: Rc<Core>) {
+    while let Some((op, order)) =
+        std::future::poll_fn(|cx| core.with(|inner| inner.poll_disk_order(cx))).await
+    {
+        if super::delays::IS_ENABLED {
+            super::delays::before(&order).await;
+        }
+        let done = match carry_out(&core, order.clone()).await {
+            Ok(done) => done,
+            Err(error) => {
+                core.with(|inner| inner.disks.on_failed(&order, error));
+                DiskDone::Failed(error)
+            }
+        };
+        core.with(|inner| inner.on_disk_done(op, done));
+        if matches!(order, DiskOrder::Flush { .. }) {
+            wait_for_request_if_idle(&core).await;
+        }
+    }
+}
+
+async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
+    match order {
+        // The two orders of the commit path come first.
+        DiskOrder::Write { file, position, slot, len } => {
+            let written = write(core, file, position, slot, len as usize).await;
+            core.with(|inner| inner.memory.release(slot));
+            written
+        }
+        DiskOrder::Flush { file } => {
+            let file = file_of(core, file)?;
+            if file.needs_flush.get() {
+                match commit_ring_if_idle(core).await {
+                    Some(ring) => {
+                        let flushed = ring.flush(&file.direct, || serve_requests(core)).await;
+                        flushed.map_err(disk_error)?
+                    }
+                    None => file.direct.flush().await.map_err(disk_error)?,
+                }
+                file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
+            }
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::Read { file, position, slot, len } => {
+            read(core, file, position, slot, len as usize).await
+        }
+        DiskOrder::Zero { file, position, len } => zero(core, file, position, len as usize).await,
+        DiskOrder::Open { file, place } => {
+            let path = core.with(|inner| inner.disks.path(&place));
+            let direct = open(core, &path, false).await?;
+            let bytes = direct.size().await.map_err(disk_error)?;
+            insert_file(core, file, OpenFile::new(direct, path));
+            core.with(|inner| inner.disks.on_named(file, &place, bytes));
+            Ok(DiskDone::Opened { bytes })
+        }
+        DiskOrder::Create { file, place, bytes } => {
+            let path = core.with(|inner| inner.disks.path(&place));
+            let direct = open(core, &path, true).await?;
+            if let Err(error) = direct.allocate(bytes).await {
+                let error = disk_error(error);
+                _ = direct.close().await;
+                blocking(move || std::fs::remove_file(path)).await?;
+                return Err(error);
+            }
+            insert_file(core, file, OpenFile::new(direct, path));
+            core.with(|inner| inner.disks.on_named(file, &place, bytes));
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::Rename { file, to } => {
+            let from = file_of(core, file)?.path.clone();
+            let path = core.with(|inner| inner.disks.path(&to));
+            let target = path.clone();
+            core.with(|inner| inner.disks.forget_path(&target));
+            let bytes = core.with(|inner| inner.disks.forget_name(file));
+            blocking(move || std::fs::rename(from, target)).await?;
+            rename_open(core, file, path)?;
+            core.with(|inner| inner.disks.on_named(file, &to, bytes));
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::Close { file } => close(core, file).await,
+        DiskOrder::Remove { place } => {
+            let path = core.with(|inner| inner.disks.path(&place));
+            let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
+            core.with(|inner| inner.disks.forget_path(&path));
+            blocking(move || reclaimer.remove(&path)).await?;
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::MakeFolder { place } => {
+            let root = core.with(|inner| inner.disks.directory(place.directory));
+            blocking(move || make_folder(&root, &place.path)).await?;
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::SyncFolder { place } => {
+            let path = core.with(|inner| inner.disks.path(&place));
+            let folder = open_folder(core, &path).await?;
+            blocking(move || folder.sync_all()).await?;
+            Ok(DiskDone::Done)
+        }
+        DiskOrder::List { place } => {
+            let path = core.with(|inner| inner.disks.path(&place));
+            Ok(DiskDone::Listed { files: blocking(move || list(&path)).await? })
+        }
+        DiskOrder::Space { directory } => {
+            let path = core.with(|inner| inner.disks.directory(directory));
+            let free_bytes = blocking(move || corelog_tuning::free_bytes(&path)).await?;
+            Ok(DiskDone::Space { free_bytes })
+        }
+    }
+}
+
+/// Returns the commit ring if the shard has nothing to do but the caller's order. An order counts as in flight
+/// until it completes, so the ring never gets a second one.
+async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
+    let ring =
+        core.with(|inner| inner.disks.commit_ring_for(1)).filter(|it| it.try_admit_order())?;
+    // The step that gave this order may have woken other tasks.
+    let is_idle = core.run_until_idle(1).await;
+    core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
+    is_idle.then_some(ring)
+}
+
+/// Serves the requests that have come during an order of the commit ring. Returns whether the shard is idle again.
+async fn serve_requests(core: &Core) -> bool {
+    core.with(Inner::wake_ready_connections);
+    core.run_until_idle(1).await
+}
+
+/// Waits for the next request without parking the executor, if the shard has nothing else to do.
+async fn wait_for_request_if_idle(core: &Core) {
+    if let Some(ring) = core.with(|inner| inner.disks.commit_ring_for(0))
+        && ring.try_begin_request_wait()
+        && core.run_until_idle(0).await
+        && ring.block_for_request()
+    {
+        core.with(|inner| inner.counters.request_wait_hits += 1);
+        core.with(Inner::wake_ready_connections);
+    }
+}
+
+async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DirectFile, DiskError> {
+    let mode = OpenMode {
+        create: is_new.then_some(identity::FILE_MODE),
+        is_dsync: core.with(|inner| inner.disks.flush) == FlushMethod::Dsync,
+    };
+    DirectFile::open(path, mode).await.map_err(disk_error)
+}
+
+async fn close(core: &Core, file: FileId) -> Outcome {
+    core.with(|inner| inner.disks.forget_name(file));
+    let open = core.with(|inner| inner.disks.files.remove(&file));
+    let open = open.ok_or(DiskError::Missing)?;
+    // The table must hold the only reference: otherwise an order for this file is still in flight.
+    let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
+    // The last close of a replaced file frees its blocks, which takes milliseconds: not on the shard's thread.
+    let last = open.direct.as_fd().try_clone_to_owned();
+    open.direct.close().await.map_err(disk_error)?;
+    let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
+    _ = blocking(move || last.map(|last| reclaimer.close(last.into(), &path))).await;
+    Ok(DiskDone::Done)
+}
+
+async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
+    assert_aligned(position, len);
+    let file = file_of(core, file)?;
+    file.was_written.set(true);
+    let first_len = len.min(IO_BYTES_MAX);
+    let loan = Loan::new(core, slot);
+    let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
+    let ring =
+        if len <= commit_ring::WRITE_BYTES_MAX { commit_ring_if_idle(core).await } else { None };
+    let written = match ring {
+        Some(ring) => {
+            let written = ring.write(&file.direct, buffer, position, || serve_requests(core)).await;
+            written.map_err(disk_error)?
+        }
+        None => file.direct.write_at(buffer, position).await.map_err(disk_error)?,
+    };
+    check_full_length(written, first_len)?;
+    for done in (first_len..len).step_by(IO_BYTES_MAX) {
+        // Only commits above 1 MiB get here. Each further part is copied.
+        let part = (len - done).min(IO_BYTES_MAX);
+        let mut buffer = Buffer::new(part);
+        core.with(|inner| {
+            buffer.copy_from_slice(&inner.memory.bytes(slot)[done..done + part]);
+        });
+        let written = file
+            .direct
+            .write_at(buffer.prefix(part), position + done as u64)
+            .await
+            .map_err(disk_error)?;
+        check_full_length(written, part)?;
+    }
+    drop(loan);
+    Ok(DiskDone::Done)
+}
+
+async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) -> Outcome {
+    assert_aligned(position, len);
+    let file = file_of(core, file)?;
+    for done in (0..len).step_by(IO_BYTES_MAX) {
+        let part = (len - done).min(IO_BYTES_MAX);
+        let result = file.direct.read_at(position + done as u64, part).await.map_err(disk_error)?;
+        // For an aligned read the length is the kernel's count. Fewer bytes than requested mean that the file ends
+        // before.
+        check_full_length(result.len(), part)?;
+        core.with(|inner| match part == len && len >= ADOPTED_BYTES_MIN {
+            true => inner.memory.adopt(slot, result),
+            false => inner.memory.bytes_mut(slot)[done..done + part].copy_from_slice(&result),
+        });
+    }
+    Ok(DiskDone::Done)
+}
+
+async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
+    assert_aligned(position, len);
+    let file = file_of(core, file)?;
+    for done in (0..len).step_by(IO_BYTES_MAX) {
+        let part = (len - done).min(IO_BYTES_MAX);
+        let zeros = zeros(core, part);
+        let written =
+            file.direct.write_at(zeros, position + done as u64).await.map_err(disk_error)?;
+        check_full_length(written, part)?;
+    }
+    Ok(DiskDone::Done)
+}
+
+/// Returns `len` zeros for a write, at most [`IO_BYTES_MAX`].
+fn zeros(core: &Core, len: usize) -> WriteBytes {
+    // Registered memory is reserved for commits.
+    let allocate = || Buffer::unregistered(IO_BYTES_MAX);
+    core.with(|inner| inner.disks.zeros.get_or_insert_with(allocate).prefix(len))
+}
+
+/// Prevents changes to a slot while the kernel reads it.
+struct Loan<'a> {
+    core: &'a Core,
+    slot: Slot,
+}
+
+impl<'a> Loan<'a> {
+    fn new(core: &'a Core, slot: Slot) -> Self {
+        core.with(|inner| inner.memory.lend(slot));
+        Self { core, slot }
+    }
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.core.with(|inner| inner.memory.give_back(self.slot));
+    }
+}
+
+fn insert_file(core: &Core, file: FileId, open: OpenFile) {
+    let before = core.with(|inner| inner.disks.files.insert(file, Rc::new(open)));
+    assert!(before.is_none(), "a file number is used twice");
+}
+
+fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError> {
+    core.with(|inner| {
+        let open = inner.disks.files.get_mut(&file).ok_or(DiskError::Missing)?;
+        match Rc::get_mut(open) {
+            Some(open) => open.path = path,
+            // Another order for this file is in flight and keeps the old path.
+            None => {
+                let direct = open.direct.try_clone().map_err(disk_error)?;
+                *open = Rc::new(OpenFile::new(direct, path));
+            }
+        }
+        Ok(())
+    })
+}
+
+fn file_of(core: &Core, file: FileId) -> Result<Rc<OpenFile>, DiskError> {
+    core.with(|inner| inner.disks.files.get(&file).cloned()).ok_or(DiskError::Missing)
+}
+
+fn assert_aligned(position: u64, len: usize) {
+    let block = BLOCK_BYTES as u64;
+    assert!(position.is_multiple_of(block) && len.is_multiple_of(BLOCK_BYTES) && len > 0);
+}
+
+fn check_full_length(count: usize, expected: usize) -> Result<(), DiskError> {
+    if count == expected { Ok(()) } else { Err(DiskError::Io) }
+}
+
+fn disk_error(error: io::Error) -> DiskError {
+    match error.raw_os_error() {
+        Some(libc::ENOSPC | libc::EDQUOT) => DiskError::Full,
+        Some(libc::ENOENT) => DiskError::Missing,
+        Some(libc::EEXIST) => DiskError::Exists,
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => DiskError::Resources,
+        _ => DiskError::Io,
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    act: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, DiskError> {
+    spawn_blocking(act).await.map_err(disk_error)
+}
+
+/// Opens a folder. Waits while the process is out of descriptors: a temporary shortage must not prevent a rename from
+/// becoming durable.
+async fn open_folder(core: &Core, path: &Path) -> Result<std::fs::File, DiskError> {
+    loop {
+        let path = path.to_owned();
+        match blocking(move || std::fs::File::open(path)).await {
+            Err(DiskError::Resources) if core.life() != Life::Dead => {
+                sleep(SHORTAGE_PAUSE).await;
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// Creates a folder below `root` with its parents, and makes all their directory entries durable.
+fn make_folder(root: &Path, path: &str) -> io::Result<()> {
+    let full = root.join(path);
+    identity::make_private_folder(&full)?;
+    for folder in full.ancestors() {
+        std::fs::File::open(folder)?.sync_all()?;
+        if folder == root {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn list(path: &Path) -> io::Result<Vec<ListedFile>> {
+    let entries = match std::fs::read_dir(path) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        if metadata.is_file() {
+            let name = entry.file_name().to_string_lossy().into_owned().into_boxed_str();
+            files.push(ListedFile { name, bytes: metadata.len() });
+        }
+    }
+    files.sort_by(|left, right| left.name.cmp(&right.name));
+    Ok(files)
+}
+
+/// Closes the remaining open files, at the end of a shard.
+pub async fn close_all(core: &Core) {
+    for file in core.with(|inner| std::mem::take(&mut inner.disks.files)).into_values() {
+        if let Some(file) = Rc::into_inner(file) {
+            _ = file.direct.close().await;
+        }
+    }
+}
+
+/// Reads a non-empty file on the device of a data directory, before any other file: see [`DirectFile::open`].
+pub async fn probe(directory: &Path) -> io::Result<()> {
+    let path = directory.join(identity::FILE);
+    let file = DirectFile::open(&path, OpenMode::default()).await?;
+    let [first, second] = identity::COPIES;
+    // One of the two copies may be unreadable.
+    let read = match file.read_at(first, BLOCK_BYTES).await {
+        Err(_) => file.read_at(second, BLOCK_BYTES).await,
+        read => read,
+    };
+    let block = read?;
+    if block.len() != BLOCK_BYTES {
+        return Err(io::Error::other("the probe file is shorter than a block"));
+    }
+    file.close().await
+}
+
+/// Spawns [`DISK_CALLS_MAX`] workers, more than a device needs. Further orders wait in the queue.
+pub fn spawn_workers(core: &Rc<Core>) {
+    for _ in 0..DISK_CALLS_MAX {
+        spawn(work(Rc::clone(core)));
+    }
+}

@@ -1,0 +1,427 @@
+//! State of one shard on its executor: the state machine, its memory, its connections and its disk orders.
+//!
+//! Events come in at [`Core::deliver`], which applies the effects of each step before it returns. An effect that
+//! completes immediately, such as a send that the kernel accepts in full, is reported to the shard in the same call.
+//!
+//! All state is in one `RefCell`. It is borrowed only inside polls, never across an await. Tasks on the same executor do
+//! the I/O: see `executor`, `accept`, `readiness`, `serve`, `dial` and `disk`.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::net::Shutdown;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::task::Context;
+use std::task::Poll;
+
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::OpId;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::memory::Slot;
+use corelog_base::io::time::Now;
+use corelog_base::io::verify::Verdict;
+use corelog_base::limits::RECEIVE_BYTES;
+use corelog_runtime::IoBackend;
+use corelog_runtime::backend;
+use corelog_runtime::yield_now;
+use corelog_shard::Shard;
+use corelog_shard::effect::Effect;
+use corelog_shard::effect::Effects;
+use corelog_shard::event::Event;
+use socket2::SockRef;
+
+use super::counters::DriverCounters;
+use super::machine::Machine;
+use super::mail::Mail;
+use super::mail::Outbox;
+use super::memory::DmaMemory;
+use super::schedule::Schedule;
+use super::waiting::WaitingTask;
+use crate::disk::orders::Disks;
+use crate::net::connections::Closing;
+use crate::net::connections::Connection;
+use crate::net::connections::Connections;
+use crate::net::connections::Reading;
+use crate::net::dial_queue::Dial;
+use crate::net::dial_queue::DialQueue;
+use crate::net::gate::GateHandle;
+use crate::net::log_limit::LogLimit;
+use crate::net::preambles::PendingPreambles;
+use crate::net::readiness::Readiness;
+use crate::net::tls::CIPHERTEXT_BYTES;
+use crate::process::audit::AuditLog;
+
+/// Yields after which a shard counts as busy. A request needs one each for its connection, the turn, and a task that the turn
+/// wakes. The last one shows that no task is left.
+const YIELDS_MAX: u32 = 4;
+
+/// Lifecycle of a shard, as the driver sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Life {
+    Recovering,
+    Ready,
+    Stopped,
+    /// Aborted: the shard gets no further events.
+    Dead,
+}
+
+/// One shard, shared by the tasks of its executor.
+pub struct Core {
+    inner: RefCell<Inner>,
+}
+
+/// The state behind [`Core`].
+pub struct Inner {
+    machine: Box<dyn Machine>,
+    pub memory: DmaMemory,
+    /// Buffer into which all connections receive, unless the shard names another one.
+    pub receive: Slot,
+    /// Buffer into which all connections with TLS receive, before they decrypt.
+    pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
+    /// Present if the broker has a cluster key. Then no connection bypasses it.
+    pub gate: Option<GateHandle>,
+    audit: Arc<AuditLog>,
+    pub connections: Connections,
+    pub readiness: Rc<Readiness>,
+    pub disks: Disks,
+    pub outboxes: Vec<Outbox>,
+    pub dials: DialQueue,
+    pub preambles: PendingPreambles,
+    /// The shard's listening sockets, while it accepts connections.
+    pub listeners: Vec<std::net::TcpListener>,
+    /// Limits log lines about rejected connections.
+    pub rejection_log: LogLimit,
+    pub schedule: Schedule,
+    pub counters: DriverCounters,
+    lifecycle: Lifecycle,
+    /// Steps of the state machine so far.
+    steps: u64,
+    effects: Effects,
+    /// Completions that occurred while an effect was applied, for the next steps.
+    pub pending: VecDeque<Event>,
+}
+
+#[derive(Debug)]
+struct Lifecycle {
+    life: Life,
+    /// The task that reports changes of `life`.
+    task: WaitingTask,
+}
+
+impl Lifecycle {
+    fn set(&mut self, life: Life) {
+        self.life = life;
+        self.task.wake();
+    }
+}
+
+impl Core {
+    pub fn new(
+        machine: Box<dyn Machine>,
+        readiness: Rc<Readiness>,
+        disks: Disks,
+        shards: usize,
+        gate: Option<GateHandle>,
+        audit: Arc<AuditLog>,
+    ) -> Rc<Self> {
+        let mut memory = DmaMemory::new();
+        let receive = memory.allocate(RECEIVE_BYTES);
+        Rc::new(Self {
+            inner: RefCell::new(Inner {
+                machine,
+                memory,
+                receive,
+                ciphertext: Box::new([0; CIPHERTEXT_BYTES]),
+                gate,
+                audit,
+                connections: Connections::default(),
+                readiness,
+                disks,
+                outboxes: (0..shards).map(|_| Outbox::default()).collect(),
+                dials: DialQueue::default(),
+                preambles: PendingPreambles::default(),
+                listeners: Vec::new(),
+                rejection_log: LogLimit::default(),
+                schedule: Schedule::new(),
+                counters: DriverCounters {
+                    io_threads: backend() == IoBackend::Threads,
+                    ..DriverCounters::default()
+                },
+                lifecycle: Lifecycle { life: Life::Recovering, task: WaitingTask::default() },
+                steps: 0,
+                effects: Effects::default(),
+                pending: VecDeque::new(),
+            }),
+        })
+    }
+
+    /// Gives access to the state. `act` is synchronous, so the borrow cannot last across an await.
+    pub fn with<R>(&self, act: impl FnOnce(&mut Inner) -> R) -> R {
+        act(&mut self.inner.borrow_mut())
+    }
+
+    /// Delivers one event, and all events that follow from it immediately.
+    pub fn deliver(&self, event: Event) {
+        self.inner.borrow_mut().deliver(event);
+    }
+
+    pub fn life(&self) -> Life {
+        self.inner.borrow().life()
+    }
+
+    /// Lets the other tasks run. Returns whether they have no work left, and the caller's `own_orders` are the only disk orders.
+    pub async fn run_until_idle(&self, own_orders: usize) -> bool {
+        for _ in 0..YIELDS_MAX {
+            let steps_before = self.with(|inner| inner.steps);
+            yield_now().await;
+            let inner = self.inner.borrow();
+            if inner.disks.orders() != own_orders {
+                break;
+            }
+            // Any step may have woken a task, which is then queued behind this one.
+            if inner.steps == steps_before
+                && !inner.schedule.is_turn_requested()
+                && !inner.readiness.has_unread()
+            {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl Inner {
+    pub fn life(&self) -> Life {
+        self.lifecycle.life
+    }
+
+    /// Ready when the lifecycle has left the state `known`.
+    pub fn poll_life(&mut self, known: Life, cx: &Context<'_>) -> Poll<Life> {
+        match self.lifecycle.life {
+            life if life != known => Poll::Ready(life),
+            _ => self.lifecycle.task.wait(cx),
+        }
+    }
+
+    /// Calls `visit` with each counter of the shard and of the driver, in a fixed order.
+    pub fn each_counter(&self, mut visit: impl FnMut(&'static str, u64)) {
+        self.machine.each_counter(&mut visit);
+        self.counters.each(visit);
+    }
+
+    /// Reads from the shard between two steps, and sends the result to another thread.
+    pub fn inspect<T>(
+        &mut self,
+        reply: &SyncSender<T>,
+        read: impl FnOnce(&mut Shard, Now, &mut DmaMemory) -> T,
+    ) {
+        if let Some(shard) = self.machine.as_shard() {
+            // The receiver may have timed out.
+            _ = reply.try_send(read(shard, self.schedule.now(), &mut self.memory));
+        }
+    }
+
+    pub fn deliver(&mut self, event: Event) {
+        assert!(self.pending.is_empty(), "a step is entered from the top only");
+        let mut next = Some(event);
+        while let Some(event) = next {
+            if matches!(self.life(), Life::Stopped | Life::Dead) {
+                self.pending.clear();
+                return;
+            }
+            let now = self.schedule.now();
+            let mut effects = std::mem::take(&mut self.effects);
+            self.steps += 1;
+            self.machine.step(now, event, &mut self.memory, &mut effects);
+            for effect in effects.list.drain(..) {
+                self.apply(effect, &effects.pieces);
+            }
+            effects.pieces.clear();
+            self.effects = effects;
+            next = self.pending.pop_front();
+        }
+    }
+
+    fn apply(&mut self, effect: Effect, pieces: &[Piece]) {
+        match effect {
+            Effect::Receive { conn, target } => {
+                if let Some(connection) = self.connections.get(conn) {
+                    connection.receive(target);
+                }
+            }
+            Effect::Pause { conn } => {
+                if let Some(connection) = self.connections.get(conn) {
+                    connection.reading = Reading::Paused;
+                }
+            }
+            Effect::Send { conn, pieces: range } => {
+                self.send(conn, &pieces[range.start as usize..range.end as usize]);
+            }
+            Effect::Close { conn, after_sends } => {
+                if let Some(connection) = self.connections.get(conn) {
+                    connection.close(if after_sends { Closing::AfterSends } else { Closing::Now });
+                }
+            }
+            Effect::Dial { dial, address, broker, shard } => {
+                self.dials.push(Dial { dial, address, broker, shard });
+            }
+            Effect::Verify { conn, peer, credential } => match &self.gate {
+                Some(gate) => gate.verify(conn, peer.socket_address(), credential),
+                None => {
+                    let verdict = Verdict::Refused { reason: "this broker has no key".into() };
+                    self.pending.push_back(Event::Verified { conn, verdict });
+                }
+            },
+            Effect::Audit(event) => self.audit.record(*event),
+            Effect::Disk { op, order } => self.disks.push(op, order),
+            Effect::SendToShard { to, message } => {
+                self.outboxes[usize::from(to.0)].push(Mail::Message(message));
+            }
+            Effect::Turn => self.schedule.request_turn(),
+            Effect::Wake { at } => self.schedule.set_deadline(at),
+            Effect::Ready => {
+                if self.life() == Life::Recovering {
+                    self.lifecycle.set(Life::Ready);
+                }
+            }
+            Effect::Stopped => {
+                self.stop_accepting();
+                self.lifecycle.set(Life::Stopped);
+            }
+        }
+    }
+
+    /// Called when the timer fires. Wakes the shard if its deadline has passed.
+    pub fn on_timer(&mut self) {
+        if self.schedule.on_timer() {
+            self.deliver(Event::Woken);
+        }
+    }
+
+    /// Returns the next disk order for a worker, or `None` after an abort.
+    pub fn poll_disk_order(&mut self, cx: &Context<'_>) -> Poll<Option<(OpId, DiskOrder)>> {
+        if self.life() == Life::Dead {
+            return Poll::Ready(None);
+        }
+        self.disks.poll_next(cx).map(|(op, order)| {
+            self.counters.on_disk_order(&order);
+            Some((op, order))
+        })
+    }
+
+    /// Wakes the connections that have an event. Returns whether further events may be left.
+    pub fn wake_ready_connections(&mut self) -> bool {
+        self.readiness.take_events(|conn, input| {
+            if let Some(connection) = self.connections.get(conn) {
+                connection.on_ready(input);
+            }
+        })
+    }
+
+    /// Reports a completed disk order to the shard.
+    pub fn on_disk_done(&mut self, op: OpId, done: DiskDone) {
+        self.disks.finish_order();
+        self.deliver(Event::Disk { op, done });
+    }
+
+    /// Ends all work: the shard gets no further events, and no queued disk order is started.
+    pub fn mark_dead(&mut self) {
+        self.lifecycle.set(Life::Dead);
+        self.disks.clear_queue();
+        self.stop_accepting();
+        self.preambles.wake_all();
+        self.outboxes.iter_mut().for_each(Outbox::wake);
+        self.dials.clear();
+    }
+
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the executor still has an accept
+    /// pending on each.
+    fn stop_accepting(&mut self) {
+        for listener in self.listeners.drain(..) {
+            if let Err(error) = SockRef::from(&listener).shutdown(Shutdown::Both) {
+                tracing::warn!(%error, "cannot shut down the listening socket");
+            }
+        }
+    }
+
+    /// Takes out everything that holds a waker or a descriptor, at the end of an executor. The caller drops the result
+    /// after the borrow has ended.
+    pub fn take_resources(&mut self) -> impl Sized + use<> {
+        let connections: Vec<Connection> = self.connections.drain().collect();
+        let schedule = std::mem::replace(&mut self.schedule, Schedule::new());
+        (
+            connections,
+            schedule,
+            self.outboxes.iter_mut().map(std::mem::take).collect::<Vec<_>>(),
+            std::mem::take(&mut self.dials),
+            self.disks.commit_ring.take(),
+            std::mem::take(&mut self.lifecycle.task),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::disk::FileId;
+
+    use super::*;
+    use crate::config::FlushMethod;
+    use crate::disk::reclaim::Reclaimer;
+
+    struct IgnoresEvents;
+
+    impl Machine for IgnoresEvents {
+        fn step(&mut self, _: Now, _: Event, _: &mut DmaMemory, _: &mut Effects) {}
+
+        fn each_counter(&self, _: &mut dyn FnMut(&'static str, u64)) {}
+    }
+
+    /// Checks whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
+    fn assert_idle(expected: bool, other_task: impl AsyncFnOnce(&Core) + Copy + 'static) {
+        crate::tests::on_io_uring(async || {
+            let disks =
+                Disks::new(Default::default(), FlushMethod::Fdatasync, Reclaimer::start(), None);
+            let core = Core::new(
+                Box::new(IgnoresEvents),
+                Rc::new(Readiness::new().unwrap()),
+                disks,
+                1,
+                None,
+                Arc::default(),
+            );
+            let shared = Rc::clone(&core);
+            let task = corelog_runtime::spawn(async move { other_task(&shared).await });
+            let is_idle = core.run_until_idle(0).await;
+            task.cancel().await;
+            assert_eq!(is_idle, expected);
+        });
+    }
+
+    async fn make_steps(core: &Core, count: u32) {
+        for _ in 0..count {
+            core.deliver(Event::Turn);
+            yield_now().await;
+        }
+    }
+
+    #[test]
+    fn shard_is_idle_once_its_other_tasks_stop_stepping() {
+        assert_idle(true, async |core| make_steps(core, 2).await);
+        assert_idle(false, async |core| make_steps(core, 100).await);
+    }
+
+    #[test]
+    fn shard_is_busy_with_a_requested_turn_a_disk_order_or_unread_input() {
+        assert_idle(false, async |core| core.with(|inner| inner.schedule.request_turn()));
+        assert_idle(false, async |core| {
+            core.with(|inner| inner.disks.push(OpId(1), DiskOrder::Flush { file: FileId(1) }));
+        });
+        assert_idle(false, async |core| {
+            let readiness = core.with(|inner| Rc::clone(&inner.readiness));
+            readiness.hold_unread(std::future::pending()).await;
+        });
+    }
+}

@@ -1,0 +1,64 @@
+//! Samples how the kernel schedules a shard's thread: one system call per sample, whatever the load. Also passes the
+//! driver's counters to the shard, which answers status requests.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::time::Duration;
+use std::time::Instant;
+
+use corelog_base::io::time::Nanos;
+use corelog_runtime::sleep;
+use corelog_shard::CoreSample;
+use corelog_shard::event::Event;
+
+use super::core::Core;
+use super::core::Life;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Delivers `Event::CoreSampled` and `Event::DriverCounted` until the shard ends.
+pub async fn sample_loop(core: Rc<Core>) {
+    let file = File::open("/proc/thread-self/schedstat").ok();
+    let read = || file.as_ref().and_then(read_schedstat).unwrap_or_else(|| [cpu_time_ns(), 0, 0]);
+    let (mut before, mut sampled_at) = (read(), Instant::now());
+    let mut reported = None;
+    while core.life() != Life::Dead {
+        // Comes before the first sleep, so that all shards know the names at their first request.
+        let counted = core.with(|inner| inner.counters);
+        if reported.replace(counted) != Some(counted) {
+            let mut counters = Vec::new();
+            counted.each(|name, value| counters.push((name, value)));
+            core.deliver(Event::DriverCounted { counters });
+        }
+        sleep(INTERVAL).await;
+        let (sums, elapsed) = (read(), sampled_at.elapsed());
+        let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));
+        (before, sampled_at) = (sums, sampled_at + elapsed);
+        // A paused process or virtual machine waits in no run queue, but its timer is late.
+        let late = elapsed.saturating_sub(INTERVAL).as_nanos() as u64;
+        core.deliver(Event::CoreSampled(CoreSample {
+            elapsed: Nanos(elapsed.as_nanos() as u64),
+            busy: Nanos(busy),
+            stolen: Nanos(waited.max(late.saturating_sub(busy))),
+            wake_ups,
+        }));
+    }
+}
+
+/// Nanoseconds on the core, nanoseconds in the run queue, and time slices. `None` if the kernel does not count them.
+fn read_schedstat(file: &File) -> Option<[u64; 3]> {
+    let mut bytes = [0; 64];
+    let len = file.read_at(&mut bytes, 0).ok()?;
+    let mut fields = str::from_utf8(&bytes[..len]).ok()?.split_ascii_whitespace();
+    let mut next = || fields.next()?.parse().ok();
+    Some([next()?, next()?, next()?]).filter(|sums| *sums != [0; 3])
+}
+
+/// Processor time of the calling thread.
+pub fn cpu_time_ns() -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` has room for the result.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}

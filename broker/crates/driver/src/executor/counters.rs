@@ -1,0 +1,89 @@
+//! Counters of a running broker, as returned by [`Broker::counters`](crate::Broker::counters).
+
+use corelog_base::io::disk::DiskOrder;
+
+/// One shard's counters by name, in a fixed order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardCounters {
+    pub shard: u16,
+    pub values: Vec<(String, u64)>,
+}
+
+/// The counters of all shards that answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    pub shards: Vec<ShardCounters>,
+}
+
+impl Counters {
+    /// Sum of the counter `name` over all shards; 0 if no shard has it.
+    pub fn total(&self, name: &str) -> u64 {
+        self.shards.iter().map(|shard| shard.get(name)).sum()
+    }
+}
+
+impl ShardCounters {
+    /// Value of the counter `name`; 0 if it does not exist.
+    pub fn get(&self, name: &str) -> u64 {
+        self.values.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
+    }
+}
+
+/// Counters of the driver, beside those of the shard.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct DriverCounters {
+    /// The shard runs on epoll and threads, not on io_uring.
+    pub io_threads: bool,
+    pub receives: u64,
+    pub send_calls: u64,
+    pub sends_blocked: u64,
+    pub disk_writes: u64,
+    pub disk_flushes: u64,
+    pub disk_reads: u64,
+    pub disk_zeroes: u64,
+    pub disk_others: u64,
+    /// Writes and flushes that went through the commit ring.
+    pub commit_ring_orders: u64,
+    /// Requests that came after a flush, before the executor had parked.
+    pub request_wait_hits: u64,
+    pub sockets_handed_over: u64,
+    pub preambles_refused: u64,
+    /// Connections with TLS, accepted or dialed.
+    pub tls_connections: u64,
+    /// Connections closed because their certificate was revoked, or its authority dropped.
+    pub tls_distrusted: u64,
+    /// Connections closed because a TLS record stayed incomplete.
+    pub tls_timed_out: u64,
+}
+
+impl DriverCounters {
+    pub fn on_disk_order(&mut self, order: &DiskOrder) {
+        *match order {
+            DiskOrder::Write { .. } => &mut self.disk_writes,
+            DiskOrder::Flush { .. } => &mut self.disk_flushes,
+            DiskOrder::Read { .. } => &mut self.disk_reads,
+            DiskOrder::Zero { .. } => &mut self.disk_zeroes,
+            _ => &mut self.disk_others,
+        } += 1;
+    }
+
+    /// Calls `visit` with each counter, in a fixed order.
+    pub fn each(&self, mut visit: impl FnMut(&'static str, u64)) {
+        visit("driver_io_threads", self.io_threads.into());
+        visit("driver_receives", self.receives);
+        visit("driver_send_calls", self.send_calls);
+        visit("driver_sends_blocked", self.sends_blocked);
+        visit("driver_disk_writes", self.disk_writes);
+        visit("driver_disk_flushes", self.disk_flushes);
+        visit("driver_disk_reads", self.disk_reads);
+        visit("driver_disk_zeroes", self.disk_zeroes);
+        visit("driver_disk_others", self.disk_others);
+        visit("driver_commit_ring_orders", self.commit_ring_orders);
+        visit("driver_request_wait_hits", self.request_wait_hits);
+        visit("driver_sockets_handed_over", self.sockets_handed_over);
+        visit("driver_preambles_refused", self.preambles_refused);
+        visit("driver_tls_connections", self.tls_connections);
+        visit("driver_tls_distrusted", self.tls_distrusted);
+        visit("driver_tls_timed_out", self.tls_timed_out);
+    }
+}

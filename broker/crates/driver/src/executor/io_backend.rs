@@ -1,0 +1,88 @@
+//! Chooses between io_uring and threads, and starts the executors of all shards on the same backend.
+
+use std::sync::Once;
+
+use corelog_runtime::IoBackend;
+use corelog_tuning::Finding;
+use corelog_tuning::check_io_uring;
+
+use super::shard_thread::IdleExecutor;
+use crate::config::Config;
+use crate::config::IoChoice;
+use crate::process::start_error::StartError;
+
+/// The backend that `runtime.io` leads to on this host.
+#[derive(Clone, Debug)]
+pub enum ChosenIo {
+    AsConfigured(IoBackend),
+    /// Threads, since the host does not allow io_uring.
+    Fallback(Finding),
+}
+
+impl ChosenIo {
+    /// # Errors
+    /// When the setting demands io_uring, and the host does not allow it.
+    pub fn new(choice: IoChoice) -> Result<Self, StartError> {
+        // Not even a probe: a seccomp filter may kill the process for a call of io_uring.
+        if choice == IoChoice::Threads {
+            return Ok(Self::AsConfigured(IoBackend::Threads));
+        }
+        match check_io_uring() {
+            Ok(()) => Ok(Self::AsConfigured(IoBackend::IoUring)),
+            Err(finding) => Self::fall_back(choice, finding),
+        }
+    }
+
+    fn fall_back(choice: IoChoice, finding: Finding) -> Result<Self, StartError> {
+        if choice == IoChoice::Auto {
+            return Ok(Self::Fallback(finding));
+        }
+        let Finding { topic, sentence, .. } = finding;
+        let sentence = format!("{sentence} To run without io_uring, set `runtime.io` to \"auto\".");
+        Err(StartError::Host { reason: crate::process::start::reason_of(topic), sentence })
+    }
+
+    pub fn backend(&self) -> IoBackend {
+        match self {
+            Self::AsConfigured(backend) => *backend,
+            Self::Fallback(_) => IoBackend::Threads,
+        }
+    }
+
+    /// After a fallback: its reason, and how to get io_uring.
+    pub fn warning(&self) -> Option<String> {
+        let Self::Fallback(Finding { sentence, .. }) = self else { return None };
+        Some(format!("I/O runs on threads, which is as durable but slower. {sentence}"))
+    }
+
+    /// Starts one executor for each entry of `cores`. Returns their backend too, since this may still fall back.
+    pub(crate) fn start_executors(
+        &self,
+        config: &Config,
+        cores: &[Option<usize>],
+    ) -> Result<(IoBackend, Vec<IdleExecutor>), StartError> {
+        // A local cluster has several brokers in one process.
+        static WARNED: Once = Once::new();
+        if let Some(warning) = self.warning() {
+            WARNED.call_once(|| tracing::warn!("{warning}"));
+            if config.runtime.spin_us > 0 {
+                tracing::warn!("`runtime.spin_us` has no effect without io_uring");
+            }
+        }
+
+        let backend = self.backend();
+        match IdleExecutor::start_all(cores, backend, config) {
+            Ok(executors) => Ok((backend, executors)),
+            // The rings of all processes of a user share one limit of locked memory. Only this attempt shows whether they fit.
+            Err(error) if backend == IoBackend::IoUring => {
+                let finding = Finding::of_io_uring_error(&error);
+                Self::fall_back(config.runtime.io, finding)?.start_executors(config, cores)
+            }
+            Err(error) => Err(StartError::Runtime {
+                sentence: format!(
+                    "An executor cannot start ({error}): see `corelog-tune inspect`."
+                ),
+            }),
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
+//!
+//! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
+//! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
+//!
+//! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
+//! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::memory::Slot;
+use corelog_base::io::memory::slot_bytes;
+use corelog_base::limits::SLOT_BYTES_MIN;
+use corelog_runtime::Buffer;
+use corelog_runtime::ReadBytes;
+use corelog_runtime::WriteBytes;
+
+/// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
+const IDLE_BYTES_MAX: usize = 32 << 20;
+
+/// The memory of a slot.
+enum Contents {
+    /// The slot is free.
+    None,
+    Block(Buffer),
+    /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
+    Adopted(ReadBytes),
+    /// Bytes from another shard, with the same rules as an adopted read.
+    Moved(Vec<u8>),
+}
+
+impl Contents {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::None => unreachable!("a used slot has a buffer"),
+            Self::Block(block) => block,
+            Self::Adopted(read) => read,
+            Self::Moved(bytes) => bytes,
+        }
+    }
+}
+
+struct SlotState {
+    contents: Contents,
+    capacity: usize,
+    generation: u32,
+    references: u32,
+    /// Writes and sends in flight.
+    lent: u32,
+}
+
+/// The pool of one shard.
+pub struct DmaMemory {
+    slots: Vec<SlotState>,
+    free_slots: Vec<u32>,
+    idle: IdleBlocks,
+    used_bytes: usize,
+}
+
+/// Blocks that no slot uses, by size class.
+#[derive(Default)]
+struct IdleBlocks(Vec<Vec<Buffer>>);
+
+impl IdleBlocks {
+    /// Returns an idle block of this size, or a new one.
+    fn take(&mut self, bytes: usize) -> Buffer {
+        let class = class_of(bytes);
+        if self.0.len() <= class {
+            self.0.resize_with(class + 1, Vec::new);
+        }
+        self.0[class].pop().unwrap_or_else(|| Buffer::new(bytes))
+    }
+
+    /// Keeps the buffer if it is a block, and its class has room.
+    fn put(&mut self, contents: Contents) {
+        if let Contents::Block(block) = contents {
+            let class = &mut self.0[class_of(block.len())];
+            if class.len() * block.len() < IDLE_BYTES_MAX {
+                class.push(block);
+            }
+        }
+    }
+}
+
+impl SlotState {
+    /// Returns the slot's block. Adopted or moved bytes are first copied into one.
+    #[inline]
+    fn block(&mut self, idle: &mut IdleBlocks) -> &mut Buffer {
+        if !matches!(self.contents, Contents::Block(_)) {
+            let (mut block, bytes) = (idle.take(self.capacity), self.contents.bytes());
+            block[..bytes.len()].copy_from_slice(bytes);
+            self.contents = Contents::Block(block);
+        }
+        let Contents::Block(block) = &mut self.contents else {
+            unreachable!("a used slot has a buffer")
+        };
+        block
+    }
+}
+
+#[inline]
+fn class_of(bytes: usize) -> usize {
+    (bytes.trailing_zeros() - SLOT_BYTES_MIN.trailing_zeros()) as usize
+}
+
+impl DmaMemory {
+    /// Must be called on an executor, whose registered memory the pool uses.
+    pub fn new() -> Self {
+        Self {
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            idle: IdleBlocks::default(),
+            used_bytes: 0,
+        }
+    }
+
+    /// Gives `contents` a free slot, with one reference.
+    fn occupy(&mut self, contents: Contents, capacity: usize) -> Slot {
+        let index = self.free_slots.pop().unwrap_or_else(|| {
+            let contents = Contents::None;
+            self.slots.push(SlotState {
+                contents,
+                capacity,
+                generation: 0,
+                references: 0,
+                lent: 0,
+            });
+            u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
+        });
+        self.used_bytes += capacity;
+        let state = &mut self.slots[index as usize];
+        assert_eq!((state.references, state.lent), (0, 0));
+        (state.contents, state.capacity, state.references) = (contents, capacity, 1);
+        Slot { index, generation: state.generation }
+    }
+
+    #[inline]
+    fn state(&self, slot: Slot) -> &SlotState {
+        let state = &self.slots[slot.index as usize];
+        assert_eq!(state.generation, slot.generation, "a stale slot");
+        assert!(state.references > 0, "a freed slot");
+        state
+    }
+
+    #[inline]
+    fn state_mut(&mut self, slot: Slot) -> &mut SlotState {
+        let state = &mut self.slots[slot.index as usize];
+        assert_eq!(state.generation, slot.generation, "a stale slot");
+        assert!(state.references > 0, "a freed slot");
+        state
+    }
+
+    /// Returns the first `len` bytes of a lent slot as a buffer for a write.
+    pub fn prefix(&mut self, slot: Slot, len: usize) -> WriteBytes {
+        assert!(self.state(slot).lent > 0, "only a lent slot can be written");
+        self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
+    }
+
+    /// Makes the result of a disk read the slot's contents.
+    pub fn adopt(&mut self, slot: Slot, read: ReadBytes) {
+        let state = self.state_mut(slot);
+        assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
+        assert!(read.len() <= state.capacity);
+        let replaced = std::mem::replace(&mut state.contents, Contents::Adopted(read));
+        self.idle.put(replaced);
+    }
+
+    /// Marks the slot as read by the kernel until [`Self::give_back`]. It must not change meanwhile.
+    pub fn lend(&mut self, slot: Slot) {
+        self.state_mut(slot).lent += 1;
+    }
+
+    /// Counts `bytes` outside of the pool as used, in place of the `counted` bytes of the same owner. The owner is a
+    /// connection with TLS buffers.
+    #[inline]
+    pub fn count_external(&mut self, counted: &mut usize, bytes: usize) {
+        self.used_bytes = self.used_bytes - *counted + bytes;
+        *counted = bytes;
+    }
+
+    /// Ends [`Self::lend`].
+    pub fn give_back(&mut self, slot: Slot) {
+        let state = self.state_mut(slot);
+        assert!(state.lent > 0, "given back more often than lent");
+        state.lent -= 1;
+    }
+}
+
+impl Memory for DmaMemory {
+    fn allocate(&mut self, bytes: usize) -> Slot {
+        let capacity = slot_bytes(bytes);
+        let block = self.idle.take(capacity);
+        self.occupy(Contents::Block(block), capacity)
+    }
+
+    fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
+        // Callers reserve memory by the length. A vector with much unused room would take more, so it is copied.
+        let (len, capacity) = (bytes.len(), slot_bytes(bytes.capacity()));
+        if capacity > slot_bytes(len) {
+            return self.copy_in(&bytes);
+        }
+        Piece::new(self.occupy(Contents::Moved(bytes), capacity), 0, len)
+    }
+
+    #[inline]
+    fn capacity(&self, slot: Slot) -> usize {
+        self.state(slot).capacity
+    }
+
+    #[inline]
+    fn bytes(&self, slot: Slot) -> &[u8] {
+        self.state(slot).contents.bytes()
+    }
+
+    #[inline]
+    fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
+        let lent = self.state(slot).lent;
+        assert_eq!(lent, 0, "a slot is changed while a write or send of it is in flight");
+        self.slots[slot.index as usize].block(&mut self.idle)
+    }
+
+    #[inline]
+    fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
+        assert_ne!(source.index, target.index, "a slot cannot be copied onto itself");
+        _ = self.state(source);
+        assert_eq!(self.state(target).lent, 0, "a slot is changed while lent");
+        let (source, target) = (source.index as usize, target.index as usize);
+        let [source, target] =
+            self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
+        (source.contents.bytes(), target.block(&mut self.idle))
+    }
+
+    #[inline]
+    fn retain(&mut self, slot: Slot) {
+        self.state_mut(slot).references += 1;
+    }
+
+    fn release(&mut self, slot: Slot) {
+        let state = self.state_mut(slot);
+        state.references -= 1;
+        if state.references > 0 {
+            return;
+        }
+        assert_eq!(state.lent, 0, "the last reference is given back before the loan");
+        state.generation = state.generation.wrapping_add(1);
+        let (contents, capacity) =
+            (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
+        self.used_bytes -= capacity;
+        self.idle.put(contents);
+        self.free_slots.push(slot.index);
+    }
+
+    #[inline]
+    fn used_bytes(&self) -> usize {
+        self.used_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_runtime::DirectFile;
+    use corelog_runtime::OpenMode;
+
+    use super::*;
+    use crate::tests::on_both_executors;
+
+    #[test]
+    fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            let slot = memory.allocate(10_000);
+            assert_eq!(memory.capacity(slot), 16 << 10);
+            memory.bytes_mut(slot)[0] = 7;
+            memory.lend(slot);
+            memory.lend(slot);
+            let first = memory.prefix(slot, 4096);
+            let second = memory.prefix(slot, 8192);
+            assert!(std::ptr::eq(first.as_ptr(), &memory.bytes(slot)[..4096]));
+            assert!(std::ptr::eq(second.as_ptr(), &memory.bytes(slot)[..8192]));
+            assert_eq!(memory.bytes(slot)[0], 7);
+            assert_eq!(first.as_ptr().addr() % 4096, 0);
+            drop((first, second));
+            memory.give_back(slot);
+            memory.give_back(slot);
+            assert_eq!(memory.capacity(slot), 16 << 10);
+            memory.release(slot);
+            assert_eq!(memory.used_bytes(), 0);
+            let again = memory.allocate(16 << 10);
+            assert_eq!(again.index, slot.index);
+            assert_ne!(again.generation, slot.generation);
+            memory.release(again);
+        });
+    }
+
+    #[test]
+    fn adopted_read_is_served_in_place_and_copied_before_a_change() {
+        let Some(directory) = corelog_testhost::real_directory() else { return };
+        let path = directory.path().join("file");
+        let read: Vec<u8> = (0..251).cycle().take(12 << 10).collect();
+        std::fs::write(&path, &read).unwrap();
+        on_both_executors(async || {
+            let file = DirectFile::open(&path, OpenMode::default()).await.unwrap();
+            let mut memory = DmaMemory::new();
+            let [changed, target, written] = [(); 3].map(|()| memory.allocate(read.len()));
+            for slot in [changed, target, written] {
+                let bytes = file.read_at(0, read.len()).await.unwrap();
+                let address = bytes.as_ptr();
+                memory.adopt(slot, bytes);
+                assert_eq!(memory.bytes(slot).as_ptr(), address);
+                assert_eq!(memory.capacity(slot), 16 << 10);
+            }
+            assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
+            assert_eq!(memory.bytes(changed).len(), 16 << 10);
+            assert_eq!(memory.pair(written, target).1[..read.len()], *read);
+            memory.lend(written);
+            let end = read.len() as u64;
+            file.write_at(memory.prefix(written, read.len()), end).await.unwrap();
+            assert_eq!(*file.read_at(end, read.len()).await.unwrap(), *read);
+            memory.give_back(written);
+            [changed, target, written].into_iter().for_each(|slot| memory.release(slot));
+            assert_eq!(memory.used_bytes(), 0);
+            file.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn moved_vector_is_served_in_place_and_copied_before_a_change() {
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            let bytes = vec![7; 10_000];
+            let address = bytes.as_ptr();
+            let piece = memory.move_in(bytes);
+            assert_eq!(memory.piece(piece).as_ptr(), address);
+            assert_eq!(memory.used_bytes(), 16 << 10);
+            memory.bytes_mut(piece.slot)[0] = 8;
+            assert_eq!(memory.piece(piece)[..2], [8, 7]);
+            assert_eq!(memory.bytes(piece.slot).len(), 16 << 10);
+            memory.release(piece.slot);
+            assert_eq!(memory.used_bytes(), 0);
+        });
+    }
+
+    #[test]
+    fn buffers_beyond_the_registered_memory_come_from_the_heap() {
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            let slots: Vec<Slot> = (0..64).map(|_| memory.allocate(1 << 20)).collect();
+            assert_eq!(memory.used_bytes(), 64 << 20);
+            for (value, slot) in (0u8..).zip(&slots) {
+                memory.bytes_mut(*slot).fill(value);
+            }
+            for (value, slot) in (0u8..).zip(&slots) {
+                assert_eq!(memory.bytes(*slot)[(1 << 20) - 1], value);
+            }
+            for slot in slots {
+                memory.release(slot);
+            }
+            assert_eq!(memory.used_bytes(), 0);
+        });
+    }
+}

@@ -1,0 +1,17 @@
+//! The thread of one shard: the loop around `Shard::step`, and its memory, clock and messages.
+//!
+//! Start reading at `core`, which has the loop. `tasks` feed it with events.
+
+pub(crate) mod clock;
+pub(crate) mod command;
+pub(crate) mod core;
+pub(crate) mod core_sampler;
+pub(crate) mod counters;
+pub(crate) mod io_backend;
+pub(crate) mod machine;
+pub(crate) mod mail;
+pub(crate) mod memory;
+pub(crate) mod schedule;
+pub(crate) mod shard_thread;
+pub(crate) mod tasks;
+pub(crate) mod waiting;

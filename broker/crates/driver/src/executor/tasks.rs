@@ -1,0 +1,338 @@
+//! The tasks on one shard's executor, from its first event to its last, and the loop that receives commands from the
+//! thread that started the broker.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc;
+use std::task::Context;
+use std::task::Poll;
+use std::time::Duration;
+use std::time::Instant;
+
+use corelog_protocol::ids::ShardId;
+use corelog_runtime::IoBackend;
+use corelog_runtime::ReadableWatch;
+use corelog_runtime::Socket;
+use corelog_runtime::backend;
+use corelog_runtime::channel;
+use corelog_runtime::sleep;
+use corelog_runtime::spawn;
+use corelog_runtime::yield_now;
+use corelog_runtime::yield_to_io;
+use corelog_shard::event::Event;
+
+use super::command::Command;
+use super::command::CommandReceiver;
+use super::command::ShardReport;
+use super::core::Core;
+use super::core::Inner;
+use super::core::Life;
+use super::core_sampler::sample_loop;
+use super::counters::ShardCounters;
+use super::machine::Machine;
+use super::mail::Mail;
+use super::mail::ShardChannels;
+use crate::config::FlushMethod;
+use crate::disk::commit_ring::CommitRing;
+use crate::disk::directories::Directories;
+use crate::disk::orders::Disks;
+use crate::disk::reclaim::Reclaimer;
+use crate::disk::workers;
+use crate::net::accept::AcceptConfig;
+use crate::net::accept::Protocol;
+use crate::net::accept::{self};
+use crate::net::dial::dial_loop;
+use crate::net::gate::GateHandle;
+use crate::net::readiness::Readiness;
+use crate::net::readiness::{self};
+use crate::net::serve::close_distrusted;
+use crate::net::serve::close_stalled_loop;
+use crate::process::audit::AuditLog;
+
+/// After a turn of this length, sockets and timers are served before the next. Such a turn has opened a large batch.
+const LONG_TURN: Duration = Duration::from_millis(1);
+
+/// Interval of a shard's heartbeats to the watchdog.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Turns in a row, after which the executor processes I/O completions.
+const TURNS_IN_A_ROW: u32 = 4;
+
+/// What an executor needs to start.
+pub struct Setup {
+    pub shard: usize,
+    /// Creates the state machine on the executor's thread.
+    pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
+    pub directories: Directories,
+    pub flush: FlushMethod,
+    /// Longest wait on the commit ring. Zero: the shard has none.
+    pub disk_wait: Duration,
+    /// Started outside the executor, whose core its thread would inherit.
+    pub reclaimer: Reclaimer,
+    pub accept_config: AcceptConfig,
+    pub gate: Option<GateHandle>,
+    pub audit: Arc<AuditLog>,
+    pub channels: ShardChannels,
+    pub command_receiver: CommandReceiver,
+    /// Counts heartbeats for the watchdog.
+    pub heartbeats: Arc<AtomicU64>,
+    pub reports: mpsc::Sender<(usize, ShardReport)>,
+}
+
+/// Runs one shard until it receives [`Command::Exit`].
+pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
+    let Setup { shard, machine, directories, accept_config, channels, command_receiver, .. } =
+        setup;
+    for (_, directory) in directories.iter() {
+        if let Err(error) = workers::probe(directory).await {
+            let text =
+                format!("cannot read {} directly: {error}: check the disk", directory.display());
+            _ = setup.reports.send((shard, ShardReport::Failed(text)));
+            return;
+        }
+    }
+    let mut wake_socket = match Socket::new(command_receiver.wake_socket.into()) {
+        Ok(socket) => socket,
+        Err(error) => {
+            let text = format!("cannot watch a socket ({error}): check fs.epoll.max_user_watches");
+            _ = setup.reports.send((shard, ShardReport::Failed(text)));
+            return;
+        }
+    };
+
+    let readiness = Rc::clone(watch.source());
+    let commit_ring = (backend() == IoBackend::IoUring && !setup.disk_wait.is_zero())
+        .then(|| CommitRing::new(Rc::clone(&readiness), setup.disk_wait));
+    let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
+        tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
+        None
+    });
+    let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
+    let core =
+        Core::new(machine(), readiness, disks, channels.senders.len(), setup.gate, setup.audit);
+
+    workers::spawn_workers(&core);
+    let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));
+    let mut tasks = vec![
+        spawn(turn_loop(Rc::clone(&core))),
+        spawn(timer_loop(Rc::clone(&core))),
+        spawn(dial_loop(Rc::clone(&core))),
+        spawn(heartbeat_loop(setup.heartbeats)),
+        spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
+    ];
+    if core.with(|inner| inner.gate.is_some()) {
+        tasks.push(spawn(close_stalled_loop(Rc::clone(&core))));
+    }
+    for (to, sender) in channels.senders.into_iter().enumerate() {
+        if let Some(sender) = sender {
+            tasks.push(spawn(send_loop(Rc::clone(&core), to, sender)));
+        }
+    }
+    for (from, receiver) in channels.receivers.into_iter().enumerate() {
+        if let Some(receiver) = receiver {
+            tasks.push(spawn(receive_loop(Rc::clone(&core), from, receiver)));
+        }
+    }
+    core.deliver(Event::Start);
+    tasks.push(spawn(sample_loop(Rc::clone(&core))));
+
+    let mut open = true;
+    while open {
+        open = wake_socket.read(&mut [0; 64]).await.is_ok_and(|count| count > 0);
+        while let Some(command) = command_receiver.commands.pop() {
+            open &= !matches!(command, Command::Exit);
+            execute(&core, command, accept_config);
+        }
+    }
+    poll_task.cancel().await;
+    end(&core).await;
+
+    // glommio never drops a task that sleeps when its executor ends. That would leak the shard's memory and descriptors.
+    for task in tasks {
+        task.cancel().await;
+    }
+}
+
+fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
+    match command {
+        Command::Serve(listener, protocol) => {
+            spawn(accept::accept_loop(Rc::clone(core), listener, protocol, accept_config));
+        }
+        // The listener stays open: until the shard has released its lanes, other brokers must still be able to
+        // connect to it.
+        Command::Stop => core.deliver(Event::Stop),
+        Command::Exit => {}
+        Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),
+        Command::SpaceMeasured(directories) => core.deliver(Event::SpaceMeasured { directories }),
+        Command::ListFiles(index, reply) => {
+            _ = reply.send((index, core.with(|inner| inner.disks.files_to_check())));
+        }
+        Command::FileMissed(id, file) => {
+            if core.with(|inner| inner.disks.confirm_loss(id, &file)) {
+                core.deliver(Event::DirectoryLost { directory: file.directory });
+            }
+        }
+        Command::DirectoryLost(directory) => core.deliver(Event::DirectoryLost { directory }),
+        Command::ClockAhead(time) => crate::disk::delays::CLOCK_AHEAD.set(time),
+        Command::Delays(delays) => crate::disk::delays::DELAYS.set(delays),
+        Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
+        Command::Status(reply) => {
+            core.with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory)))
+        }
+        Command::Observe(depth, reply) => core.with(|inner| {
+            inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
+        }),
+        Command::View(reply) => core.with(|inner| {
+            inner.inspect(&reply, |shard, _, _| {
+                Some(shard.view().clone()).filter(|view| shard.config().is_view_caught_up(view))
+            });
+        }),
+        Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
+        Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
+        Command::Admit { stream, protocol, peer, transport } => {
+            core.open(stream, protocol, peer, transport)
+        }
+        Command::Dialed(dial, stream) => core.on_dialed(dial, stream),
+        Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),
+        Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
+        Command::TrustChanged(keyring) => {
+            spawn(close_distrusted(Rc::clone(core), keyring));
+        }
+        // The receiver may have timed out.
+        Command::Counters(reply) => _ = reply.send(counters(core, accept_config.shard)),
+    }
+}
+
+/// Ends the shard. Waits until the kernel no longer uses its memory and files, and releases everything. Queued disk
+/// orders are dropped; the results of started ones are not reported.
+async fn end(core: &Rc<Core>) {
+    core.with(|inner| inner.mark_dead());
+    while core.with(|inner| inner.disks.in_flight()) > 0 {
+        sleep(Duration::from_micros(200)).await;
+    }
+    let left = core.with(|inner| inner.take_resources());
+    drop(left);
+    workers::close_all(core).await;
+    // The tasks see `Life::Dead`, and end.
+    for _ in 0..4 {
+        yield_to_io().await;
+    }
+}
+
+fn counters(core: &Core, shard: usize) -> ShardCounters {
+    let mut values = Vec::new();
+    core.with(|inner| {
+        inner.each_counter(|name, value| values.push((name.to_owned(), value)));
+    });
+    ShardCounters { shard: shard as u16, values }
+}
+
+/// Delivers `Event::Turn` when the shard has requested it. The task is queued behind all ready tasks, so that one turn
+/// handles what all of them have brought.
+async fn turn_loop(core: Rc<Core>) {
+    let mut in_a_row = 0;
+    loop {
+        poll_fn(|cx| core.with(|inner| inner.schedule.poll_turn(cx))).await;
+        let started = Instant::now();
+        core.deliver(Event::Turn);
+        if core.life() == Life::Dead {
+            return;
+        }
+        if !core.with(|inner| inner.schedule.is_turn_requested()) {
+            in_a_row = 0;
+            continue;
+        }
+        in_a_row += 1;
+        if in_a_row % TURNS_IN_A_ROW == 0 || started.elapsed() > LONG_TURN {
+            yield_to_io().await;
+        } else {
+            yield_now().await;
+        }
+    }
+}
+
+/// Delivers `Event::Woken` at the shard's deadline.
+async fn timer_loop(core: Rc<Core>) {
+    let poll_deadline = |cx: &mut Context<'_>| core.with(|inner| inner.schedule.poll_deadline(cx));
+    let until = |at| core.with(|inner| inner.schedule.until(at));
+    let mut at = poll_fn(poll_deadline).await;
+    loop {
+        let mut timer = sleep(until(at));
+        let earlier = poll_fn(|cx| match poll_deadline(cx) {
+            Poll::Ready(at) => Poll::Ready(Some(at)),
+            Poll::Pending => Pin::new(&mut timer).poll(cx).map(|_| None),
+        })
+        .await;
+        at = match earlier {
+            Some(at) => at,
+            None => {
+                core.with(Inner::on_timer);
+                let at = poll_fn(poll_deadline).await;
+                if until(at).is_zero() {
+                    // A shard whose deadline has always passed already must not starve the other tasks.
+                    yield_to_io().await;
+                }
+                at
+            }
+        };
+    }
+}
+
+async fn heartbeat_loop(heartbeats: Arc<AtomicU64>) {
+    loop {
+        heartbeats.fetch_add(1, Ordering::Relaxed);
+        sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
+/// Reports each change of the shard's lifecycle once.
+async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize, ShardReport)>) {
+    let mut known = Life::Recovering;
+    loop {
+        known = poll_fn(|cx| core.with(|inner| inner.poll_life(known, cx))).await;
+        // Fails if the broker was dropped, which needs no action.
+        match known {
+            Life::Ready => {
+                // Recovery gets past single bad sectors, so a read error alone does not end the start.
+                let has_failed = counters(&core, shard).get("failures") > 0;
+                let path = core.with(|inner| inner.disks.unreadable.take()).filter(|_| has_failed);
+                _ = reports.send((shard, path.map_or(ShardReport::Ready, ShardReport::Unreadable)));
+            }
+            Life::Stopped => _ = reports.send((shard, ShardReport::Stopped)),
+            Life::Recovering | Life::Dead => return,
+        }
+    }
+}
+
+/// Sends this shard's messages to one other shard. No other task sends on this channel.
+async fn send_loop(core: Rc<Core>, to: usize, sender: channel::Sender<Mail>) {
+    let poll_next = |cx: &mut Context<'_>| {
+        core.with(|inner| {
+            if inner.life() == Life::Dead {
+                return Poll::Ready(None);
+            }
+            inner.outboxes[to].poll_next(cx).map(Some)
+        })
+    };
+    sender.send_all(|| poll_fn(poll_next)).await;
+}
+
+/// Delivers the messages of one other shard. Never waits for anything else.
+async fn receive_loop(core: Rc<Core>, from: usize, receiver: channel::Receiver<Mail>) {
+    let deliver = |mail| match mail {
+        Mail::Socket { descriptor, peer } => core.open_plain(descriptor, Protocol::Native, peer),
+        Mail::Message(message) => {
+            if message.is_forwarded_traffic()
+                && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
+            {
+                ring.on_forwarded();
+            }
+            core.deliver(Event::FromShard { from: ShardId(from as u16), message });
+        }
+    };
+    receiver.receive_all(deliver).await;
+}

@@ -1,0 +1,27 @@
+//! How the tasks of an executor wait for each other.
+
+use std::task::Context;
+use std::task::Poll;
+use std::task::Waker;
+
+/// The waker of a task that waits for a change of its shard's state.
+#[derive(Debug, Default)]
+pub struct WaitingTask(Option<Waker>);
+
+impl WaitingTask {
+    /// Registers the current task for the next [`Self::wake`]. Always returns `Pending`: the result of the task's poll.
+    pub fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+        match &self.0 {
+            Some(waker) if waker.will_wake(cx.waker()) => {}
+            _ => self.0 = Some(cx.waker().clone()),
+        }
+        Poll::Pending
+    }
+
+    /// Wakes the task, if one waits.
+    pub fn wake(&mut self) {
+        if let Some(waker) = self.0.take() {
+            waker.wake();
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Accepts connections. On the native port it reads exactly the preamble, and passes the socket to the shard that the
+//! preamble names. All later bytes are read by that shard. A Kafka client stays on the shard that has accepted it.
+//!
+//! A broker with a cluster key passes each socket to the `gate` instead, unread.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use corelog_protocol::preamble::PREAMBLE_BYTES;
+use corelog_protocol::preamble::PREAMBLE_MAGIC;
+use corelog_protocol::preamble::Preamble;
+use corelog_protocol::preamble::PreambleError;
+use corelog_runtime::Listener;
+use corelog_runtime::SHORTAGE_PAUSE;
+use corelog_runtime::Socket;
+use corelog_runtime::sleep;
+use corelog_runtime::spawn;
+use corelog_runtime::yield_now;
+use corelog_runtime::yield_to_io;
+use socket2::SockRef;
+use socket2::TcpKeepalive;
+
+use super::gate::Arrival;
+use super::gate::GateHandle;
+use super::open_files::ConnectionLimits;
+use crate::config::Config;
+use crate::executor::core::Core;
+use crate::executor::core::Inner;
+use crate::executor::core::Life;
+use crate::executor::mail::Mail;
+
+/// Connections accepted in a row. An accept does not yield while more connections are pending, so other tasks
+/// get their turn after this many.
+const ACCEPTS_AT_ONCE: u32 = 16;
+
+/// TCP keepalive: the kernel probes a connection that has been idle for this long. A host that lost power sends no FIN,
+/// and its connections would otherwise count against its address forever.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Pause before a socket is offered again to a gate that is behind.
+const GATE_PAUSE: Duration = Duration::from_millis(1);
+
+/// The protocol of a listening socket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Native,
+    Kafka,
+}
+
+/// Configuration of the accept loop.
+#[derive(Clone, Copy, Debug)]
+pub struct AcceptConfig {
+    pub shard: usize,
+    pub shards: usize,
+    pub preambles_per_address_max: u32,
+    pub preambles_max: usize,
+    pub preamble_time_max: Duration,
+}
+
+impl AcceptConfig {
+    pub fn new(shard: usize, shards: usize, config: &Config, limits: ConnectionLimits) -> Self {
+        Self {
+            shard,
+            shards,
+            preambles_per_address_max: config.network.preambles_per_address_max,
+            preambles_max: limits.preambles,
+            preamble_time_max: Duration::from_millis(config.network.preamble_ms_max),
+        }
+    }
+}
+
+/// Accepts connections until the shard ends.
+pub async fn accept_loop(
+    core: Rc<Core>,
+    listener: std::net::TcpListener,
+    protocol: Protocol,
+    config: AcceptConfig,
+) {
+    let watched = loop {
+        match listener.try_clone().and_then(Listener::new) {
+            Ok(watched) => break watched,
+            Err(error) => pause_after(&core, &error).await,
+        }
+    };
+    core.with(|inner| inner.listeners.push(listener));
+
+    let gate = core.with(|inner| inner.gate.clone());
+    let mut accepted: u64 = 0;
+    let mut at_once = 0;
+    loop {
+        at_once += 1;
+        if at_once == ACCEPTS_AT_ONCE {
+            at_once = 0;
+            yield_to_io().await;
+        }
+        let result = watched.accept().await;
+        if core.life() != Life::Ready {
+            return;
+        }
+        match result {
+            Ok(stream) => {
+                let peer = SockRef::from(&stream).peer_addr().map(|address| address.as_socket());
+                // The peer has already disconnected.
+                let Ok(Some(peer)) = peer else { continue };
+                if let Some(gate) = &gate {
+                    match take_socket(&stream) {
+                        Ok(socket) => {
+                            drop(stream);
+                            pass_to_gate(gate, Arrival { socket, peer, protocol }).await;
+                        }
+                        Err(reason) => refuse(&core, peer, &reason),
+                    }
+                    continue;
+                }
+                if protocol == Protocol::Kafka {
+                    // The shard applies its limits on connections at once.
+                    match take_socket(&stream) {
+                        Ok(socket) => core.open_plain(socket, protocol, peer),
+                        Err(reason) => refuse(&core, peer, &reason),
+                    }
+                    continue;
+                }
+                let (per_address, total) = (config.preambles_per_address_max, config.preambles_max);
+                let register =
+                    |inner: &mut Inner| inner.preambles.register(peer.ip(), per_address, total);
+                if !core.with(register) {
+                    refuse(
+                        &core,
+                        peer,
+                        "too many connections without a preamble: see `network.preambles_per_address_max` and the limit of open files",
+                    );
+                    continue;
+                }
+                let core = Rc::clone(&core);
+                let number = accepted;
+                accepted += 1;
+                spawn(async move {
+                    let preamble =
+                        read_preamble(&core, number, stream, config.preamble_time_max).await;
+                    core.with(|inner| inner.preambles.unregister(number, peer.ip()));
+                    match preamble {
+                        Ok((preamble, socket)) => route(&core, preamble, socket, peer, config),
+                        Err(PreambleFailure::Silent) => {
+                            tracing::debug!(%peer, "connection closed without sending data")
+                        }
+                        Err(PreambleFailure::Refused(reason)) => refuse(&core, peer, &reason),
+                    }
+                });
+                // The connection counts against `preambles_max` from its task's first poll.
+                yield_now().await;
+            }
+            Err(error) => pause_after(&core, &error).await,
+        }
+    }
+}
+
+/// Waits before the next attempt to accept, since descriptors or memory may have run out.
+async fn pause_after(core: &Core, error: &std::io::Error) {
+    if let Some(left_out) = core.with(|inner| inner.rejection_log.pass()) {
+        tracing::warn!(%error, left_out, "cannot accept a connection");
+    }
+    sleep(SHORTAGE_PAUSE).await;
+}
+
+/// Waits while the gate is behind. Further connections stay in the kernel's backlog meanwhile.
+async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
+    while let Err(returned) = gate.accept(arrival) {
+        arrival = returned;
+        sleep(GATE_PAUSE).await;
+    }
+}
+
+fn route(
+    core: &Rc<Core>,
+    preamble: Preamble,
+    socket: OwnedFd,
+    peer: SocketAddr,
+    config: AcceptConfig,
+) {
+    let wanted = usize::from(preamble.shard.0);
+    // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
+    if wanted == config.shard || wanted >= config.shards {
+        return core.open_plain(socket, Protocol::Native, peer);
+    }
+    core.with(|inner| {
+        inner.counters.sockets_handed_over += 1;
+        inner.outboxes[wanted].push(Mail::Socket { descriptor: socket, peer });
+    });
+}
+
+/// Why a connection got no shard.
+enum PreambleFailure {
+    /// Closed without sending a byte, as port scanners and health checks do.
+    Silent,
+    Refused(String),
+}
+
+impl From<String> for PreambleFailure {
+    fn from(reason: String) -> Self {
+        Self::Refused(reason)
+    }
+}
+
+/// Reads the 16 bytes of the preamble and no more.
+async fn read_preamble(
+    core: &Core,
+    number: u64,
+    mut stream: Socket,
+    time_max: Duration,
+) -> Result<(Preamble, OwnedFd), PreambleFailure> {
+    let mut bytes = [0; PREAMBLE_BYTES];
+    let mut have = 0;
+    let mut deadline = sleep(time_max);
+    let refused = |reason: &str| Err(PreambleFailure::Refused(reason.into()));
+    poll_fn(|cx| {
+        let dead = core.with(|inner| {
+            inner.preambles.set_task(number, cx.waker());
+            inner.life() == Life::Dead
+        });
+        if dead {
+            return Poll::Ready(refused("the broker is stopping"));
+        }
+        while have < PREAMBLE_BYTES {
+            match stream.poll_read(cx, &mut bytes[have..]) {
+                Poll::Ready(Ok(0)) if have == 0 => {
+                    return Poll::Ready(Err(PreambleFailure::Silent));
+                }
+                Poll::Ready(Ok(0)) => {
+                    return Poll::Ready(refused("closed before the end of the preamble"));
+                }
+                Poll::Ready(Ok(count)) => have += count,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string().into())),
+                Poll::Pending => {
+                    return Pin::new(&mut deadline)
+                        .poll(cx)
+                        .map(|_| refused("no preamble in time"));
+                }
+            }
+            // A wrong first byte identifies another protocol, which may never send 16 bytes.
+            if !PREAMBLE_MAGIC.starts_with(&bytes[..have.min(PREAMBLE_MAGIC.len())]) {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    })
+    .await?;
+    let preamble = match Preamble::decode(&bytes[..have]) {
+        Ok(preamble) => preamble,
+        Err(PreambleError::Incomplete { .. }) => {
+            return Err(PreambleError::Magic.to_string().into());
+        }
+        Err(error) => return Err(error.to_string().into()),
+    };
+    Ok((preamble, take_socket(&stream)?))
+}
+
+/// Sets the options of an accepted connection. Returns a duplicate with close-on-exec set, which the accepted socket may lack.
+fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
+    let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
+    let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);
+    let options = SockRef::from(&socket);
+    options.set_tcp_nodelay(true).map_err(|error| error.to_string())?;
+    options.set_tcp_keepalive(&keepalive).map_err(|error| error.to_string())?;
+    options
+        .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
+        .map_err(|error| error.to_string())?;
+    Ok(socket)
+}
+
+fn refuse(core: &Core, peer: SocketAddr, reason: &str) {
+    let pass = core.with(|inner| {
+        inner.counters.preambles_refused += 1;
+        inner.rejection_log.pass()
+    });
+    if let Some(left_out) = pass {
+        tracing::warn!(%peer, reason, left_out, "connection rejected");
+    }
+}

@@ -1,0 +1,424 @@
+//! The connections of one shard: where their next bytes are read to, and which bytes are still to be sent.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::io::Write;
+use std::io::{self};
+use std::os::fd::OwnedFd;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::memory::Piece;
+use rustix::net::RecvFlags;
+use rustix::net::recv;
+
+use super::tls::CIPHERTEXT_BYTES;
+use super::tls::SocketWriter;
+use super::tls::Tls;
+use crate::executor::memory::DmaMemory;
+use crate::executor::waiting::WaitingTask;
+
+/// Pieces in one system call. A step produces few replies; Linux accepts up to 1,024 pieces.
+const PIECES_PER_SEND: usize = 64;
+
+/// Connections in the lingering close at the same time. They count towards no other limit.
+const LINGERING_MAX: usize = 256;
+
+/// Where the next bytes of a connection go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reading {
+    Paused,
+    /// Into the buffer that all connections of the shard share.
+    Shared,
+    /// Into this range, for a single read.
+    Target(Piece),
+}
+
+/// Whether a read of the socket would return something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The last read has emptied the socket. Further bytes cause an event: see `readiness`.
+    Drained,
+    Available,
+    /// The peer has closed or reset the connection. No further event follows, so reads go on until they report that.
+    Ended,
+}
+
+impl Input {
+    /// Reads from the socket without blocking, and notes whether that has emptied it. The end of the stream is an error.
+    fn receive(&mut self, socket: &OwnedFd, target: &mut [u8]) -> io::Result<usize> {
+        let room = target.len();
+        match recv(socket, target, RecvFlags::DONTWAIT) {
+            Ok((0, _)) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok((count, _)) => {
+                if count < room && *self == Self::Available {
+                    *self = Self::Drained;
+                }
+                Ok(count)
+            }
+            Err(rustix::io::Errno::AGAIN) => {
+                *self = Self::Drained;
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Result of reading from a connection.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Received {
+    /// So many bytes are in the target. 0: the bytes from the socket have completed no TLS record with data.
+    Bytes(usize),
+    /// The connection has no input. Its next input wakes the task.
+    Nothing,
+    /// The peer has closed the connection, or it is broken.
+    Ended,
+}
+
+/// A connection that is ready for a shard: its handshake and its preamble, if it has any, are complete.
+#[derive(Debug)]
+pub struct Stream {
+    pub socket: OwnedFd,
+    pub tls: Option<Box<Tls>>,
+}
+
+impl Stream {
+    pub fn plain(socket: OwnedFd) -> Self {
+        Self { socket, tls: None }
+    }
+}
+
+/// A piece that the kernel has not accepted in full yet.
+#[derive(Debug)]
+struct Outgoing {
+    piece: Piece,
+    /// The last piece of its `Send`.
+    last: bool,
+}
+
+/// Result of sending a connection's queue.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Flushed {
+    Empty,
+    /// The socket's send buffer is full. Room in it wakes the connection's task.
+    Blocked,
+    /// The connection is broken.
+    Broken,
+}
+
+#[derive(Debug)]
+pub struct Connection {
+    /// Not a socket of the executor: glommio would keep a poll armed, and the kernel scans all polls whenever a timer is canceled.
+    pub socket: OwnedFd,
+    pub reading: Reading,
+    input: Input,
+    pub closing: Closing,
+    /// The task of this connection.
+    pub task: WaitingTask,
+    queue: VecDeque<Outgoing>,
+    tls: Option<Box<Tls>>,
+    /// Sends that are encrypted in full, but whose ciphertext the kernel has not taken yet.
+    encrypted_sends: u32,
+    /// Bytes of the TLS buffers that the memory pool counts as used.
+    counted_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closing {
+    No,
+    AfterSends,
+    Now,
+}
+
+impl Connection {
+    pub fn new(Stream { socket, tls }: Stream) -> Self {
+        Self {
+            socket,
+            reading: Reading::Paused,
+            input: Input::Available,
+            closing: Closing::No,
+            task: WaitingTask::default(),
+            queue: VecDeque::new(),
+            tls,
+            encrypted_sends: 0,
+            counted_bytes: 0,
+        }
+    }
+
+    /// Sets where the next bytes go. `None`: into the buffer that all connections share.
+    pub fn receive(&mut self, target: Option<Piece>) {
+        if self.closing != Closing::No {
+            return;
+        }
+        let was_paused = self.reading == Reading::Paused;
+        self.reading = match target {
+            None => Reading::Shared,
+            Some(piece) => {
+                assert!(piece.len > 0, "nothing can be received into nothing");
+                Reading::Target(piece)
+            }
+        };
+        if was_paused {
+            self.task.wake();
+        }
+    }
+
+    /// The socket has new input, or room to send if `input` is `None`.
+    pub fn on_ready(&mut self, input: Option<Input>) {
+        self.input = input.unwrap_or(self.input);
+        if self.has_queue() || input.is_some() && self.reading != Reading::Paused {
+            self.task.wake();
+        }
+    }
+
+    pub fn tls_session(&self) -> Option<&rustls::Connection> {
+        self.tls.as_ref().map(|tls| tls.session())
+    }
+
+    /// Whether a read may return something, although no further event announces it.
+    pub fn has_input(&self) -> bool {
+        self.input != Input::Drained || self.tls.as_ref().is_some_and(|tls| tls.has_input())
+    }
+
+    /// Reads without blocking, and with at most one system call. `scratch` takes the ciphertext.
+    pub fn read(&mut self, target: &mut [u8], scratch: &mut [u8; CIPHERTEXT_BYTES]) -> Received {
+        let Self { socket, input, tls, .. } = self;
+        let result = match tls {
+            Some(tls) if tls.has_ended() => return Received::Ended,
+            Some(tls) if tls.has_input() => tls.decrypt(target),
+            _ if *input == Input::Drained => return Received::Nothing,
+            Some(tls) => tls.receive(scratch, target, |room| input.receive(socket, room)),
+            None => input.receive(socket, target),
+        };
+        match result {
+            Ok(count) => Received::Bytes(count),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Received::Nothing,
+            Err(_) => Received::Ended,
+        }
+    }
+
+    /// Counts the TLS buffers against the shard's memory budget. Called after each read and each flush.
+    #[inline]
+    pub fn count_buffers(&mut self, memory: &mut DmaMemory) {
+        if let Some(tls) = &self.tls {
+            memory.count_external(&mut self.counted_bytes, tls.held_bytes());
+        }
+    }
+
+    /// Stops reading, and lets the task close the connection.
+    pub fn close(&mut self, closing: Closing) {
+        // A connection that must close at once never waits for its sends again.
+        if self.closing != Closing::Now {
+            self.closing = closing;
+        }
+        self.reading = Reading::Paused;
+        self.task.wake();
+    }
+
+    /// Queues the pieces of one send, and takes over their references.
+    pub fn enqueue(&mut self, pieces: &[Piece], memory: &mut DmaMemory) {
+        for (index, piece) in pieces.iter().enumerate() {
+            memory.lend(piece.slot);
+            self.queue.push_back(Outgoing { piece: *piece, last: index + 1 == pieces.len() });
+        }
+    }
+
+    pub fn has_queue(&self) -> bool {
+        !self.queue.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
+    }
+
+    /// Sends as much as the kernel accepts without blocking. Adds the completed sends to `sent`.
+    pub fn flush(&mut self, memory: &mut DmaMemory, sent: &mut u32, calls: &mut u64) -> Flushed {
+        let result = match self.tls {
+            Some(_) => self.flush_encrypted(memory, sent, calls),
+            None => self.flush_plain(memory, sent, calls),
+        };
+        self.count_buffers(memory);
+        match result {
+            Ok(()) => Flushed::Empty,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flushed::Blocked,
+            Err(_) => Flushed::Broken,
+        }
+    }
+
+    fn flush_plain(
+        &mut self,
+        memory: &mut DmaMemory,
+        sent: &mut u32,
+        calls: &mut u64,
+    ) -> io::Result<()> {
+        while !self.queue.is_empty() {
+            let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
+            let slices = first_pieces(&self.queue, memory, &mut slices);
+            let total: usize = slices.iter().map(|slice| slice.len()).sum();
+            *calls += 1;
+            let taken = SocketWriter::new(&self.socket).write_vectored(slices)?;
+            *sent += advance(&mut self.queue, taken, memory);
+            if taken < total {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Encrypts more only when the kernel has all earlier ciphertext. A send is complete at that time too.
+    fn flush_encrypted(
+        &mut self,
+        memory: &mut DmaMemory,
+        sent: &mut u32,
+        calls: &mut u64,
+    ) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return Ok(()) };
+        loop {
+            tls.send(&self.socket, calls)?;
+            *sent += std::mem::take(&mut self.encrypted_sends);
+            if self.queue.is_empty() {
+                return Ok(());
+            }
+            let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
+            let taken = tls.encrypt(first_pieces(&self.queue, memory, &mut slices))?;
+            self.encrypted_sends = advance(&mut self.queue, taken, memory);
+        }
+    }
+
+    /// Ends TLS, and releases all unsent pieces and all buffers. Returns the socket.
+    pub fn release(mut self, memory: &mut DmaMemory) -> OwnedFd {
+        if let Some(tls) = &mut self.tls {
+            tls.close(&self.socket);
+        }
+        memory.count_external(&mut self.counted_bytes, 0);
+        for outgoing in self.queue.drain(..) {
+            memory.give_back(outgoing.piece.slot);
+            memory.release(outgoing.piece.slot);
+        }
+        self.socket
+    }
+}
+
+/// Fills `slices` with the first pieces of the queue. Returns the filled part.
+#[inline]
+fn first_pieces<'a, 'm>(
+    queue: &VecDeque<Outgoing>,
+    memory: &'m DmaMemory,
+    slices: &'a mut [IoSlice<'m>; PIECES_PER_SEND],
+) -> &'a [IoSlice<'m>] {
+    for (slice, outgoing) in slices.iter_mut().zip(queue) {
+        *slice = IoSlice::new(memory.piece(outgoing.piece));
+    }
+    &slices[..queue.len().min(PIECES_PER_SEND)]
+}
+
+/// Removes `taken` bytes from the head of the queue. Returns the number of sends that end in them.
+fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMemory) -> u32 {
+    let mut sends = 0;
+    while let Some(outgoing) = queue.front_mut() {
+        let len = outgoing.piece.len as usize;
+        if taken < len {
+            outgoing.piece.start += taken as u32;
+            outgoing.piece.len -= taken as u32;
+            return sends;
+        }
+        taken -= len;
+        let outgoing = queue.pop_front().expect("it was there");
+        memory.give_back(outgoing.piece.slot);
+        memory.release(outgoing.piece.slot);
+        sends += u32::from(outgoing.last);
+    }
+    assert_eq!(taken, 0, "more was taken than was queued");
+    sends
+}
+
+/// The connections by index. An index is reused with a new generation.
+#[derive(Debug, Default)]
+pub struct Connections {
+    entries: Vec<Entry>,
+    free: Vec<u32>,
+    /// Connections that the shard has closed and whose last reply may still be on its way.
+    lingering: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    generation: u32,
+    connection: Option<Connection>,
+}
+
+impl Connections {
+    pub fn insert(&mut self, connection: Connection) -> Conn {
+        match self.free.pop() {
+            Some(index) => {
+                let entry = &mut self.entries[index as usize];
+                entry.connection = Some(connection);
+                Conn { index, generation: entry.generation }
+            }
+            None => {
+                let index = u32::try_from(self.entries.len()).expect("few connections");
+                self.entries.push(Entry { generation: 0, connection: Some(connection) });
+                Conn { index, generation: 0 }
+            }
+        }
+    }
+
+    /// Returns the connection, or `None` if it has closed: an effect may name a connection that closed just before.
+    pub fn get(&mut self, conn: Conn) -> Option<&mut Connection> {
+        let entry = self.entries.get_mut(conn.index as usize)?;
+        if entry.generation != conn.generation {
+            return None;
+        }
+        entry.connection.as_mut()
+    }
+
+    pub fn remove(&mut self, conn: Conn) -> Option<Connection> {
+        let entry = self.entries.get_mut(conn.index as usize)?;
+        if entry.generation != conn.generation {
+            return None;
+        }
+        let connection = entry.connection.take()?;
+        entry.generation = entry.generation.wrapping_add(1);
+        self.free.push(conn.index);
+        Some(connection)
+    }
+
+    /// The connections whose peer has shown a certificate.
+    pub fn with_certificates(&self) -> Vec<Conn> {
+        let mut found = Vec::new();
+        for (index, entry) in (0..).zip(&self.entries) {
+            let session = entry.connection.as_ref().and_then(Connection::tls_session);
+            if session.is_some_and(|session| session.peer_certificates().is_some()) {
+                found.push(Conn { index, generation: entry.generation });
+            }
+        }
+        found
+    }
+
+    /// Closes the connections in which more than `stalls_max` calls have found the same incomplete TLS record. Time in
+    /// which the shard does not read is not counted. Returns the number of closed connections.
+    pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
+        let mut closed = 0;
+        for connection in self.entries.iter_mut().filter_map(|entry| entry.connection.as_mut()) {
+            if connection.reading != Reading::Paused
+                && connection.tls.as_mut().is_some_and(|tls| tls.count_stall() > stalls_max)
+            {
+                connection.close(Closing::Now);
+                closed += 1;
+            }
+        }
+        closed
+    }
+
+    /// Counts a connection that starts to linger. Returns false above `LINGERING_MAX`.
+    pub fn begin_lingering(&mut self) -> bool {
+        let is_allowed = self.lingering < LINGERING_MAX;
+        self.lingering += usize::from(is_allowed);
+        is_allowed
+    }
+
+    pub fn end_lingering(&mut self) {
+        self.lingering -= 1;
+    }
+
+    pub fn drain(&mut self) -> impl Iterator<Item = Connection> {
+        self.entries.iter_mut().filter_map(|entry| entry.connection.take())
+    }
+}

@@ -1,0 +1,277 @@
+//! Binds the ports for Kafka's clients, and works out what the broker advertises to them.
+//!
+//! Each shard gets one socket. With a node per broker they share a port, and the kernel spreads the connections. With a node
+//! per shard each has a port of its own, one above that of the previous shard.
+//!
+//! The automatic port gives way to another program, but only until the broker has served on it once. From then on clients
+//! rely on it, and a file in the data directory says so.
+
+use std::fs::File;
+use std::fs::{self};
+use std::io::Write;
+use std::io::{self};
+use std::net::IpAddr;
+use std::net::SocketAddr;
+use std::net::TcpListener;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::path::PathBuf;
+
+use corelog_base::limits::PORT_DEFAULT;
+use corelog_controller::nodes::KafkaEndpoint;
+use corelog_controller::nodes::NodeLayout;
+use socket2::Socket;
+
+use super::port;
+use crate::config::Advertised;
+use crate::config::Config;
+use crate::config::ConfigError;
+use crate::config::Listen;
+use crate::disk::identity::FILE_MODE;
+use crate::process::fatal::FatalReason;
+use crate::process::start_error::StartError;
+
+/// Distance of the automatic port from the broker's own. With the defaults it is Kafka's usual port.
+pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
+
+/// Attempts to find free ports in a row, if the kernel chooses the first.
+const RANGE_ATTEMPTS: usize = 32;
+
+/// Holds the automatic port as text, if the broker has served on it.
+pub(crate) const CLAIM_FILE: &str = "kafka.port";
+
+/// The bound ports of a broker. They do not listen yet.
+#[derive(Debug)]
+pub struct KafkaPorts {
+    /// One per shard.
+    sockets: Vec<Socket>,
+    /// One per node.
+    addresses: Vec<SocketAddr>,
+    endpoint: KafkaEndpoint,
+    /// The file to write once the ports listen. `None` unless the broker has its automatic port for the first time.
+    new_claim: Option<PathBuf>,
+}
+
+type Bound = (Vec<Socket>, Vec<SocketAddr>);
+
+impl KafkaPorts {
+    /// Returns `None` if the listener is switched off. `directory`: the broker's first data directory.
+    ///
+    /// # Errors
+    /// If a port is taken that the operator has named or that the broker has had before, or a node would get no id or port.
+    pub fn bind(
+        config: &Config,
+        shards: usize,
+        directory: &Path,
+    ) -> Result<Option<Self>, StartError> {
+        let layout = config.kafka.nodes;
+        let (claim, near) = (directory.join(CLAIM_FILE), near_address(config.listen));
+        let is_claimed =
+            fs::read_to_string(&claim).is_ok_and(|text| text == near.port().to_string());
+        let (sockets, addresses) = match (config.kafka.listen, layout) {
+            (Listen::Off, _) => return Ok(None),
+            // The configuration's check has refused this with a node per shard.
+            (Listen::Auto, _) if is_claimed => bind_shared(near, shards)?,
+            (Listen::Auto, _) => bind_near(near, shards)?,
+            (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, shards)?,
+            (Listen::At(first), NodeLayout::Shards) => bind_range(first, shards)?,
+        };
+        let first = addresses[0];
+        let advertised = Advertised::parse(&config.kafka.advertise);
+        let host =
+            advertised.map_or_else(|| default_host(config, first.ip()), |named| named.host.into());
+        let port = advertised.and_then(|named| named.port).unwrap_or(first.port());
+        let endpoint = KafkaEndpoint { host: host.into(), port, layout };
+        endpoint.check(config.cluster.broker_id(), shards as u16).map_err(ConfigError)?;
+        let is_automatic = config.kafka.listen == Listen::Auto && first.port() == near.port();
+        let new_claim = (is_automatic && !is_claimed).then_some(claim);
+        Ok(Some(Self { sockets, addresses, endpoint, new_claim }))
+    }
+
+    /// The bound address of each node.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    pub fn endpoint(&self) -> &KafkaEndpoint {
+        &self.endpoint
+    }
+
+    /// Begins to listen. Returns one listener per shard.
+    ///
+    /// # Errors
+    /// If another broker has taken a port meanwhile, see [`port::check`].
+    pub fn listen(self) -> Result<Vec<TcpListener>, StartError> {
+        let Self { sockets, addresses, endpoint, new_claim } = self;
+        for &address in &addresses {
+            port::check(address).map_err(|error| failed(address, &error))?;
+        }
+        let first = addresses[0];
+        let listeners: io::Result<_> = sockets.into_iter().map(port::listen).collect();
+        let listeners = listeners.map_err(|error| failed(first, &error))?;
+        if let Some(path) = new_claim
+            && let Err(error) = write_claim(&path, first.port())
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot note the port for Kafka clients");
+        }
+        tracing::info!(
+            address = %first,
+            ports = addresses.len(),
+            advertised_host = &*endpoint.host,
+            advertised_port = endpoint.port,
+            "listening for Kafka clients"
+        );
+        Ok(listeners)
+    }
+}
+
+/// The automatic address for a broker that listens on `own`. Its port is 0 if the kernel has to choose.
+fn near_address(own: SocketAddr) -> SocketAddr {
+    let port = own.port().checked_add(AUTO_PORT_DISTANCE).filter(|_| own.port() != 0);
+    SocketAddr::new(own.ip(), port.unwrap_or(0))
+}
+
+/// Binds the automatic address, or else any free port.
+fn bind_near(near: SocketAddr, shards: usize) -> Result<Bound, StartError> {
+    bind_shared(near, shards).or_else(|_| {
+        tracing::warn!(
+            port = near.port(),
+            "the port for Kafka clients is taken: using a free one; set `kafka.listen`"
+        );
+        bind_shared(SocketAddr::new(near.ip(), 0), shards)
+    })
+}
+
+/// The file is not flushed: a power loss frees the port too.
+fn write_claim(path: &Path, port: u16) -> io::Result<()> {
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
+    write!(file, "{port}")
+}
+
+fn bind_shared(address: SocketAddr, shards: usize) -> Result<Bound, StartError> {
+    let (sockets, bound) =
+        port::bind_with_retry(address, shards).map_err(|error| failed(address, &error))?;
+    Ok((sockets, vec![bound]))
+}
+
+/// Binds one port for each shard, in a row.
+fn bind_range(first: SocketAddr, shards: usize) -> Result<Bound, StartError> {
+    let is_named = first.port() != 0;
+    let attempt = || {
+        let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
+        let mut next = Some(first);
+        for _ in 0..shards {
+            let address = next.ok_or_else(|| {
+                ConfigError(format!(
+                    "There are no {shards} ports from {first} on: lower `kafka.listen`."
+                ))
+            })?;
+            let bound =
+                if is_named { port::bind_with_retry(address, 1) } else { port::bind(address, 1) };
+            let (socket, bound) = bound.map_err(|error| failed(address, &error))?;
+            sockets.extend(socket);
+            addresses.push(bound);
+            next = bound.port().checked_add(1).map(|port| SocketAddr::new(first.ip(), port));
+        }
+        Ok((sockets, addresses))
+    };
+    let retries = if is_named { 0 } else { RANGE_ATTEMPTS };
+    (0..retries).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
+}
+
+fn failed(address: SocketAddr, error: &io::Error) -> StartError {
+    let sentence = format!(
+        "Cannot listen for Kafka clients on {address} ({error}): set `kafka.listen` to a free port of this host, or to \"off\"."
+    );
+    StartError::Host { reason: FatalReason::Listen, sentence }
+}
+
+/// The host to advertise if the operator has named none for Kafka's clients. `bound`: the address of their port.
+pub fn default_host(config: &Config, bound: IpAddr) -> String {
+    let cluster = &config.cluster;
+    let named = cluster.named_brokers().unwrap_or_default();
+    let own_entry = named.iter().find(|broker| broker.number == cluster.broker);
+    let native = Advertised::parse(&cluster.advertise)
+        .or_else(|| Advertised::parse(&own_entry?.address))
+        // The name of the native port leads to this one only if that listens on the same interface.
+        .filter(|_| bound.is_unspecified() || bound == config.listen.ip());
+    match native {
+        Some(native) => native.host.into(),
+        None if bound.is_unspecified() => std::fs::read_to_string("/proc/sys/kernel/hostname")
+            .map_or_else(|_| "localhost".into(), |name| name.trim().into()),
+        None => bound.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bind(settings: &str, shards: usize) -> Result<Option<KafkaPorts>, StartError> {
+        KafkaPorts::bind(
+            &Config::parse(settings).expect("valid"),
+            shards,
+            Path::new("/no/such/directory"),
+        )
+    }
+
+    #[test]
+    fn automatic_port_that_the_broker_has_served_on_is_never_replaced_by_another() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let free =
+            TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a port");
+        let settings = format!("listen = '127.0.0.1:{}'", free.port() - AUTO_PORT_DISTANCE);
+        let config = Config::parse(&settings).expect("valid");
+        let start = || KafkaPorts::bind(&config, 1, directory.path());
+        let of_killed_broker = start().expect("free").expect("on").listen().expect("it listens");
+        let error = start().expect_err("taken");
+        assert!(error.to_string().contains(&format!("Kafka clients on {free}")), "{error}");
+        drop(of_killed_broker);
+        assert_eq!(start().expect("free").expect("on").addresses(), [free]);
+    }
+
+    #[test]
+    fn taken_port_is_an_error_only_if_the_operator_has_named_it() {
+        let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = taken.local_addr().expect("bound");
+        let error = bind(&format!("kafka.listen = '{address}'"), 1).expect_err("taken");
+        assert!(error.to_string().contains(&format!("Kafka clients on {address}")), "{error}");
+
+        let near = format!("listen = '127.0.0.1:{}'", address.port() - AUTO_PORT_DISTANCE);
+        let other = bind(&near, 2).expect("any free port").expect("on");
+        assert_ne!(other.addresses(), [address]);
+        assert_eq!(other.endpoint().port, other.addresses()[0].port());
+        drop(taken);
+        assert_eq!(bind(&near, 2).expect("free").expect("on").addresses(), [address]);
+        assert!(bind("kafka.listen = 'off'", 1).expect("nothing to bind").is_none());
+    }
+
+    #[test]
+    fn shards_get_ports_in_a_row_and_advertise_another_range() {
+        let settings =
+            "kafka = { listen = '127.0.0.1:0', nodes = 'shards', advertise = 'no.such.host:500' }";
+        let ports = bind(settings, 3).expect("free ports").expect("on");
+        let first = ports.addresses()[0].port();
+        assert_eq!((&*ports.endpoint().host, ports.endpoint().port), ("no.such.host", 500));
+        let listeners = ports.listen().expect("they listen");
+        let port = |listener: &TcpListener| listener.local_addr().expect("bound").port();
+        assert_eq!(listeners.iter().map(port).collect::<Vec<_>>(), [first, first + 1, first + 2]);
+    }
+
+    #[test]
+    fn default_host_is_the_name_of_the_native_port_if_that_leads_here() {
+        let member = "[cluster]\nid = '0123456789abcdef0123456789abcdef'\nbroker = 2\nbrokers = ['1@a:1', '2@b:1']";
+        let host = |settings: &str, bound: &str| {
+            default_host(
+                &Config::parse(settings).expect("valid"),
+                bound.parse().expect("an address"),
+            )
+        };
+        assert_eq!(host("", "127.0.0.1"), "127.0.0.1");
+        assert_eq!(host(member, "0.0.0.0"), "b");
+        assert_eq!(host(&format!("{member}\nadvertise = '[::1]:5'"), "127.0.0.1"), "::1");
+        assert_eq!(host(member, "10.0.0.7"), "10.0.0.7");
+        assert!(!["", "0.0.0.0"].contains(&host("", "0.0.0.0").as_str()), "the name of this host");
+    }
+}

@@ -1,0 +1,94 @@
+//! Binds a port of the broker, once per shard. The kernel distributes new connections between the sockets
+//! (`SO_REUSEPORT`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::net::TcpListener;
+use std::thread;
+use std::time::Duration;
+use std::time::Instant;
+
+use socket2::Domain;
+use socket2::Protocol;
+use socket2::Socket;
+use socket2::Type;
+
+/// How long binding is retried while the port is in use.
+const PORT_RETRY_TIME: Duration = Duration::from_secs(2);
+
+/// Binds the port, and retries for a while if it is in use. The kernel tears down the rings of a killed broker after
+/// its process has ended, and until then they hold its listening sockets.
+pub fn bind_with_retry(
+    address: SocketAddr,
+    shards: usize,
+) -> io::Result<(Vec<Socket>, SocketAddr)> {
+    let limit = Instant::now() + PORT_RETRY_TIME;
+    loop {
+        match bind(address, shards) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < limit => {
+                thread::sleep(Duration::from_millis(20));
+            }
+            bound => return bound,
+        }
+    }
+}
+
+/// Checks that no other process listens on the port, just before the broker's own sockets start to listen. Another
+/// broker that started at the same time may have bound the same port, and `SO_REUSEPORT` would silently share it
+/// between the two. Bound sockets that do not listen yet do not make this check fail.
+///
+/// # Errors
+/// If another process listens on `address`.
+pub fn check(address: SocketAddr) -> io::Result<()> {
+    bind_one(address, false).map(drop)
+}
+
+/// Lets a bound socket accept connections.
+pub fn listen(socket: Socket) -> io::Result<TcpListener> {
+    socket.listen(1024)?;
+    Ok(socket.into())
+}
+
+/// Binds the port once per shard.
+pub fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, SocketAddr)> {
+    if address.port() != 0 {
+        // Sockets with `SO_REUSEPORT` would silently share the port with another broker. A first attempt without it
+        // detects that.
+        drop(bind_one(address, false)?);
+    }
+    let first = bind_one(address, true)?;
+    let bound = first
+        .local_addr()?
+        .as_socket()
+        .ok_or_else(|| io::Error::other("the socket has no internet address"))?;
+    let mut sockets = vec![first];
+    while sockets.len() < shards {
+        sockets.push(bind_one(bound, true)?);
+    }
+    Ok((sockets, bound))
+}
+
+fn bind_one(address: SocketAddr, share: bool) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    // Connections of an earlier process in TIME_WAIT do not block the port.
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(share)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_taken_by_another_broker_during_start_is_detected() {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let (_ours, address) = bind(any, 2).expect("a free port");
+        check(address).expect("nobody listens");
+        let (theirs, _) = bind(address, 1).expect("it starts as well");
+        check(address).expect("neither of them listens");
+        theirs[0].listen(1).expect("it was quicker");
+        check(address).expect_err("it is theirs");
+    }
+}

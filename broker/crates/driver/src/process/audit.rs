@@ -1,0 +1,290 @@
+//! [`AuditLog`]: the events that wait for the writer of the audit log. It merges repeats, and bounds their memory.
+//!
+//! ```text
+//! shards, admin port ─ record ─▶ repeats of this window ─▶ LineQueue ─ take ─▶ writer
+//! ```
+//! The first event of its kind becomes a line at once. Its repeats become one more line when the *window* of 10 s ends.
+//! Recording never waits for the writer's I/O: the writer holds the lock only to swap two collections.
+
+use std::collections::HashMap;
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::MutexGuard;
+use std::sync::PoisonError;
+use std::time::Duration;
+use std::time::Instant;
+use std::time::SystemTime;
+
+use corelog_health::report::Fault;
+pub use corelog_shard::audit::Actor;
+pub use corelog_shard::audit::AuditEvent;
+pub use corelog_shard::audit::AuditResult;
+
+/// The time within which repeats are merged.
+pub const WINDOW: Duration = Duration::from_secs(10);
+
+/// Different events in one window that keep their details. As many more are merged by client and result, and the rest
+/// is dropped. So a client without any rights cannot fill a disk by inventing names.
+const REJECTIONS_MAX: usize = 256;
+const OTHERS_MAX: usize = 4_096;
+
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// Health reports a loss for this long.
+const LOSS_REPORT: Duration = Duration::from_secs(60);
+
+/// One line of the audit log.
+#[derive(Clone, Debug)]
+pub struct AuditLine {
+    /// The time of the event, or of its last repeat.
+    pub time: SystemTime,
+    pub event: AuditEvent,
+    /// The number of events that the line stands for.
+    pub count: u64,
+}
+
+/// Numbers of events since the broker's start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct AuditCounts {
+    pub recorded: u64,
+    /// Events that are in no line.
+    pub dropped: u64,
+    /// Events whose line is in the broker's log, but was dropped on its way to the topic.
+    pub unstored: u64,
+}
+
+/// Shared by the shards, the admin port and the writer of one broker.
+#[derive(Debug, Default)]
+pub struct AuditLog(Mutex<Pending>);
+
+#[derive(Debug, Default)]
+struct Pending {
+    window: Window,
+    lines: LineQueue,
+    counts: AuditCounts,
+    last_loss: Option<Instant>,
+}
+
+/// The events of the current window, each with its repeats.
+#[derive(Debug, Default)]
+struct Window {
+    rejections: HashMap<AuditEvent, Repeats>,
+    others: HashMap<AuditEvent, Repeats>,
+}
+
+#[derive(Debug)]
+struct Repeats {
+    count: u64,
+    last: SystemTime,
+}
+
+impl AuditLog {
+    /// Adds an event, or counts it as dropped.
+    pub fn record(&self, event: AuditEvent) {
+        let time = SystemTime::now();
+        let mut pending = self.lock();
+        pending.counts.recorded += 1;
+        let dropped = match pending.window.merge(event, time) {
+            Merged::First(event) => pending.lines.push(AuditLine { time, event, count: 1 }),
+            Merged::Repeat => 0,
+            Merged::NoRoom => 1,
+        };
+        if dropped > 0 {
+            pending.counts.dropped += dropped;
+            pending.last_loss = Some(Instant::now());
+        }
+    }
+
+    /// Takes the lines that wait, oldest first.
+    pub fn take_lines(&self) -> Vec<AuditLine> {
+        let mut lines = std::mem::take(&mut self.lock().lines);
+        std::iter::from_fn(|| lines.pop()).collect()
+    }
+
+    /// Begins a new window. Returns a line for each event that was repeated in the old one, oldest first.
+    pub fn end_window(&self) -> Vec<AuditLine> {
+        let Window { rejections, others } = std::mem::take(&mut self.lock().window);
+        let repeated =
+            rejections.into_iter().chain(others).filter(|(_, repeats)| repeats.count > 0);
+        let mut lines: Vec<_> = repeated
+            .map(|(event, Repeats { count, last })| AuditLine { time: last, event, count })
+            .collect();
+        lines.sort_by_key(|line| line.time);
+        lines
+    }
+
+    /// Counts events that will never reach the topic.
+    pub fn count_unstored(&self, events: u64) {
+        if events > 0 {
+            let mut pending = self.lock();
+            pending.counts.unstored += events;
+            pending.last_loss = Some(Instant::now());
+        }
+    }
+
+    pub fn counts(&self) -> AuditCounts {
+        self.lock().counts
+    }
+
+    /// The audit log's part of the broker's health report.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        let pending = self.lock();
+        let AuditCounts { dropped, unstored, .. } = pending.counts;
+        let is_recent = pending.last_loss?.elapsed() < LOSS_REPORT;
+        is_recent.then_some(Fault::AuditDropped { dropped, unstored })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pending> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+enum Merged {
+    /// The event needs a line of its own.
+    First(AuditEvent),
+    Repeat,
+    NoRoom,
+}
+
+impl Window {
+    fn merge(&mut self, mut event: AuditEvent, time: SystemTime) -> Merged {
+        let (seen, detailed_max) = match event.result {
+            result if result.is_change() => return Merged::First(event),
+            result if result.is_rejection() => (&mut self.rejections, REJECTIONS_MAX),
+            _ => (&mut self.others, OTHERS_MAX),
+        };
+        if seen.len() >= detailed_max && !seen.contains_key(&event) {
+            event =
+                AuditEvent::new(event.actor, "various", event.result, "too many different events");
+        }
+        if let Some(repeats) = seen.get_mut(&event) {
+            *repeats = Repeats { count: repeats.count + 1, last: time };
+            return Merged::Repeat;
+        }
+        if seen.len() >= 2 * detailed_max {
+            return Merged::NoRoom;
+        }
+        seen.insert(event.clone(), Repeats { count: 0, last: time });
+        Merged::First(event)
+    }
+}
+
+/// Lines in bounded memory. A full queue drops rejections first, then other events, and changes last.
+#[derive(Debug, Default)]
+pub struct LineQueue {
+    /// One queue for each [`rank`], in the order of arrival.
+    ranks: [VecDeque<AuditLine>; 3],
+    bytes: usize,
+}
+
+/// Lines of a lower rank are dropped first.
+fn rank(line: &AuditLine) -> usize {
+    match line.event.result {
+        result if result.is_rejection() => 0,
+        result if result.is_change() => 2,
+        _ => 1,
+    }
+}
+
+impl LineQueue {
+    /// Adds a line. Returns the number of events that were dropped for lack of room, which may be those of this line.
+    #[must_use]
+    pub fn push(&mut self, line: AuditLine) -> u64 {
+        self.bytes += line.event.bytes();
+        self.ranks[rank(&line)].push_back(line);
+        let mut dropped = 0;
+        // The newest line goes, so that a flood cannot push out the events before it.
+        while self.bytes > QUEUE_BYTES_MAX
+            && let Some(line) = self.ranks.iter_mut().find_map(VecDeque::pop_back)
+        {
+            self.bytes -= line.event.bytes();
+            dropped += line.count;
+        }
+        dropped
+    }
+
+    /// Takes the oldest line.
+    pub fn pop(&mut self) -> Option<AuditLine> {
+        let waiting = self.ranks.iter_mut().filter(|lines| !lines.is_empty());
+        let line = waiting.min_by_key(|lines| lines.front().map(|line| line.time))?.pop_front()?;
+        self.bytes -= line.event.bytes();
+        Some(line)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn event(address: u32, operation: &str, result: AuditResult) -> AuditEvent {
+        let address = Ipv4Addr::from(address).into();
+        let actor = Actor { port: "", address, principal: String::new(), mechanism: "" };
+        AuditEvent::new(actor, operation, result, "")
+    }
+
+    fn all_lines(log: &AuditLog) -> Vec<AuditLine> {
+        [log.take_lines(), log.end_window()].concat()
+    }
+
+    #[test]
+    fn repeats_within_a_window_are_one_line_but_changes_are_never_merged() {
+        let log = AuditLog::default();
+        for _ in 0..2 {
+            for result in [AuditResult::Denied, AuditResult::Done] {
+                (0..3).for_each(|_| log.record(event(1, "x", result)));
+            }
+            let mut found: Vec<_> =
+                all_lines(&log).iter().map(|line| (line.event.result.name(), line.count)).collect();
+            found.sort_unstable();
+            assert_eq!(
+                found,
+                [("denied", 1), ("denied", 2), ("done", 1), ("done", 1), ("done", 1)]
+            );
+        }
+        assert_eq!(log.fault(), None);
+    }
+
+    #[test]
+    fn flood_of_invented_names_is_merged_by_client_and_hides_no_other_client() {
+        let log = AuditLog::default();
+        (0..5_000).for_each(|name| log.record(event(1, &name.to_string(), AuditResult::Denied)));
+        log.record(event(2, "x", AuditResult::Denied));
+        let lines = all_lines(&log);
+        assert_eq!(lines.len(), REJECTIONS_MAX + 3);
+        assert_eq!(lines.iter().map(|line| line.count).sum::<u64>(), 5_001);
+    }
+
+    /// The writer takes nothing during a million denials.
+    #[test]
+    fn lines_and_counts_add_up_after_a_million_denials_and_no_change_is_lost() {
+        let log = AuditLog::default();
+        for number in 0..1_000_000 {
+            log.record(event(number % 1_000, "", AuditResult::Denied));
+            if number % 1_000 == 0 {
+                log.record(event(0, "change", AuditResult::Done));
+            }
+        }
+        let (lines, counts) = (all_lines(&log), log.counts());
+        assert_eq!(lines.iter().filter(|line| line.event.result.is_change()).count(), 1_000);
+        assert_eq!(lines.iter().map(|line| line.count).sum::<u64>() + counts.dropped, 1_001_000);
+        assert_eq!(log.fault(), Some(Fault::AuditDropped { dropped: 488_000, unstored: 0 }));
+    }
+
+    #[test]
+    fn full_queue_drops_rejections_then_logins_and_changes_last() {
+        let (mut queue, text) = (LineQueue::default(), "x".repeat(1_000));
+        let line = |result| AuditLine {
+            time: SystemTime::UNIX_EPOCH,
+            event: event(1, &text, result),
+            count: 1,
+        };
+        let room = QUEUE_BYTES_MAX / line(AuditResult::Done).event.bytes();
+        let mut push = |result, count| (0..count).map(|_| queue.push(line(result))).sum::<u64>();
+        assert_eq!(push(AuditResult::Denied, 10) + push(AuditResult::Allowed, 10), 0);
+        assert_eq!(push(AuditResult::Done, room - 5), 15);
+        assert_eq!(push(AuditResult::Denied, 3), 3);
+        assert_eq!(queue.ranks.each_ref().map(VecDeque::len), [0, 5, room - 5]);
+    }
+}

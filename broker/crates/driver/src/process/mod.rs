@@ -1,0 +1,14 @@
+//! The process as a whole: its start, its signals and exit codes, and the threads beside the shards.
+//!
+//! Start reading at `start`, which runs before any executor.
+
+pub mod audit;
+pub mod fatal;
+pub(crate) mod housekeeping;
+pub mod monitor;
+pub(crate) mod periodic_thread;
+pub(crate) mod security;
+pub(crate) mod signal;
+pub(crate) mod start;
+pub(crate) mod start_error;
+pub(crate) mod watchdog;

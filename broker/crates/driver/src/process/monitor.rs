@@ -1,0 +1,228 @@
+//! The thread that runs the health evaluation: it observes the shards, logs changes, and keeps the result for the admin port.
+
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::MutexGuard;
+use std::sync::PoisonError;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::time::Instant;
+use std::time::SystemTime;
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::view::View;
+use corelog_health::Change;
+use corelog_health::Condition;
+use corelog_health::Evaluator;
+use corelog_health::Reporter;
+use corelog_health::observation::Depth;
+use corelog_health::report::Fault;
+use corelog_health::report::Membership;
+use corelog_keys::Keyring;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::Finding;
+use corelog_protocol::message::HealthReply;
+use corelog_protocol::message::Severity;
+use corelog_runtime::IoBackend;
+
+use super::audit::AuditLog;
+use super::periodic_thread::PeriodicThread;
+use super::security;
+use crate::config::Config;
+use crate::executor::command::Command;
+use crate::executor::command::ShardHandle;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces the interval until the broker has caught up, so that its readiness shows soon.
+const STARTING_INTERVAL: Duration = Duration::from_millis(200);
+const ROUNDS_PER_INVENTORY: u64 = 5;
+/// Time limit for a shard's answer, and age at which a result is outdated.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Rounds in the history of the shards' load.
+const HISTORY_ROUNDS: usize = 120;
+const CHANGES_MAX: usize = 20;
+
+/// Shared by the monitor's thread and the admin port. Shards never take the lock of its results.
+#[derive(Debug)]
+pub struct Monitor {
+    results: Mutex<Results>,
+    audit: Arc<AuditLog>,
+}
+
+#[derive(Debug, Default)]
+pub struct Results {
+    pub reporter: Reporter,
+    pub evaluator: Evaluator,
+    pub health: HealthReply,
+    pub view: Arc<View>,
+    pub shards: Vec<ShardHandle>,
+    /// `None` if the broker is not secured.
+    pub keyring: Option<Arc<Keyring>>,
+    /// Busy percent of the shards of each reachable broker, by round, oldest first.
+    pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
+    /// Changes with their Unix time in ms, newest first.
+    pub changes: VecDeque<(i64, Change)>,
+    io_backend: &'static str,
+    evaluated_at: Option<Instant>,
+    open_files_fault: Option<Fault>,
+}
+
+/// Why there is no current result.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum NoResult {
+    #[error("the broker is starting, and recovers its logs")]
+    Recovering,
+    #[error("a shard of this broker does not answer")]
+    ShardSilent,
+}
+
+impl Monitor {
+    pub fn new(config: &Config) -> Arc<Self> {
+        let results = Mutex::new(Results {
+            reporter: Reporter::new(config.free_bytes_min),
+            evaluator: Evaluator::new(Nanos::from_millis(config.cluster.detect_ms)),
+            ..Results::default()
+        });
+        Arc::new(Self { results, audit: Arc::default() })
+    }
+
+    /// The broker's audit log. The monitor reports its losses.
+    pub fn audit(&self) -> &Arc<AuditLog> {
+        &self.audit
+    }
+
+    /// The shards have started on this backend.
+    pub(crate) fn on_io_backend(&self, backend: IoBackend) {
+        self.lock().io_backend = backend.name();
+    }
+
+    /// The data directories have this many files, and the logs may have `files_max` open.
+    pub(crate) fn on_file_count(&self, files: u64, files_max: u64) {
+        self.lock().open_files_fault =
+            (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
+    }
+
+    /// Evaluates now, and then regularly from a thread.
+    pub fn start(
+        self: Arc<Self>,
+        shards: Vec<ShardHandle>,
+        keyring: Option<Arc<Keyring>>,
+        groups_max: usize,
+    ) -> io::Result<PeriodicThread> {
+        self.lock().shards.clone_from(&shards);
+        self.lock().keyring = keyring;
+        let mut rounds = 0;
+        let mut work = move || {
+            let depth = match rounds % ROUNDS_PER_INVENTORY {
+                0 => Depth::Inventory { groups_max },
+                _ => Depth::Lanes,
+            };
+            let membership = self.run_round(&shards, depth);
+            rounds += u64::from(membership.is_some());
+            if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
+        };
+        PeriodicThread::start("corelog-health", work(), work)
+    }
+
+    pub fn results(&self) -> Result<MutexGuard<'_, Results>, NoResult> {
+        let results = self.lock();
+        match results.evaluated_at {
+            None => Err(NoResult::Recovering),
+            Some(at) if at.elapsed() > PATIENCE => Err(NoResult::ShardSilent),
+            Some(_) => Ok(results),
+        }
+    }
+
+    /// Asks shard 0 for the metadata. Unlike [`Results::view`], it has every change that this broker has confirmed.
+    /// There is no result until the broker has caught up, since older metadata may have users that are deleted.
+    pub fn current_view(&self) -> Result<Arc<View>, NoResult> {
+        let first = self.results()?.shards.first().cloned();
+        ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Results> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None` if a shard does not answer. No report is sent then, so the other brokers find this one unreachable.
+    fn run_round(&self, shards: &[ShardHandle], depth: Depth) -> Option<Membership> {
+        let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
+        let facts = observations.first_mut()?.cluster.take()?;
+        let mut results = self.lock();
+        let mut report = results.reporter.report(&facts, observations);
+        report.io_backend = results.io_backend.into();
+        report.faults.extend(results.open_files_fault.clone());
+        if let Some(keyring) = &results.keyring {
+            report.faults.extend(security::faults(keyring, SystemTime::now()));
+            report.faults.extend(self.audit.fault());
+        }
+        report.truncate();
+        if !facts.linked.is_empty() {
+            shards[0].send(Command::HealthReport(report.encode()));
+        }
+        let changes = results.evaluator.evaluate(&facts, report);
+        let health = results.evaluator.reply();
+        results.evaluated_at = Some(Instant::now());
+        // Sent even if unchanged: a shard refuses to answer with an old result.
+        shards.iter().for_each(|shard| shard.send(Command::HealthEvaluated(health.clone())));
+        (results.health, results.view) = (health, facts.view);
+        results.add_history(facts.now.wall.0, &changes);
+        drop(results);
+        changes.iter().for_each(log);
+        Some(facts.membership)
+    }
+}
+
+impl Results {
+    fn add_history(&mut self, wall_ms: i64, changes: &[Change]) {
+        let brokers = self.evaluator.brokers.iter();
+        let busy =
+            brokers.filter_map(|(id, it)| Some((*id, it.current_report()?.busy_percent.clone())));
+        if self.history.len() == HISTORY_ROUNDS {
+            self.history.pop_front();
+        }
+        self.history.push_back(busy.collect());
+        changes.iter().for_each(|change| self.changes.push_front((wall_ms, change.clone())));
+        self.changes.truncate(CHANGES_MAX);
+    }
+}
+
+/// Returns the counters of all shards, by name.
+pub fn shard_status(shards: &[ShardHandle]) -> Result<Vec<Vec<(String, u64)>>, NoResult> {
+    ask_shards(shards, Command::Status)
+}
+
+/// Sends a command to all shards at once, and returns their answers in order.
+fn ask_shards<T>(
+    shards: &[ShardHandle],
+    command: impl Fn(mpsc::SyncSender<T>) -> Command,
+) -> Result<Vec<T>, NoResult> {
+    let mut answers = Vec::new();
+    for shard in shards {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        shard.send(command(sender));
+        answers.push(receiver);
+    }
+    answers.iter().map(|it| it.recv_timeout(PATIENCE).map_err(|_| NoResult::ShardSilent)).collect()
+}
+
+fn log(change: &Change) {
+    let (Change::Began(finding) | Change::Ended(finding)) = change;
+    let Finding { condition, severity, summary, advice, .. } = finding;
+    match (change, severity) {
+        (Change::Ended(_), _) => tracing::info!(target: "health", %condition, "ended: {summary}"),
+        // Every start passes through this state.
+        _ if condition == Condition::BrokerNotReady.name() => {
+            tracing::info!(target: "health", %condition, next = advice, "{summary}");
+        }
+        (_, Severity::Degraded) => {
+            tracing::warn!(target: "health", %condition, next = advice, "{summary}")
+        }
+        (_, Severity::Critical) => {
+            tracing::error!(target: "health", %condition, next = advice, "{summary}")
+        }
+    }
+}

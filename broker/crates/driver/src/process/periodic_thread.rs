@@ -1,0 +1,68 @@
+//! A thread that repeats a task, for work that would block an executor.
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::mpsc::Sender;
+use std::sync::mpsc::{self};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use std::time::Instant;
+
+/// Dropping it ends the thread after its current run, without waiting for it.
+#[derive(Debug)]
+pub struct PeriodicThread {
+    /// Never sends: the thread ends when this is dropped.
+    stop: Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl PeriodicThread {
+    /// Starts the thread. `work` runs first after `pause`, and returns the pause before its next run.
+    pub fn start(
+        name: &str,
+        mut pause: Duration,
+        mut work: impl FnMut() -> Duration + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let run = move || {
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                pause = work();
+            }
+        };
+        let thread = std::thread::Builder::new().name(name.into()).spawn(run)?;
+        Ok(Self { stop, thread })
+    }
+
+    /// Stops the thread and waits for its end. Returns false if it has not ended by `deadline`.
+    pub fn end(self, deadline: Instant) -> bool {
+        drop(self.stop);
+        wait_finished(&self.thread, deadline)
+    }
+}
+
+/// Waits until the thread has ended. Returns false if it has not by `deadline`.
+pub fn wait_finished(thread: &JoinHandle<()>, deadline: Instant) -> bool {
+    while !thread.is_finished() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    thread.is_finished()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_is_repeated_until_the_thread_is_stopped() {
+        let (sender, receiver) = mpsc::channel();
+        let pause = Duration::from_millis(1);
+        let work = move || {
+            _ = sender.send(());
+            pause
+        };
+        let repeat = PeriodicThread::start("again", pause, work).expect("a thread");
+        assert_eq!((receiver.recv(), receiver.recv()), (Ok(()), Ok(())));
+        assert!(repeat.end(Instant::now() + Duration::from_secs(60)));
+        while receiver.try_recv().is_ok() {}
+        assert!(receiver.recv().is_err(), "the thread is gone, and what it worked with");
+    }
+}

@@ -1,0 +1,285 @@
+//! Prepares a start before the first executor runs: checks the host, locks the data directories, binds the port, and
+//! determines the broker's identity and the addresses of its cluster.
+
+use std::ffi::CString;
+use std::fs::File;
+use std::fs::TryLockError;
+use std::fs::{self};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
+use corelog_controller::State;
+use corelog_keys::Keyring;
+use corelog_protocol::ids::ClusterId;
+use corelog_runtime::IoBackend;
+use corelog_tuning::Cgroup;
+use corelog_tuning::Finding;
+use corelog_tuning::HostFacts;
+use corelog_tuning::Sizing;
+use corelog_tuning::Topic;
+use corelog_tuning::Wanted;
+use socket2::Socket;
+
+use super::fatal::FatalReason;
+use super::security;
+use super::start_error::StartError;
+use crate::broker::random_u128;
+use crate::config::Config;
+use crate::config::ConfigError;
+use crate::disk::directories::Directories;
+use crate::disk::directories::Expected;
+use crate::disk::directories::{self};
+use crate::disk::file_watch;
+use crate::disk::identity::Identity;
+use crate::disk::identity::{self};
+use crate::disk::recover;
+use crate::executor::io_backend::ChosenIo;
+use crate::net::kafka_ports::KafkaPorts;
+use crate::net::name_resolution::BrokerAddresses;
+use crate::net::name_resolution::{self};
+use crate::net::open_files::ConnectionLimits;
+use crate::net::port;
+
+/// File with the id of a local cluster, beside the folders of its brokers.
+pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
+
+const _: () = assert!(corelog_tuning::SHARD_BYTES_DEFAULT == SHARD_MEMORY_BYTES_DEFAULT as u64);
+
+/// Everything that a start needs.
+#[derive(Debug)]
+pub struct Prepared {
+    pub(crate) resources: Resources,
+    pub(crate) identity: Identity,
+    pub(crate) directories: Directories,
+    /// Left by `corelogd recover`, for the first start after it.
+    pub(crate) recovered_metadata: Option<State>,
+    pub(crate) addresses: BrokerAddresses,
+    pub(crate) connection_limits: ConnectionLimits,
+    pub(crate) keyring: Option<Arc<Keyring>>,
+}
+
+/// The resources of the host that belong to this broker alone.
+#[derive(Debug)]
+pub struct Resources {
+    pub sizing: Sizing,
+    pub io: ChosenIo,
+    /// Absolute paths.
+    pub directories: Vec<PathBuf>,
+    pub locks: Vec<File>,
+    /// One per shard, bound and not yet listening.
+    pub listeners: Vec<Socket>,
+    pub address: SocketAddr,
+    /// `None`: the listener for Kafka's clients is switched off.
+    pub kafka: Option<KafkaPorts>,
+}
+
+impl Prepared {
+    /// Address for clients: the configured one, with the port that the kernel chose.
+    pub fn address(&self) -> SocketAddr {
+        self.resources.address
+    }
+
+    /// The keys and certificates. `None` if the broker is not secured.
+    pub fn keyring(&self) -> Option<Arc<Keyring>> {
+        self.keyring.clone()
+    }
+}
+
+/// Checks the host, locks the data directories and binds the port.
+///
+/// # Errors
+/// When the host, the configuration or a data directory does not allow a start.
+pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
+    config.check()?;
+    if config.cluster.broker == 0 && !config.cluster.brokers.is_empty() {
+        let sentence =
+            "`cluster.brokers` is set but `cluster.broker` is 0: say which of them this broker is.";
+        return Err(ConfigError(sentence.into()).into());
+    }
+    let keyring = security::open_keyring(config)?;
+    let (resources, warnings) = acquire(config)?;
+    let expected = Expected {
+        cluster: config.cluster.cluster_id()?.map(ClusterId),
+        number: config.cluster.broker,
+        accepts_outdated_copy: config.accepts_outdated_copy,
+        accepts_missing_disk: config.accepts_missing_disk,
+        may_copy_metadata: config.cluster.brokers.len() >= 3,
+        has_key: keyring.is_some(),
+    };
+    let addresses = name_resolution::resolve(&config.cluster, resources.address)?;
+    let (identity, directories) =
+        directories::establish(&resources.directories, expected, random_u128)?;
+    let recovered_metadata = recover::read_metadata(directories.path(identity.metadata_directory))?;
+
+    // Warn after the checks above, so that a refusal of theirs is the only line.
+    for finding in warnings {
+        tracing::warn!("{}", finding.sentence);
+    }
+    if config.accepts_outdated_copy {
+        tracing::warn!(
+            "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
+        );
+    }
+    if keyring.is_some() {
+        resources.directories.iter().for_each(|directory| make_private(directory));
+    }
+    let connections = config.network.connections_max;
+    let connection_limits = ConnectionLimits::new(connections, resources.sizing.cores.len());
+    Ok(Prepared {
+        resources,
+        identity,
+        directories,
+        recovered_metadata,
+        addresses,
+        connection_limits,
+        keyring,
+    })
+}
+
+/// Also returns the warnings about the host.
+fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
+    let directories =
+        config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
+    directories.iter().try_for_each(|path| check_mounted(path))?;
+    let io = ChosenIo::new(config.runtime.io)?;
+    let uses_io_uring = io.backend() == IoBackend::IoUring;
+    let mut report = corelog_tuning::inspect(&Wanted {
+        directories: directories.clone(),
+        uses_io_uring,
+        ..wanted(config, 1)
+    });
+    if config.is_volatile && report.directories.iter().all(|it| it.file_system == "tmpfs") {
+        report.findings.retain(|finding| finding.topic != Topic::DirectIo);
+        tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
+    }
+    // A broker with existing data must start even if the disk is full: otherwise its records cannot be read, and
+    // expired ones are never deleted.
+    let has_started = directories.iter().any(|path| path.join(identity::FILE).exists());
+    let may_be = |topic| has_started && topic == Topic::FreeSpace;
+    let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
+    refuse_if(refusal)?;
+    let sizing = report.sizing;
+    let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
+    let folders = directories.iter().flat_map(|path| identity::FOLDERS.map(|name| path.join(name)));
+    for folder in folders.filter(|path| path.exists()) {
+        check_access(&folder)?;
+    }
+    let (listeners, address) = port::bind_with_retry(config.listen, sizing.cores.len())
+        .map_err(|error| StartError::Listen { address: config.listen, error })?;
+    let kafka = KafkaPorts::bind(config, sizing.cores.len(), &directories[0])?;
+    Ok((Resources { sizing, io, directories, locks, listeners, address, kafka }, report.findings))
+}
+
+/// Returns the shards that each of so many brokers in this process would get, and the warnings about them. Touches no
+/// data directory.
+///
+/// # Errors
+/// When the settings need cores that this process does not have.
+pub fn check_sizing(config: &Config, brokers: usize) -> Result<(Sizing, Vec<Finding>), StartError> {
+    let cgroup = Cgroup::of_this_process().divided_by(brokers);
+    let (sizing, findings) =
+        Sizing::new(&wanted(config, brokers), &corelog_tuning::allowed_cores(), &cgroup);
+    refuse_if(findings.iter().find(|finding| finding.refusal))?;
+    Ok((sizing, findings))
+}
+
+/// The requirements of one of so many brokers in this process.
+fn wanted(config: &Config, brokers: usize) -> Wanted {
+    Wanted {
+        shards: config.shards,
+        cores: config.cores.clone(),
+        shard_bytes: config.memory.shard_bytes,
+        io_bytes: config.memory.io_bytes,
+        free_bytes_min: config.free_bytes_min,
+        open_files_max: Some(HostFacts::gather().open_files_max / brokers.max(1) as u64),
+        ..Wanted::default()
+    }
+}
+
+fn refuse_if(refusal: Option<&Finding>) -> Result<(), StartError> {
+    let Some(Finding { topic, sentence, .. }) = refusal else { return Ok(()) };
+    Err(StartError::Host { reason: reason_of(*topic), sentence: sentence.clone() })
+}
+
+pub fn reason_of(topic: Topic) -> FatalReason {
+    match topic {
+        Topic::IoUring => FatalReason::IoUring,
+        Topic::Memlock => FatalReason::Memlock,
+        Topic::DirectIo => FatalReason::DirectIo,
+        Topic::FreeSpace => FatalReason::DiskFull,
+        Topic::Cores | Topic::Cgroup => FatalReason::Cores,
+        Topic::Directory => FatalReason::Directory,
+    }
+}
+
+/// Creates a data directory if it does not exist, and returns its absolute path.
+fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
+    identity::make_private_folder(path)
+        .and_then(|()| path.canonicalize())
+        .map_err(|error| StartError::directory(path, "make data directory", error))
+}
+
+/// Closes the folders of a data directory to other users. Earlier versions have left them open, and the metadata of a
+/// secured cluster holds the verifiers of passwords.
+fn make_private(directory: &Path) {
+    for folder in identity::FOLDERS.map(|name| directory.join(name)) {
+        let mode = fs::Permissions::from_mode(identity::FOLDER_MODE);
+        if let Err(error) = fs::set_permissions(&folder, mode)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(folder = %folder.display(), %error, "cannot set the mode 0700: other users may read the data");
+        }
+    }
+}
+
+/// Refuses a directory that looks new only because its disk is not mounted.
+fn check_mounted(path: &Path) -> Result<(), StartError> {
+    let tables = (fs::read_to_string("/etc/fstab"), fs::read_to_string("/proc/self/mounts"));
+    let (Ok(fstab), Ok(mounts)) = tables else { return Ok(()) };
+    match file_watch::missing_mount(path, &fstab, &mounts) {
+        Some(mount_point) if !path.join(identity::FILE).exists() => Err(StartError::NotMounted {
+            path: path.to_owned(),
+            mount_point: mount_point.to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
+/// when it is killed. Refuses the folder of a local cluster, which would look like an empty broker.
+pub fn lock(path: &PathBuf) -> Result<File, StartError> {
+    if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
+        return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });
+    }
+    let fail = |error| StartError::directory(path, "lock data directory", error);
+    let directory = File::open(path).map_err(fail)?;
+    match directory.try_lock() {
+        Ok(()) => Ok(directory),
+        Err(TryLockError::WouldBlock) => Err(StartError::DirectoryInUse { path: path.clone() }),
+        Err(TryLockError::Error(error)) => Err(fail(error)),
+    }
+}
+
+/// Checks that this process may read and write a file, or a folder with everything in it.
+fn check_access(path: &Path) -> Result<(), StartError> {
+    let fail =
+        |error| StartError::Directory { path: path.to_owned(), action: "read and write", error };
+    let name = CString::new(path.as_os_str().as_bytes()).map_err(|error| fail(error.into()))?;
+    let mode = libc::R_OK | libc::W_OK;
+    // SAFETY: a nul-terminated string that outlives the call.
+    if unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), mode, libc::AT_EACCESS) } != 0 {
+        return Err(fail(io::Error::last_os_error()));
+    }
+    if path.is_dir() {
+        for entry in fs::read_dir(path).map_err(fail)? {
+            check_access(&entry.map_err(fail)?.path())?;
+        }
+    }
+    Ok(())
+}

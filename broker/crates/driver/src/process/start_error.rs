@@ -1,0 +1,175 @@
+//! Reasons why a broker does not start. Each message is one sentence that includes the fix.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::path::PathBuf;
+
+use corelog_keys::KeyError;
+
+use super::fatal::FatalReason;
+use crate::config::ConfigError;
+
+/// Why a broker did not start. No socket listens and no executor runs when it is returned.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The cluster key, a certificate or their file is wrong.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The directory's metadata has users and rules, which a start without the key would not enforce.
+    #[error(
+        "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name the cluster key, or give \
+         --secure to a local cluster."
+    )]
+    KeyMissing { path: PathBuf },
+    /// The host is not suitable. The sentence includes the fix.
+    #[error("{sentence}")]
+    Host { reason: FatalReason, sentence: String },
+    /// The port is in use, or the process may not bind it.
+    #[error("{}", listen_sentence(address, error))]
+    Listen { address: SocketAddr, error: io::Error },
+    #[error(
+        "Data directory {path} is in use by another broker process: stop it, or set `data` to \
+         another directory."
+    )]
+    DirectoryInUse { path: PathBuf },
+    #[error(
+        "Data directory {path} belongs to {found}, not to {expected}: set `data` to the \
+         directories of one broker."
+    )]
+    ForeignDirectory { path: PathBuf, found: String, expected: String },
+    #[error(
+        "Data directory {path} belongs to a local cluster: start it with --local-cluster, or name the folder of one \
+         broker, such as {path}/1."
+    )]
+    DirectoryOfLocalCluster { path: PathBuf },
+    #[error(
+        "Data directory {path} belongs to a single broker: start it without --local-cluster, or set `data` to another \
+         directory."
+    )]
+    DirectoryOfSingleBroker { path: PathBuf },
+    /// The data belongs to another broker of the cluster.
+    #[error(
+        "Data directory {path} belongs to broker {found} of a cluster, and `cluster.broker` is {configured}: start it with \
+         the settings of broker {found}, or set `data` to another directory."
+    )]
+    BrokerNumberMismatch { path: PathBuf, found: u32, configured: u32 },
+    /// The directory is older than the broker's other directories.
+    #[error(
+        "Data directory {path} is an outdated copy: this broker's other directories are newer. Replace the broker by one with a new \
+         number, or start it with --accept-copy if no newer copy exists."
+    )]
+    OutdatedCopy { path: PathBuf },
+    /// An empty directory may be the mount point of the missing disk.
+    #[error(
+        "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the disk. If the directory replaces it, \
+         start once with --accept-missing-disk."
+    )]
+    DiskReplaced { path: PathBuf, disk: u16 },
+    /// The configuration still names the cluster that a recovery has left.
+    #[error(
+        "Data directory {path} was recovered from this cluster, and is a single broker now: remove the table [cluster] from the configuration."
+    )]
+    RecoveredFromCluster { path: PathBuf },
+    /// A recovery was not given all directories of the broker.
+    #[error(
+        "Disk {disk} of this broker is not among the directories: name all of them. If that disk is lost, give its lanes up with --accept-missing-disk."
+    )]
+    DiskNotNamed { disk: u16 },
+    #[error(
+        "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start once with it at the end of \
+         `data`. If it is lost, start a broker whose `cluster.brokers` lists three or more once with --accept-missing-disk."
+    )]
+    MetadataDiskMissing { disk: u16 },
+    #[error("`corelogd recover` was interrupted in {path}: run it again.")]
+    RecoveryUnfinished { path: PathBuf },
+    #[error(
+        "Data directory {path} has an identity, but its folders `lanes` and `manifests` are gone: put them back. \
+         To give all data up, empty the directory; a broker of a cluster then needs a new number."
+    )]
+    DataGone { path: PathBuf },
+    #[error(
+        "Data directory {path} has lanes, but `lanes/0` and `manifests/0.manifest` with the metadata are gone: put them \
+         back. To give all data up, empty the directory; a broker of a cluster then needs a new number."
+    )]
+    MetadataGone { path: PathBuf },
+    #[error(
+        "Data directory {path} is empty, and the disk that /etc/fstab lists for {mount_point} is not mounted: mount it, \
+         or remove it from /etc/fstab."
+    )]
+    NotMounted { path: PathBuf, mount_point: PathBuf },
+    #[error(
+        "Data directory {path} has format {found} and this corelogd knows format {known} \
+         only: start the version that wrote it, or set `data` to an empty directory."
+    )]
+    UnsupportedFormat { path: PathBuf, found: u32, known: u32 },
+    #[error(
+        "Both copies of the identity in {path}/corelog.meta are damaged: restore that file from \
+         a backup, or set `data` to an empty directory."
+    )]
+    IdentityDamaged { path: PathBuf },
+    #[error("Cannot {action} {path} ({error}): check the path, its owner and its permissions.")]
+    Directory { path: PathBuf, action: &'static str, error: io::Error },
+    #[error("{sentence}")]
+    Runtime { sentence: String },
+}
+
+impl StartError {
+    /// The host does not allow a thread or a socket.
+    pub fn thread(error: io::Error) -> Self {
+        let sentence = format!(
+            "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit -u`, `--pids-limit`, `TasksMax`) and of open files."
+        );
+        Self::Runtime { sentence }
+    }
+
+    pub(crate) fn directory(path: &Path, action: &'static str, error: io::Error) -> Self {
+        Self::Directory { path: path.to_owned(), action, error }
+    }
+
+    pub fn reason(&self) -> FatalReason {
+        match self {
+            Self::Config(_) | Self::Key(_) | Self::KeyMissing { .. } => FatalReason::Config,
+            Self::Host { reason, .. } => *reason,
+            Self::Listen { .. } => FatalReason::Listen,
+            Self::DirectoryInUse { .. } => FatalReason::DirectoryInUse,
+            Self::ForeignDirectory { .. }
+            | Self::DirectoryOfLocalCluster { .. }
+            | Self::DirectoryOfSingleBroker { .. }
+            | Self::BrokerNumberMismatch { .. }
+            | Self::DiskReplaced { .. }
+            | Self::DiskNotNamed { .. }
+            | Self::RecoveredFromCluster { .. }
+            | Self::MetadataDiskMissing { .. }
+            | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
+            Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
+            Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
+            Self::Directory { .. }
+            | Self::DataGone { .. }
+            | Self::MetadataGone { .. }
+            | Self::RecoveryUnfinished { .. }
+            | Self::NotMounted { .. } => FatalReason::Directory,
+            Self::Runtime { .. } => FatalReason::Runtime,
+        }
+    }
+
+    /// Exit code of the process for this error.
+    pub fn exit_code(&self) -> i32 {
+        self.reason().exit_code()
+    }
+}
+
+fn listen_sentence(address: &SocketAddr, error: &io::Error) -> String {
+    let (ip, port) = (address.ip(), address.port());
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!(
+            "Port {port} on {ip} is in use by another process: stop it, or set `listen` to a free port."
+        ),
+        _ => format!(
+            "Cannot listen on {address} ({error}): set `listen` to an address of this host and \
+             a port that this user may bind."
+        ),
+    }
+}

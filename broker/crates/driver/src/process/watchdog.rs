@@ -1,0 +1,117 @@
+//! A thread that expects heartbeats from every shard, and aborts the process when a shard hangs. A hanging shard would
+//! otherwise keep its lanes without serving them.
+//!
+//! A gap in the watchdog's own ticks (a paused process, a stolen core) resets all deadlines, so that only a truly
+//! hanging shard is detected. The gap is logged, since it explains lost leaderships and closed connections.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::time::Instant;
+
+use super::periodic_thread::PeriodicThread;
+
+const TICK: Duration = Duration::from_millis(500);
+/// Time for writing the last log lines before the abort.
+const LOG_WRITE_TIME: Duration = Duration::from_millis(200);
+
+/// A tick later than this means that the watchdog thread itself was delayed.
+const TICK_GAP: Duration = Duration::from_secs(2);
+
+/// The last heartbeats of the shards.
+#[derive(Debug)]
+struct Watch {
+    patience: Duration,
+    last_tick: Instant,
+    shards: Vec<LastHeartbeat>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LastHeartbeat {
+    beat: u64,
+    at: Instant,
+}
+
+impl Watch {
+    fn new(shards: usize, patience: Duration, now: Instant) -> Self {
+        Self { patience, last_tick: now, shards: vec![LastHeartbeat { beat: 0, at: now }; shards] }
+    }
+
+    /// The time since the last tick, if the watchdog itself was delayed.
+    fn gap_until(&self, now: Instant) -> Option<Duration> {
+        Some(now - self.last_tick).filter(|gap| *gap > TICK_GAP)
+    }
+
+    /// Compares the heartbeat counters. Returns the first shard whose counter has not changed for `patience`.
+    fn tick(&mut self, now: Instant, beats: impl Iterator<Item = u64>) -> Option<usize> {
+        let gap = self.gap_until(now).is_some();
+        self.last_tick = now;
+        let mut stuck = None;
+        for (shard, (seen, beat)) in self.shards.iter_mut().zip(beats).enumerate() {
+            if gap || beat != seen.beat {
+                *seen = LastHeartbeat { beat, at: now };
+            } else if now - seen.at >= self.patience && stuck.is_none() {
+                stuck = Some(shard);
+            }
+        }
+        stuck
+    }
+}
+
+/// Starts the watchdog. It stops when the result is dropped.
+pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<PeriodicThread> {
+    let mut watch = Watch::new(beats.len(), patience, Instant::now());
+    PeriodicThread::start("corelog-watchdog", TICK, move || {
+        let now = Instant::now();
+        if let Some(gap) = watch.gap_until(now) {
+            // On a thread of its own, for the same reason as below.
+            let _ = std::thread::Builder::new().spawn(move || {
+                tracing::warn!(
+                    seconds = gap.as_secs(),
+                    "this process stood still: it was stopped, or its host was suspended, swapping or overloaded"
+                );
+            });
+        }
+        let stuck = watch.tick(now, beats.iter().map(|beat| beat.load(Ordering::Relaxed)));
+        if let Some(shard) = stuck {
+            let seconds = patience.as_secs();
+            // The log's reader may be the reason for the hang, so this thread must not wait for it.
+            std::thread::spawn(move || {
+                tracing::error!(shard, seconds, "no heartbeat from shard: aborting the process");
+                eprintln!("Shard {shard} sent no heartbeat for {seconds} s: aborting.");
+            });
+            std::thread::sleep(LOG_WRITE_TIME);
+            std::process::abort();
+        }
+        TICK
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_without_heartbeats_is_reported_as_stuck() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut watch = Watch::new(2, Duration::from_secs(3), start);
+        assert_eq!(watch.tick(at(1_000), [1, 1].into_iter()), None);
+        assert_eq!(watch.tick(at(2_000), [2, 1].into_iter()), None);
+        assert_eq!(watch.tick(at(3_000), [3, 1].into_iter()), None);
+        assert_eq!(watch.tick(at(4_000), [4, 1].into_iter()), Some(1));
+    }
+
+    #[test]
+    fn gap_between_watchdog_ticks_resets_all_deadlines() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut watch = Watch::new(1, Duration::from_secs(3), start);
+        assert_eq!(watch.tick(at(1_000), [1].into_iter()), None);
+        // The process was paused for a minute.
+        assert_eq!(watch.tick(at(61_000), [1].into_iter()), None);
+        assert_eq!(watch.tick(at(63_000), [1].into_iter()), None);
+        assert_eq!(watch.tick(at(64_000), [1].into_iter()), Some(0));
+    }
+}
