@@ -1,6 +1,8 @@
 //! Settings of a group's member.
 
-use crate::engine::{ConsumerConfig, OutOfRange, Position};
+use crate::engine::ConsumerConfig;
+use crate::engine::OutOfRange;
+use crate::engine::Position;
 use corelog_protocol::message::Subscription;
 use std::time::Duration;
 

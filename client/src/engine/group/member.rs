@@ -1,22 +1,39 @@
 //! The state of a member, and the calls of the application.
 
-use super::claims::{Claims, Delivered};
-use super::commits::{Committer, Wanted};
+use super::ConsumedRecord;
+use super::FetchedBatch;
+use super::GroupConfig;
+use super::GroupError;
+use super::GroupEvent;
+use super::Rebalance;
+use super::TopicPartition;
+use super::claims::Claims;
+use super::claims::Delivered;
+use super::commits::Committer;
+use super::commits::Wanted;
 use super::missing_topics::MissingTopics;
 use super::positions::Beginning;
-use super::session::{Life, Session};
-use super::{
-    ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance, TopicPartition,
-};
-use crate::engine::consumer::{Consumers, Taken};
-use crate::engine::context::Context;
-use crate::engine::{
-    AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
-};
-use crate::{Error, ErrorCode, Refusal};
-use corelog_protocol::ids::{Offset, PartitionId};
+use super::session::Life;
+use super::session::Session;
+use crate::Error;
+use crate::ErrorCode;
+use crate::Refusal;
+use crate::engine::AssignmentId;
+use crate::engine::BatchRecords;
+use crate::engine::ConsumerId;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::Fetched;
+use crate::engine::Monotonic;
+use crate::engine::Position;
+use crate::engine::cluster::context::Context;
+use crate::engine::consumer::consumers::Consumers;
+use crate::engine::consumer::consumers::Taken;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::GroupPartition;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 const FENCED: &str =
     "a newer member has taken over this instance id: stop this one, or give each its own id";

@@ -4,7 +4,9 @@
 
 use super::member::Member;
 use crate::Error;
-use crate::engine::{AdminReply, AdminRequest, RequestId};
+use crate::engine::AdminReply;
+use crate::engine::AdminRequest;
+use crate::engine::RequestId;
 use std::collections::BTreeMap;
 
 /// The topics that the last heartbeat's answer has named as missing.

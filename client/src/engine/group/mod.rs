@@ -12,13 +12,20 @@ mod missing_topics;
 mod positions;
 mod session;
 
-pub(crate) use claims::{Claim, ClaimEnd};
-pub use config::{Commits, GroupConfig};
+pub(crate) use claims::Claim;
+pub(crate) use claims::ClaimEnd;
+pub use config::Commits;
+pub use config::GroupConfig;
 pub use member::Member;
 
-use super::{
-    ConsumedRecord, ConsumerConfig, ConsumerId, Effects, Engine, FetchedBatch, Now, OutOfRange,
-};
+use super::ConsumedRecord;
+use super::ConsumerConfig;
+use super::ConsumerId;
+use super::Effects;
+use super::Engine;
+use super::FetchedBatch;
+use super::Now;
+use super::OutOfRange;
 use crate::Error;
 use corelog_protocol::message::GROUPS_TOPIC;
 use member::MemberState;

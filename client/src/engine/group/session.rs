@@ -2,16 +2,28 @@
 //! latest heartbeat, and a partition is released only after its last commit.
 
 use super::commits::SentCommit;
-use super::member::{InProgress, Member, MemberState, Stage};
+use super::member::InProgress;
+use super::member::Member;
+use super::member::MemberState;
+use super::member::Stage;
 use super::positions::Beginning;
-use crate::engine::context::{Context, Retry};
-use crate::engine::time::MILLIS;
-use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
-use crate::{Error, ErrorCode};
-use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{
-    CommittedOffset, GroupHeartbeat, GroupHeartbeatReply, GroupReply, GroupRequest,
-};
+use crate::Error;
+use crate::ErrorCode;
+use crate::engine::AdminReply;
+use crate::engine::AdminRequest;
+use crate::engine::Effect;
+use crate::engine::Monotonic;
+use crate::engine::RequestId;
+use crate::engine::cluster::context::Context;
+use crate::engine::cluster::context::Retry;
+use crate::engine::step::time::MILLIS;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::CommittedOffset;
+use corelog_protocol::message::GroupHeartbeat;
+use corelog_protocol::message::GroupHeartbeatReply;
+use corelog_protocol::message::GroupReply;
+use corelog_protocol::message::GroupRequest;
 use std::time::Duration;
 
 /// Maximum time for one request, ns. The next attempt goes to the coordinator that is known then.
@@ -341,7 +353,10 @@ impl<T> Member<'_, T> {
     }
 
     fn on_failure(&mut self, error: Error) {
-        use ErrorCode::{FencedInstance, FencedMemberEpoch, StaleMemberEpoch, UnknownMember};
+        use ErrorCode::FencedInstance;
+        use ErrorCode::FencedMemberEpoch;
+        use ErrorCode::StaleMemberEpoch;
+        use ErrorCode::UnknownMember;
         let (now, session) = (self.cx.now, &mut self.state.session);
         session.not_before =
             now.after(self.cx.redirect_nanos(session.failures).max(self.cx.crowd_nanos()));

@@ -14,11 +14,18 @@ mod state;
 
 pub use state::Worker;
 
-use super::{ConsumerConfig, ConsumerId, Effects, Engine, Now};
-use crate::{Error, Offset};
-use corelog_protocol::message::{
-    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
-};
+use super::ConsumerConfig;
+use super::ConsumerId;
+use super::Effects;
+use super::Engine;
+use super::Now;
+use crate::Error;
+use crate::Offset;
+use corelog_protocol::message::HIDDEN_TOPIC;
+use corelog_protocol::message::QueueConfigure;
+use corelog_protocol::message::QueueRecord;
+use corelog_protocol::message::QueueRequest;
+use corelog_protocol::message::QueueSettings;
 use state::WorkerState;
 use std::collections::BTreeMap;
 use std::fmt;

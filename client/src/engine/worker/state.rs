@@ -1,15 +1,28 @@
 //! The state of a worker, and the calls of its application.
 
+use super::Ack;
+use super::Leased;
+use super::QueueConfig;
+use super::QueueError;
+use super::Receipt;
 use super::acks::Acks;
-use super::held::{Held, Terms};
-use super::requests::{InFlight, Sent, Source};
-use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
+use super::held::Held;
+use super::held::Terms;
+use super::requests::InFlight;
+use super::requests::Sent;
+use super::requests::Source;
 use crate::Error;
-use crate::engine::context::Context;
-use crate::engine::time::MILLIS;
-use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
+use crate::engine::AdminReply;
+use crate::engine::ConsumerId;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::Monotonic;
+use crate::engine::RequestId;
+use crate::engine::cluster::context::Context;
+use crate::engine::step::time::MILLIS;
 use corelog_protocol::message::QUEUE_RECORDS_MAX;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter

@@ -1,0 +1,569 @@
+//! Admin requests: topics, partition offsets, status, and cluster operations. Each has a deadline. When a connection is
+//! lost, read-only requests are sent again. A change that was sent completely is not, since it may have been executed.
+
+mod request;
+
+pub use request::AdminReply;
+pub use request::AdminRequest;
+pub use request::PartitionOffsets;
+
+use super::connections::ShardConnection;
+use super::context::Context;
+use super::context::RETRY_NANOS;
+use super::context::Retry;
+use crate::Error;
+use crate::Offset;
+use crate::Refusal;
+use crate::engine::ConsumerId;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::Engine;
+use crate::engine::Position;
+use crate::engine::RequestId;
+use crate::engine::connection::request_table::ControlRequest;
+use crate::engine::connection::wire::ProtocolViolation;
+use crate::engine::producer::outcomes::means_stale_metadata;
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::message::DeleteRecords;
+use corelog_protocol::message::Health;
+use corelog_protocol::message::OffsetSearch;
+use corelog_protocol::message::Offsets;
+use corelog_protocol::message::OffsetsQuery;
+use corelog_protocol::message::Operate;
+use corelog_protocol::message::Status;
+use corelog_protocol::message::TopicAlter;
+use corelog_protocol::message::TopicCreate;
+use corelog_protocol::message::TopicDelete;
+use corelog_protocol::message::TopicDescribe;
+use corelog_protocol::message::TopicInfo;
+use corelog_protocol::message::TopicList;
+use corelog_protocol::message::TopicSummary;
+use request::Answer;
+use request::read_answer;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Maximum number of topics in one list.
+const TOPICS_LISTED_MAX: usize = 1_000_000;
+
+#[derive(Debug)]
+struct PendingRequest {
+    request: AdminRequest,
+    deadline: Monotonic,
+    /// The member of a group or the worker of a queue that gets the answer, instead of the driver.
+    member: Option<ConsumerId>,
+    /// Topic of a request to a partition's leader, which needs the topic's metadata first.
+    topic: Option<usize>,
+    /// The request is neither queued, in flight nor delayed: the next description of its topic sends it.
+    awaits_metadata: bool,
+    /// Topics received so far, for `ListTopics`.
+    listed: Vec<TopicSummary>,
+    /// Consecutive retriable refusals.
+    redirects: u32,
+    /// Last retriable refusal, while the request waits for its retry.
+    refusal: Option<Refusal>,
+}
+
+/// All admin requests without an answer.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    pending: BTreeMap<RequestId, PendingRequest>,
+    last_id: u64,
+    /// Members of groups that must run, each with an answer or because of its timer.
+    pub for_members: VecDeque<(ConsumerId, Option<Answered>)>,
+}
+
+type Answered = (RequestId, Result<AdminReply, Error>);
+
+impl Requests {
+    pub(crate) fn next_id(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
+    }
+
+    /// Lets a consumer run at the end of this event, if it is the member of a group.
+    pub(crate) fn wake_member(&mut self, id: ConsumerId) {
+        if self.for_members.back().is_none_or(|(last, _)| *last != id) {
+            self.for_members.push_back((id, None));
+        }
+    }
+
+    /// Earliest deadline.
+    pub(crate) fn next_deadline(&self) -> Option<Monotonic> {
+        self.pending.values().map(|request| request.deadline).min()
+    }
+
+    /// Whether the member of a group waits for an answer from its coordinator.
+    pub(crate) fn is_coordinator_awaited(&self) -> bool {
+        let mut pending = self.pending.values();
+        pending.any(|it| it.member.is_some() && matches!(it.request, AdminRequest::Group(_)))
+    }
+
+    /// Whether any broker can process the request.
+    pub(crate) fn is_for_any_broker(&self, id: RequestId) -> bool {
+        self.pending.get(&id).is_some_and(|request| request.topic.is_none())
+    }
+
+    /// Whether the request may be sent to a second broker as well.
+    pub(crate) fn may_ask_any_broker(&self, id: RequestId) -> bool {
+        let request = self.pending.get(&id);
+        request.is_some_and(|it| it.topic.is_none() && it.request.is_read_only())
+    }
+
+    /// Whether the request must not be sent twice. Members of groups may repeat theirs.
+    pub(crate) fn is_change(&self, id: RequestId) -> bool {
+        self.pending.get(&id).is_some_and(|it| it.member.is_none() && !it.request.is_read_only())
+    }
+
+    /// Requests about partitions of this topic, with the partition.
+    pub(crate) fn about(&self, topic: usize) -> Vec<(RequestId, u32)> {
+        let about = self.pending.iter().filter(|(_, it)| it.topic == Some(topic));
+        about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
+    }
+
+    /// Ends all requests, and returns those of the driver.
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
+        std::mem::take(&mut self.pending)
+            .into_iter()
+            .filter(|(_, it)| it.member.is_none())
+            .map(|(id, _)| id)
+    }
+}
+
+impl Context {
+    /// Begins an admin request, for the driver or for the member of a group.
+    pub(crate) fn request<T>(
+        &mut self,
+        member: Option<ConsumerId>,
+        request: AdminRequest,
+        deadline: Monotonic,
+        effects: &mut Effects<T>,
+    ) -> RequestId {
+        let id = self.requests.next_id();
+        let mut topic = None;
+        if let Some((name, _)) = request.partition() {
+            match self.topic(name) {
+                Ok(found) => topic = Some(found),
+                Err(error) => {
+                    effects.push(Effect::Answered { request: id, answer: Err(error) });
+                    return id;
+                }
+            }
+        }
+        let (listed, redirects, refusal) = (Vec::new(), 0, None);
+        let pending = PendingRequest {
+            request,
+            deadline,
+            member,
+            topic,
+            awaits_metadata: false,
+            listed,
+            redirects,
+            refusal,
+        };
+        self.requests.pending.insert(id, pending);
+        self.enqueue_request(id, effects);
+        id
+    }
+
+    /// Minimum delay of a retry, ns. Grows with the number of open requests up to about a second, so that the members of many
+    /// groups do not flood a new coordinator.
+    pub(crate) fn crowd_nanos(&mut self) -> u64 {
+        match self.requests.pending.len().min(64) as u64 {
+            ..8 => 0,
+            open => open * 10 * MILLIS + self.random.below(open * 10 * MILLIS),
+        }
+    }
+
+    /// Queues a request on the connection to the right broker, or waits for metadata.
+    fn enqueue_request<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
+        let Some(request) = self.requests.pending.get_mut(&id) else { return };
+        if matches!(request.request, AdminRequest::Sleep) {
+            return;
+        }
+        let Some(topic) = request.topic else {
+            let connection = self.metadata_connection();
+            self.connections[connection].control_requests.push_back(ControlRequest::Admin(id));
+            return;
+        };
+        let Some((_, partition)) = request.request.partition() else { return };
+        request.awaits_metadata = true;
+        if self.topics[topic].must_wait_for(Some(partition)) {
+            return self.describe_topic(topic);
+        }
+        if partition >= self.topics[topic].partition_count {
+            let topic = Arc::clone(&self.topics[topic].name);
+            return self.answer(id, Err(Error::UnknownPartition { topic, partition }), effects);
+        }
+        if matches!(request.request, AdminRequest::Layout { .. }) {
+            let layout = self.layout(topic);
+            return self.answer(id, Ok(layout), effects);
+        }
+        match self.topics.partition(topic, partition).and_then(|it| it.leader()) {
+            Some(leader) => {
+                request.awaits_metadata = false;
+                self.connections[leader].control_requests.push_back(ControlRequest::Admin(id));
+            }
+            None => self.describe_topic(topic),
+        }
+    }
+
+    /// Returns the known layout of a topic. Old metadata is still used, and refreshed in the background.
+    fn layout(&mut self, topic: usize) -> AdminReply {
+        if self.topics[topic].is_stale(self.now, self.config.topic_nanos_max) {
+            self.describe_topic(topic);
+        }
+        let numbers = 0..self.topics[topic].partition_count;
+        let partitions = numbers.filter_map(|number| self.topics.partition(topic, number));
+        AdminReply::Layout(partitions.map(|partition| (partition.id, partition.lane)).collect())
+    }
+
+    /// Queues the requests that waited for this topic's metadata.
+    pub(crate) fn enqueue_waiting_requests<T>(&mut self, topic: usize, effects: &mut Effects<T>) {
+        for id in self.requests_waiting(topic) {
+            self.enqueue_request(id, effects);
+        }
+    }
+
+    /// Fails the requests that wait for this topic's metadata.
+    pub(crate) fn fail_requests<T>(
+        &mut self,
+        topic: usize,
+        error: &Error,
+        effects: &mut Effects<T>,
+    ) {
+        for id in self.requests_waiting(topic) {
+            self.answer(id, Err(error.clone()), effects);
+        }
+    }
+
+    fn requests_waiting(&self, topic: usize) -> Vec<RequestId> {
+        let pending = self.requests.pending.iter();
+        let waiting = pending.filter(|(_, it)| it.topic == Some(topic) && it.awaits_metadata);
+        waiting.map(|(&id, _)| id).collect()
+    }
+
+    /// Moves waiting requests about partitions from their old leaders to the new ones.
+    pub(crate) fn move_requests<T>(&mut self, topic: usize, effects: &mut Effects<T>) {
+        let leader_of = |id| {
+            let pending = self.requests.pending.get(&id).filter(|it| it.topic == Some(topic))?;
+            Some(self.topics.partition(topic, pending.request.partition()?.1)?.connection)
+        };
+        let mut moved = BTreeSet::new();
+        for (at, connection) in self.connections.iter_mut().enumerate() {
+            connection.control_requests.retain(|request| match *request {
+                ControlRequest::Admin(id) if leader_of(id).is_some_and(|leader| leader != at) => {
+                    moved.insert(id);
+                    false
+                }
+                _ => true,
+            });
+        }
+        moved.into_iter().for_each(|id| self.enqueue_request(id, effects));
+    }
+
+    /// Encodes a request. Returns false if it has ended.
+    pub(crate) fn encode_request(
+        &mut self,
+        correlation: u64,
+        id: RequestId,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some(pending) = self.requests.pending.get_mut(&id) else { return false };
+        let remaining_ms = pending.deadline.since(self.now) / MILLIS;
+        let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
+        let id_of = |partition| Some(self.topics.partition(pending.topic?, partition)?.id);
+        match &mut pending.request {
+            AdminRequest::CreateTopic { name, settings, configs } => {
+                TopicCreate {
+                    name: name.clone(),
+                    settings: *settings,
+                    configs: configs.clone(),
+                    timeout_ms,
+                }
+                .encode(correlation, out);
+            }
+            AdminRequest::ListTopics => {
+                let after = pending.listed.last().map_or(String::new(), |last| last.name.clone());
+                TopicList { after, count_max: 0 }.encode(correlation, out);
+            }
+            AdminRequest::DescribeTopic { name } => {
+                TopicDescribe { name: name.clone() }.encode(correlation, out);
+            }
+            AdminRequest::DeleteTopic { name } => {
+                TopicDelete { name: name.clone(), timeout_ms }.encode(correlation, out);
+            }
+            AdminRequest::AlterTopic { name, changes, configs } => {
+                TopicAlter {
+                    name: name.clone(),
+                    changes: *changes,
+                    configs: configs.clone(),
+                    timeout_ms,
+                }
+                .encode(correlation, out);
+            }
+            AdminRequest::Offsets { partition, at, .. } => {
+                let Some(partition) = id_of(*partition) else { return false };
+                let (search, search_start) = match *at {
+                    // Asks for the age of the record.
+                    Position::Offset(offset) => (Some(OffsetSearch::AppendTime(i64::MIN)), offset),
+                    at => (at.search(), Offset(0)),
+                };
+                Offsets { partitions: vec![OffsetsQuery { partition, search, search_start }] }
+                    .encode(correlation, out);
+            }
+            AdminRequest::DeleteRecords { partition, before, .. } => {
+                let Some(partition) = id_of(*partition) else { return false };
+                DeleteRecords { partition, before: *before, timeout_ms }.encode(correlation, out);
+            }
+            AdminRequest::ClientList(request) => request.encode(correlation, out),
+            AdminRequest::SlowRequests(request) => request.encode(correlation, out),
+            AdminRequest::Space(space) => space.encode(correlation, out),
+            AdminRequest::Status { prefix } => {
+                Status { prefix: prefix.clone() }.encode(correlation, out);
+            }
+            AdminRequest::Group(request) => {
+                request.encode_with(&mut self.encoder, correlation, out)
+            }
+            AdminRequest::Queue { partition, request, .. } => {
+                let Some(partition) = id_of(*partition) else { return false };
+                *request.partition_mut() = partition;
+                request.encode_with(&mut self.encoder, correlation, out);
+            }
+            AdminRequest::Transaction { request, .. } => {
+                request.encode_with(&mut self.encoder, correlation, out)
+            }
+            AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
+            AdminRequest::ChangeAccess(change) => change.encode(correlation, out),
+            AdminRequest::DescribeAccess(describe) => describe.encode(correlation, out),
+            AdminRequest::Session => {
+                out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
+            }
+            AdminRequest::Health => Health.encode(correlation, out),
+            AdminRequest::Cluster(page) => page.encode(correlation, out),
+            AdminRequest::Operate { operation, check_only } => {
+                let (operation, check_only) = (operation.clone(), *check_only);
+                Operate { operation, check_only, timeout_ms }.encode(correlation, out);
+            }
+        }
+        true
+    }
+
+    pub(crate) fn on_request_retry<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
+        if let Some(request) = self.requests.pending.get_mut(&id)
+            && request.refusal.take().is_some()
+        {
+            self.enqueue_request(id, effects);
+        }
+    }
+
+    /// Handles the lost link of a request. `was_sent`: completely.
+    pub(crate) fn on_request_lost<T>(
+        &mut self,
+        id: RequestId,
+        was_sent: bool,
+        effects: &mut Effects<T>,
+    ) {
+        let Some(pending) = self.requests.pending.get(&id) else { return };
+        if was_sent && !pending.request.is_read_only() {
+            self.answer(id, Err(Error::ConnectionLost), effects);
+        } else {
+            self.enqueue_request(id, effects);
+        }
+    }
+
+    /// Fails the requests whose deadline has passed.
+    pub(crate) fn expire_requests<T>(&mut self, effects: &mut Effects<T>) {
+        let late = self.requests.pending.iter().filter(|(_, it)| it.deadline <= self.now);
+        for id in late.map(|(&id, _)| id).collect::<Vec<_>>() {
+            let was_sent = self.connections.iter().any(|it| it.carries_request(id));
+            let waits_at = self
+                .connections
+                .iter()
+                .find(|it| it.control_requests.contains(&ControlRequest::Admin(id)));
+            let is_connected = match waits_at {
+                Some(connection) => connection.is_open(),
+                None => self.connections.iter().any(ShardConnection::is_open),
+            };
+            let Some(pending) = self.requests.pending.get_mut(&id) else { continue };
+            if matches!(pending.request, AdminRequest::Sleep) {
+                self.answer(id, Ok(AdminReply::Done), effects);
+                continue;
+            }
+            let is_of_member = pending.member.is_some();
+            let may_be_done = was_sent && !pending.request.is_read_only();
+            let error = match pending.refusal.take() {
+                Some(refusal) => Error::Refused(refusal),
+                None if was_sent || is_connected => Error::DeadlineExceeded { sent: may_be_done },
+                None => self.unreachable(),
+            };
+            if is_of_member {
+                // Members try for ever. Their old attempts would pile up, and keep the client connecting to a dead broker.
+                for connection in self.connections.iter_mut() {
+                    connection.control_requests.retain(|it| *it != ControlRequest::Admin(id));
+                }
+            }
+            self.answer(id, Err(error), effects);
+        }
+    }
+
+    /// Whether the refusing broker has left the cluster, and the client may know one that has not.
+    pub(crate) fn must_ask_another_broker(&self, refusal: &Refusal) -> bool {
+        refusal.code == ErrorCode::BrokerRemoved
+            && (self.cluster.is_known() || self.addresses.bootstrap.len() > 1)
+    }
+
+    /// Ends a request.
+    pub(crate) fn answer<T>(
+        &mut self,
+        id: RequestId,
+        answer: Result<AdminReply, Error>,
+        effects: &mut Effects<T>,
+    ) {
+        let Some(pending) = self.requests.pending.remove(&id) else { return };
+        match pending.member {
+            Some(member) => self.requests.for_members.push_back((member, Some((id, answer)))),
+            None => {
+                let answer = answer.map_err(|error| self.with_cause(error));
+                effects.push(Effect::Answered { request: id, answer });
+            }
+        }
+    }
+}
+
+impl<T> Engine<T> {
+    pub(crate) fn on_request_reply(
+        &mut self,
+        connection: usize,
+        id: RequestId,
+        kind: FrameKind,
+        control: &[u8],
+        effects: &mut Effects<T>,
+    ) -> Result<(), ProtocolViolation> {
+        let Some(pending) = self.context.requests.pending.get_mut(&id) else { return Ok(()) };
+        match read_answer(&pending.request, kind, control) {
+            Ok(Answer::Reply(reply)) => {
+                match &reply {
+                    AdminReply::Created(info) | AdminReply::Altered(info) => {
+                        self.on_topic_changed(connection, info, effects);
+                    }
+                    AdminReply::Topic(info) => self.on_topic_described(connection, info, effects),
+                    _ => {}
+                }
+                self.context.answer(id, Ok(reply), effects);
+            }
+            Ok(Answer::Page { topics, more }) => {
+                let is_progress = match (pending.listed.last(), topics.first()) {
+                    (Some(last), Some(first)) => first.name > last.name,
+                    _ => true,
+                };
+                let more = more && !topics.is_empty();
+                if !is_progress || pending.listed.len() + topics.len() > TOPICS_LISTED_MAX {
+                    let wrong = "endless list of topics";
+                    self.context.answer(id, Err(Error::Protocol(wrong)), effects);
+                    return Err(wrong);
+                }
+                pending.listed.extend(topics);
+                if more {
+                    self.context.enqueue_request(id, effects);
+                } else {
+                    let topics = std::mem::take(&mut pending.listed);
+                    self.context.answer(id, Ok(AdminReply::Topics(topics)), effects);
+                }
+            }
+            Ok(Answer::Pong) => {
+                let link = self.context.connections[connection].link.as_ref();
+                let session = link.map(|link| link.session.clone()).unwrap_or_default();
+                self.context.answer(id, Ok(AdminReply::Session(session)), effects);
+            }
+            Ok(Answer::FailedPrecondition(reason)) => {
+                self.context.answer(id, Err(Error::FailedPrecondition(reason)), effects);
+            }
+            Ok(Answer::Refused(code)) => {
+                self.on_request_refused(id, Refusal::new(code), effects);
+            }
+            Err(wrong) => {
+                self.context.answer(id, Err(Error::Protocol(wrong)), effects);
+                return Err(wrong);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the description of a created or altered topic. Waiting records and readers continue at once, and new
+    /// partitions get records.
+    fn on_topic_changed(&mut self, connection: usize, info: &TopicInfo, effects: &mut Effects<T>) {
+        self.context.update_brokers(connection, info);
+        if let Some(topic) = self.context.topics.find(&info.name)
+            && (info.places.is_empty() || !self.on_topic_info(connection, topic, info, effects))
+        {
+            self.context.describe_topic(topic);
+        }
+    }
+
+    /// Applies a topic description if it has more partitions than known and the topic is in use.
+    fn on_topic_described(
+        &mut self,
+        connection: usize,
+        info: &TopicInfo,
+        effects: &mut Effects<T>,
+    ) {
+        let topics = &self.context.topics;
+        let known = topics.find(&info.name).map(|topic| &topics[topic]);
+        let count = info.places.len() as u32;
+        if known.is_some_and(|known| known.is_known && known.partition_count < count) {
+            self.on_topic_changed(connection, info, effects);
+        } else {
+            self.context.update_brokers(connection, info);
+        }
+    }
+
+    pub(crate) fn on_request_refused(
+        &mut self,
+        id: RequestId,
+        refusal: Refusal,
+        effects: &mut Effects<T>,
+    ) {
+        let cx = &mut self.context;
+        let Some(&PendingRequest { deadline, redirects, topic, .. }) = cx.requests.pending.get(&id)
+        else {
+            return;
+        };
+        cx.note_refusal(&refusal);
+        let is_clustered = cx.cluster.is_known();
+        // The broker may have reported this leader from stale metadata.
+        let is_stale = topic.is_some() && means_stale_metadata(refusal.code, is_clustered);
+        let hint = cx.hint_nanos(&refusal);
+        let mut wait = hint.max(RETRY_NANOS).max(cx.crowd_nanos());
+        if is_clustered {
+            wait = wait.max(cx.redirect_nanos(redirects));
+        }
+        let is_for_another = topic.is_none() && cx.must_ask_another_broker(&refusal);
+        let may_retry = refusal.code.may_retry() || is_stale || is_for_another;
+        let Some(pending) = cx.requests.pending.get_mut(&id) else { return };
+        if !may_retry || cx.now.after(wait) >= deadline {
+            let error = match topic {
+                Some(topic) => cx.refused_request(refusal, &cx.topics[topic].name),
+                None => pending.request.error(refusal),
+            };
+            return cx.answer(id, Err(error), effects);
+        }
+        pending.redirects = redirects.saturating_add(1);
+        pending.request.on_refused();
+        pending.refusal = Some(refusal.clone());
+        cx.retry_after(wait, Retry::Request(id));
+        self.try_next_address(&refusal, effects);
+        match topic {
+            Some(topic) if is_stale => self.context.describe_topic(topic),
+            Some(_) => {}
+            // Another broker may know the metadata leader.
+            None => self.context.switch_metadata_broker(),
+        }
+    }
+}

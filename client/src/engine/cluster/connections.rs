@@ -1,0 +1,315 @@
+//! Connections to broker shards. A [`ShardConnection`] belongs to one shard of one broker, and lists everything that
+//! waits to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the `ShardConnection`
+//! remains and gets a new one. `dispatch.rs` drives them.
+
+use super::addresses::RESOLVE_NANOS_MIN;
+use super::addresses::Route;
+use super::brokers::BOOTSTRAP;
+use super::brokers::Cluster;
+use super::context::Context;
+use crate::Error;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::LinkId;
+use crate::engine::Outgoing;
+use crate::engine::RequestId;
+use crate::engine::connection::link::Link;
+use crate::engine::connection::link::LinkState;
+use crate::engine::connection::request_table::ControlRequest;
+use crate::engine::consumer::assignment::AssignmentId;
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::Incarnation;
+use corelog_protocol::ids::ShardId;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::ops::Index;
+use std::ops::IndexMut;
+
+/// Maximum number of shards with a connection of their own. Further shards share one connection per broker, to
+/// [`ShardId::ANY`]. So a broker that invents shard numbers cannot make the client open 65,535 connections.
+const CONNECTIONS_MAX: usize = 1024;
+
+/// Maximum time for connecting and the hello, ns. The second value applies if there are other addresses to try.
+pub(crate) const OPEN_NANOS_MAX: u64 = 5_000 * MILLIS;
+const OPEN_NANOS_OF_SEVERAL: u64 = 1_000 * MILLIS;
+
+/// Longest reconnect delay while the member of a group waits for its coordinator, ns. Its grace is running.
+const RECONNECT_NANOS_OF_MEMBER: u64 = 250 * MILLIS;
+
+#[derive(Debug)]
+pub(crate) struct ShardConnection {
+    /// 0: the broker at the current bootstrap address.
+    pub broker: BrokerId,
+    pub shard: ShardId,
+    /// Address and incarnation from the list of brokers. None: the connection uses the bootstrap addresses.
+    pub address: Option<SocketAddr>,
+    pub incarnation: Option<Incarnation>,
+    pub route: Route,
+    pub link: Option<Link>,
+    /// A link in its handshake that is to replace the silent `link`: see `silence.rs`.
+    pub second: Option<Link>,
+    /// Reason for which the last connection was rejected, by either side. Cleared by the next successful handshake.
+    pub rejection: Option<Error>,
+    /// Links lost in a row without an answered request in between, not counting the hello. Determines the reconnect
+    /// delay.
+    pub failures: u32,
+    /// Earliest time of the next connection attempt.
+    pub not_before: Monotonic,
+    /// Indexes of partitions with a batch that may be sent.
+    pub ready: VecDeque<usize>,
+    /// Assignments that wait for the next fetch.
+    pub fetchable: VecDeque<AssignmentId>,
+    /// Time at which the cost of all fetches so far is worked off. Throttles fetches of many partitions.
+    pub fetches_free_at: Monotonic,
+    /// Requests other than produce and fetch that wait to be sent.
+    pub control_requests: VecDeque<ControlRequest>,
+}
+
+impl ShardConnection {
+    fn new(broker: BrokerId, shard: ShardId) -> Self {
+        Self {
+            broker,
+            shard,
+            address: None,
+            incarnation: None,
+            route: Route::Unproven,
+            link: None,
+            second: None,
+            rejection: None,
+            failures: 0,
+            not_before: Monotonic(0),
+            ready: VecDeque::new(),
+            fetchable: VecDeque::new(),
+            fetches_free_at: Monotonic(0),
+            control_requests: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn wants_link(&self) -> bool {
+        !self.ready.is_empty() || !self.fetchable.is_empty() || !self.control_requests.is_empty()
+    }
+
+    pub(crate) fn open_link(&mut self) -> Option<&mut Link> {
+        self.link.as_mut().filter(|link| link.state == LinkState::Open)
+    }
+
+    /// The first or the second link.
+    pub(crate) fn link_by_id(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.link.iter_mut().chain(&mut self.second).find(|link| link.id == id)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.state == LinkState::Open)
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.link.as_ref().is_some_and(Link::is_suspect)
+    }
+
+    /// Whether this admin request is in flight here.
+    pub(crate) fn carries_request(&self, request: RequestId) -> bool {
+        self.link.as_ref().is_some_and(|link| link.requests.has_admin_request(request))
+    }
+
+    /// Whether requests for this shard may use the connection.
+    pub(crate) fn serves(&self, shard: ShardId) -> bool {
+        self.shard == shard || self.shard == ShardId::ANY
+    }
+
+    /// Updates the broker's address from the list. A broker that is no longer listed keeps its last address.
+    pub(crate) fn refresh_address(&mut self, cluster: &Cluster) {
+        if let Some(place) = cluster.get(self.broker) {
+            if self.address != Some(place.address) {
+                self.route = Route::Unproven;
+            }
+            self.address = Some(place.address);
+            self.incarnation = Some(place.incarnation);
+        }
+    }
+}
+
+/// All connections, by an index that never changes.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    /// One per broker shard that was ever used. Searched linearly, since there are few.
+    list: Vec<ShardConnection>,
+    next_link: u64,
+    lost_links: u64,
+}
+
+impl Index<usize> for Connections {
+    type Output = ShardConnection;
+
+    fn index(&self, index: usize) -> &ShardConnection {
+        &self.list[index]
+    }
+}
+
+impl IndexMut<usize> for Connections {
+    fn index_mut(&mut self, index: usize) -> &mut ShardConnection {
+        &mut self.list[index]
+    }
+}
+
+impl Connections {
+    pub(crate) fn new() -> Self {
+        Self { list: Vec::new(), next_link: 1, lost_links: 0 }
+    }
+
+    /// Number of links that were lost so far.
+    pub(crate) fn lost_links(&self) -> u64 {
+        self.lost_links
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ShardConnection> {
+        self.list.iter()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ShardConnection> {
+        self.list.iter_mut()
+    }
+
+    pub(crate) fn find(&self, broker: BrokerId, shard: ShardId) -> Option<usize> {
+        self.iter().position(|it| it.broker == broker && it.shard == shard)
+    }
+
+    pub(crate) fn find_link(&self, id: LinkId) -> Option<usize> {
+        self.iter().position(|it| it.link.as_ref().is_some_and(|link| link.id == id))
+    }
+
+    pub(crate) fn find_second(&self, id: LinkId) -> Option<usize> {
+        self.iter().position(|it| it.second.as_ref().is_some_and(|link| link.id == id))
+    }
+}
+
+impl Context {
+    /// Connection to a shard of a broker; created if it does not exist. `insist_on_shard` replaces the shard.
+    pub(crate) fn connection_to(&mut self, broker: BrokerId, shard: ShardId) -> usize {
+        let mut shard = self.config.insist_on_shard.unwrap_or(shard);
+        let connections = &mut self.connections;
+        if let Some(found) = connections.find(broker, shard) {
+            return found;
+        }
+        if connections.len() >= CONNECTIONS_MAX {
+            shard = ShardId::ANY;
+            if let Some(found) = connections.find(broker, shard) {
+                return found;
+            }
+            if connections.len() >= 2 * CONNECTIONS_MAX {
+                // No real cluster has so many brokers, so the list must be invented. Reuse an existing connection.
+                return connections.iter().position(|it| it.broker == broker).unwrap_or(0);
+            }
+        }
+        let mut connection = ShardConnection::new(broker, shard);
+        connection.refresh_address(&self.cluster);
+        connections.list.push(connection);
+        connections.len() - 1
+    }
+
+    /// Opens a link if there is none, something waits to be sent, and the reconnect delay is over.
+    pub(crate) fn connect<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        let at = &self.connections[connection];
+        if at.link.is_some() || !at.wants_link() || at.not_before > self.now {
+            return;
+        }
+        let open_nanos = match self.addresses.bootstrap.len() > 1 || self.cluster.is_known() {
+            true => OPEN_NANOS_OF_SEVERAL,
+            false => OPEN_NANOS_MAX,
+        };
+        match self.new_link(connection, open_nanos, effects) {
+            Some(link) => self.connections[connection].link = Some(link),
+            None => {
+                self.addresses.resolve_soon();
+                self.connections[connection].not_before = self.now.after(RESOLVE_NANOS_MIN);
+            }
+        }
+    }
+
+    /// Orders a TCP connection, with this much time for its handshake. None: no name has an address.
+    pub(crate) fn new_link<T>(
+        &mut self,
+        connection: usize,
+        open_nanos: u64,
+        effects: &mut Effects<T>,
+    ) -> Option<Link> {
+        let address = self.address_of(connection)?;
+        let link = LinkId(self.connections.next_link);
+        self.connections.next_link += 1;
+        self.counters.connects += 1;
+        effects.push(Effect::Connect { link, address, shard: self.connections[connection].shard });
+        let deadline = self.now.after(open_nanos.min(self.config.request_nanos_max));
+        Some(Link::new(link, address, self.now, deadline))
+    }
+
+    /// Sends the frames of one request.
+    pub(crate) fn send_frames<T>(
+        &mut self,
+        connection: usize,
+        correlation: u64,
+        bytes: Vec<u8>,
+        effects: &mut Effects<T>,
+    ) {
+        if let Some(link) = self.connections[connection].link.as_mut() {
+            link.order(correlation, bytes.len());
+            self.counters.bytes_sent += bytes.len() as u64;
+            effects.push(Effect::Send { link: link.id, bytes: Outgoing::frames(bytes) });
+        }
+    }
+
+    /// Counts a lost link, and sets the time of the next connection attempt. Returns the broker.
+    pub(crate) fn on_disconnected(&mut self, connection: usize) -> BrokerId {
+        let Self { connections, config, .. } = self;
+        connections.lost_links += 1;
+        let at = &mut connections.list[connection];
+        at.failures = at.failures.saturating_add(1);
+        let doubled = config.reconnect_nanos_min << (at.failures - 1).min(20);
+        let mut wait = doubled.min(config.reconnect_nanos_max);
+        if self.requests.is_coordinator_awaited() {
+            wait = wait.min(RECONNECT_NANOS_OF_MEMBER);
+        }
+        at.not_before = self.now.after(wait - self.random.below(wait / 2 + 1));
+        at.broker
+    }
+
+    /// Time at which a connection will be suspected. None if there is no other broker to ask.
+    pub(crate) fn next_suspicion(&self, connection: &ShardConnection) -> Option<Monotonic> {
+        let has_peers = connection.broker != BOOTSTRAP || self.cluster.is_known();
+        let link = connection.link.as_ref().filter(|_| has_peers)?;
+        link.next_suspicion(self.config.suspect_nanos, self.config.request_nanos_max)
+    }
+
+    /// Time of the next connection attempt, suspicion, overdue answer or look for a newer token.
+    pub(crate) fn next_wake_of_connections(&self) -> Option<Monotonic> {
+        let wake = |it: &ShardConnection| match &it.link {
+            Some(link) => {
+                let second = it.second.as_ref().and_then(Link::next_deadline);
+                [
+                    self.next_suspicion(it),
+                    link.next_deadline(),
+                    link.liveness.next_check(),
+                    link.login.next_wake(),
+                    second,
+                ]
+                .into_iter()
+                .flatten()
+                .min()
+            }
+            None => it.wants_link().then_some(it.not_before),
+        };
+        self.connections.iter().filter_map(wake).min()
+    }
+
+    /// Error when no broker could be asked: the reason for which a broker rejected the connection, if one did, else
+    /// `Unreachable`.
+    pub(crate) fn unreachable(&self) -> Error {
+        let mut wanted = self.connections.iter().filter(|it| it.wants_link());
+        let rejection = wanted.find_map(|it| it.rejection.clone());
+        rejection.unwrap_or_else(|| Error::Unreachable(self.failed_attempts()))
+    }
+}

@@ -1,0 +1,122 @@
+//! State that all parts of the engine share: settings, time, counters, and the control plane (connections, brokers,
+//! topics, admin requests). The producer and the consumers borrow it for each call, but never each other.
+
+use super::addresses::Addresses;
+use super::admin::Requests;
+use super::brokers::Cluster;
+use super::connections::Connections;
+use super::topics::Topics;
+use crate::Error;
+use crate::ErrorCode;
+use crate::Refusal;
+use crate::engine::Config;
+use crate::engine::ConsumerId;
+use crate::engine::Counters;
+use crate::engine::RequestId;
+use crate::engine::connection::login::Authenticator;
+use crate::engine::consumer::assignment::AssignmentId;
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::message::Encoder;
+use corelog_protocol::random::Random;
+use std::collections::BTreeSet;
+
+/// Delay before the retry of a retriable refusal that carries no hint, ns.
+pub(crate) const RETRY_NANOS: u64 = 20 * MILLIS;
+
+/// A broker saves up only 250 ms of a quota, so a client that returns much later than told would not reach its rate.
+const QUOTA_JITTER_NANOS_MAX: u64 = 100 * MILLIS;
+
+/// First and longest delay before a request is tried again that a broker refused because it does not lead.
+const REDIRECT_NANOS_MIN: u64 = 20 * MILLIS;
+const REDIRECT_NANOS_MAX: u64 = 1_000 * MILLIS;
+/// Number of refusals after which the delay is the longest.
+const REDIRECTS_COUNTED: u32 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub config: Config,
+    /// Time of the current call.
+    pub now: Monotonic,
+    pub random: Random,
+    pub counters: Counters,
+    pub retries: BTreeSet<(Monotonic, Retry)>,
+    pub connections: Connections,
+    pub addresses: Addresses,
+    pub authenticator: Authenticator,
+    pub cluster: Cluster,
+    pub topics: Topics,
+    pub requests: Requests,
+    /// Encodes the requests of groups and queues, which are frequent.
+    pub encoder: Encoder,
+    /// Smallest frame limit that a broker has announced, bytes.
+    pub peer_frame_bytes: usize,
+}
+
+/// A retry that is scheduled for a certain time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Retry {
+    /// Sends batches of the partition with this index.
+    Partition(usize),
+    Topic(usize),
+    Assignment(AssignmentId),
+    Request(RequestId),
+    /// The timer of a group's member, or of a queue's worker.
+    Member(ConsumerId),
+    /// Looks for new partitions of the topic with this index.
+    Subscribers(usize),
+    /// Index of a connection whose fetches were throttled. The timer alone is enough: every event pumps all
+    /// connections.
+    Fetches(usize),
+}
+
+impl Context {
+    pub(crate) fn new(mut config: Config, random: Random) -> Self {
+        Self {
+            addresses: Addresses::new(&config),
+            authenticator: Authenticator::new(config.credentials.take()),
+            config,
+            now: Monotonic(0),
+            random,
+            counters: Counters::default(),
+            retries: BTreeSet::new(),
+            connections: Connections::new(),
+            cluster: Cluster::default(),
+            topics: Topics::default(),
+            requests: Requests::default(),
+            encoder: Encoder::new(),
+            peer_frame_bytes: crate::engine::producer::produce::FRAME_BYTES_HARD,
+        }
+    }
+
+    /// Schedules a retry `nanos` from now. Returns its time.
+    pub(crate) fn retry_after(&mut self, nanos: u64, retry: Retry) -> Monotonic {
+        let at = self.now.after(nanos);
+        self.retries.insert((at, retry));
+        at
+    }
+
+    /// Delay that the broker asked for, plus up to half of it, ns. The jitter keeps clients that were refused together
+    /// from returning together.
+    pub(crate) fn hint_nanos(&mut self, refusal: &Refusal) -> u64 {
+        let hint = refusal.hint_nanos();
+        let jitter_max = match refusal.code {
+            ErrorCode::QuotaExceeded => (hint / 2).min(QUOTA_JITTER_NANOS_MAX),
+            _ => hint / 2,
+        };
+        hint + self.random.below(jitter_max + 1)
+    }
+
+    /// Delay before a redirected request is tried again, ns. `times`: consecutive redirects before. Grows by half each
+    /// time, so that the client notices a new leader soon after the election.
+    pub(crate) fn redirect_nanos(&mut self, times: u32) -> u64 {
+        let longer = |wait: u64, _| (wait + wait / 2).min(REDIRECT_NANOS_MAX);
+        let wait = (0..times.min(REDIRECTS_COUNTED)).fold(REDIRECT_NANOS_MIN, longer);
+        wait - self.random.below(wait / 2 + 1)
+    }
+
+    /// Index of a topic. Adds the topic if it is new and the name is valid.
+    pub(crate) fn topic(&mut self, name: &str) -> Result<usize, Error> {
+        self.topics.find_or_add(name, &mut self.random)
+    }
+}

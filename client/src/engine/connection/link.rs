@@ -1,0 +1,276 @@
+//! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and reassembly of frames.
+//! Knows correlation ids, but not the content of requests.
+
+use super::liveness::Liveness;
+use super::login::LinkLogin;
+use super::request_table::ControlRequest;
+use super::request_table::Request;
+use super::request_table::RequestTable;
+use crate::engine::LinkId;
+use crate::engine::Session;
+use crate::engine::consumer::fetch::FetchRequest;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::frame::FRAME_HEADER_BYTES;
+use corelog_protocol::frame::FrameError;
+use corelog_protocol::frame::FrameHeader;
+use corelog_protocol::ids::ClusterId;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+/// Bit in the correlation id of batches of level `none`, which are not acknowledged. The broker may still answer with
+/// an error.
+pub(crate) const UNANSWERED: u64 = 1 << 63;
+
+/// Maximum bytes of a frame before the broker's hello.
+pub(crate) const HELLO_REPLY_BYTES_MAX: u32 = 4 << 10;
+
+/// Maximum bytes of a frame to a broker whose hello has not announced its limit yet.
+pub(crate) const PEER_FRAME_BYTES: usize = 1 << 20;
+
+/// Largest ratio of an incomplete frame's buffer to the bytes received. Doubling would copy a large reply once more.
+const INPUT_GROWTH_MAX: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LinkState {
+    Connecting,
+    AwaitingHello,
+    Open,
+}
+
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub id: LinkId,
+    pub address: SocketAddr,
+    pub liveness: Liveness,
+    pub state: LinkState,
+    pub login: LinkLogin,
+    /// From the broker's hello.
+    pub session: Session,
+    /// Deadline for the TCP connection and the hello.
+    pub handshake_deadline: Monotonic,
+    /// Time of the last frame from the broker; initially the start of the connection.
+    last_contact: Monotonic,
+    /// Cluster id from the broker's hello.
+    pub cluster: Option<ClusterId>,
+    /// Positions in the outgoing byte stream: end of the bytes ordered to be sent, and of those taken by the socket.
+    pub ordered: u64,
+    pub sent: u64,
+    /// Unanswered bytes of produce requests.
+    pub produce_bytes: usize,
+    /// Number of fetches in flight.
+    pub fetches: usize,
+    /// Maximum bytes of a frame to this broker.
+    pub peer_frame_bytes: usize,
+    /// Batches of level `none` that the socket has not taken completely.
+    pub unanswered: VecDeque<UnansweredBatch>,
+    input: Vec<u8>,
+    pub requests: RequestTable,
+}
+
+/// A batch of level `none`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnansweredBatch {
+    /// Where it ends in the outgoing stream.
+    pub end: u64,
+    /// Index of the partition.
+    pub partition: usize,
+    pub batch: u64,
+    pub bytes: usize,
+}
+
+/// A complete frame: inside the driver's buffer, or in one of its own.
+pub(crate) enum Frame<'a> {
+    Borrowed(FrameHeader, &'a [u8]),
+    Owned(FrameHeader, Vec<u8>),
+}
+
+impl Frame<'_> {
+    pub(crate) fn header(&self) -> &FrameHeader {
+        match self {
+            Self::Borrowed(header, _) | Self::Owned(header, _) => header,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Borrowed(_, bytes) => bytes,
+            Self::Owned(_, bytes) => bytes,
+        }
+    }
+}
+
+impl Link {
+    pub(crate) fn new(
+        id: LinkId,
+        address: SocketAddr,
+        now: Monotonic,
+        handshake_deadline: Monotonic,
+    ) -> Self {
+        Self {
+            id,
+            address,
+            liveness: Liveness::default(),
+            state: LinkState::Connecting,
+            login: LinkLogin::None,
+            session: Session::default(),
+            handshake_deadline,
+            last_contact: now,
+            cluster: None,
+            ordered: 0,
+            sent: 0,
+            produce_bytes: 0,
+            fetches: 0,
+            peer_frame_bytes: PEER_FRAME_BYTES,
+            unanswered: VecDeque::new(),
+            input: Vec::new(),
+            requests: RequestTable::default(),
+        }
+    }
+
+    /// Registers a request that is about to be sent, and returns its correlation id. [`Self::order`] sets its end in
+    /// the stream.
+    pub(crate) fn begin(&mut self, request: Request, answer_by: Monotonic) -> u64 {
+        self.requests.begin(request, answer_by)
+    }
+
+    /// Records that `bytes` of this request were ordered to be sent. Returns their end in the stream.
+    pub(crate) fn order(&mut self, correlation: u64, bytes: usize) -> u64 {
+        let end = self.order_unanswered(bytes);
+        self.requests.set_end(correlation, end);
+        end
+    }
+
+    /// Records that `bytes` without an answer were ordered to be sent. Returns their end in the stream.
+    pub(crate) fn order_unanswered(&mut self, bytes: usize) -> u64 {
+        self.ordered += bytes as u64;
+        self.ordered
+    }
+
+    /// Records that the socket has taken this many more bytes.
+    pub(crate) fn on_sent(&mut self, bytes: u64) {
+        self.sent = self.sent.saturating_add(bytes).min(self.ordered);
+    }
+
+    /// Records a frame from the broker.
+    pub(crate) fn on_contact(&mut self, now: Monotonic) {
+        self.last_contact = now;
+        self.liveness.suspected_at = None;
+    }
+
+    /// Deadline of the oldest unanswered request, or of the handshake.
+    pub(crate) fn next_deadline(&self) -> Option<Monotonic> {
+        match self.state {
+            LinkState::Open => self.requests.first_deadline(),
+            _ => Some(self.handshake_deadline),
+        }
+    }
+
+    /// Whether an answer or the handshake is overdue.
+    pub(crate) fn is_overdue(&mut self, now: Monotonic) -> bool {
+        if self.state == LinkState::Open {
+            self.requests.forget_answered();
+        }
+        // The hello is a request too, but its answer deadline may be later than that of the handshake.
+        self.next_deadline().is_some_and(|deadline| deadline <= now)
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.liveness.suspected_at.is_some()
+    }
+
+    /// Time at which the link will be suspected, or suspected again. That is `suspect_nanos` after the last frame from
+    /// the broker, but not before the oldest unanswered request has waited as long. The wait of a fetch starts when the
+    /// broker should have ended it. `request_nanos_max` is the margin that answer deadlines contain.
+    pub(crate) fn next_suspicion(
+        &self,
+        suspect_nanos: u64,
+        request_nanos_max: u64,
+    ) -> Option<Monotonic> {
+        let last = self.liveness.suspected_at.unwrap_or(self.last_contact);
+        if self.state != LinkState::Open {
+            return Some(last.after(suspect_nanos));
+        }
+        let oldest = self.next_deadline()?;
+        let due = Monotonic(oldest.0.saturating_sub(request_nanos_max));
+        Some(due.max(last).after(suspect_nanos))
+    }
+
+    /// Suspects the link if the time has come. Returns whether it did.
+    pub(crate) fn suspect_if_due(
+        &mut self,
+        now: Monotonic,
+        suspect_nanos: u64,
+        request_nanos_max: u64,
+    ) -> bool {
+        self.requests.forget_answered();
+        let next = self.next_suspicion(suspect_nanos, request_nanos_max);
+        let is_due = next.is_some_and(|at| at <= now);
+        if is_due {
+            self.liveness.suspected_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Removes and returns the control requests in flight that match `wanted`, to be sent to another broker.
+    pub(crate) fn take_control_requests(
+        &mut self,
+        wanted: impl Fn(&ControlRequest) -> bool,
+    ) -> Vec<ControlRequest> {
+        self.requests.take_control_requests(wanted)
+    }
+
+    /// Removes and returns the fetches in flight that match `unwanted`.
+    pub(crate) fn take_fetches(
+        &mut self,
+        unwanted: impl Fn(&FetchRequest) -> bool,
+    ) -> Vec<FetchRequest> {
+        let taken = self.requests.take_fetches(unwanted);
+        self.fetches -= taken.len();
+        taken
+    }
+
+    /// Takes the next complete frame from the buffered input and `bytes`. None: all bytes are buffered and more are
+    /// needed. Memory grows with the bytes received, never with the length that a header announces.
+    pub(crate) fn next_frame<'a>(
+        &mut self,
+        bytes: &mut &'a [u8],
+        bytes_max: u32,
+    ) -> Result<Option<Frame<'a>>, FrameError> {
+        if self.input.is_empty() {
+            match FrameHeader::decode(bytes, bytes_max) {
+                Ok(header) if bytes.len() >= header.frame_bytes() => {
+                    let (frame, rest) = bytes.split_at(header.frame_bytes());
+                    *bytes = rest;
+                    return Ok(Some(Frame::Borrowed(header, frame)));
+                }
+                Ok(_) | Err(FrameError::Incomplete { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if self.input.len() < FRAME_HEADER_BYTES {
+            self.fill(bytes, FRAME_HEADER_BYTES);
+        }
+        let header = match FrameHeader::decode(&self.input, bytes_max) {
+            Ok(header) => header,
+            Err(FrameError::Incomplete { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        self.fill(bytes, header.frame_bytes());
+        if self.input.len() < header.frame_bytes() {
+            return Ok(None);
+        }
+        Ok(Some(Frame::Owned(header, std::mem::take(&mut self.input))))
+    }
+
+    /// Moves bytes to the buffered input until that has `until` bytes.
+    fn fill(&mut self, bytes: &mut &[u8], until: usize) {
+        let missing = until.saturating_sub(self.input.len()).min(bytes.len());
+        let (piece, rest) = bytes.split_at(missing);
+        let needed = self.input.len() + piece.len();
+        if needed > self.input.capacity() {
+            self.input.reserve_exact(until.min(needed * INPUT_GROWTH_MAX) - self.input.len());
+        }
+        self.input.extend_from_slice(piece);
+        *bytes = rest;
+    }
+}

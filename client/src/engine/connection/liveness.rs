@@ -1,0 +1,56 @@
+//! Measures how long a link has been silent. `silence.rs` acts on it.
+
+use crate::engine::step::time::Monotonic;
+
+#[derive(Debug, Default)]
+pub(crate) struct Liveness {
+    /// The broker's name for the link, from its hello. 0: none.
+    pub name: u64,
+    /// Time of the last bytes from the broker, and the end of the outgoing stream at that time.
+    pub received_at: Monotonic,
+    pub ordered_then: u64,
+    /// Time at which the silent broker was last suspected: see `suspect.rs`. None: not suspected.
+    pub suspected_at: Option<Monotonic>,
+    /// A ping has not been answered. There is never more than one.
+    pub awaits_pong: bool,
+    /// End of the current period of silence. None: the broker owes nothing.
+    period_end: Option<Monotonic>,
+    /// Periods that have passed since the last bytes.
+    periods: u32,
+    /// Planned timer. Received bytes do not move it, so a busy link never makes the driver set another one.
+    check_at: Option<Monotonic>,
+}
+
+impl Liveness {
+    pub(crate) fn on_received(&mut self, now: Monotonic, ordered: u64) {
+        (self.received_at, self.ordered_then) = (now, ordered);
+        (self.period_end, self.periods) = (None, 0);
+    }
+
+    /// Begins a period with this end, unless one is running.
+    pub(crate) fn expect_bytes_by(&mut self, end: Monotonic) {
+        let end = *self.period_end.get_or_insert(end);
+        self.check_at.get_or_insert(end);
+    }
+
+    pub(crate) fn next_check(&self) -> Option<Monotonic> {
+        self.check_at
+    }
+
+    /// Returns whether a period has ended. A client that was itself paused counts one period for the whole pause.
+    pub(crate) fn check(&mut self, now: Monotonic) -> bool {
+        let has_ended = self.period_end.take_if(|end| *end <= now).is_some();
+        self.periods = self.periods.saturating_add(u32::from(has_ended));
+        self.check_at = self.period_end;
+        has_ended
+    }
+
+    pub(crate) fn periods(&self) -> u32 {
+        self.periods
+    }
+
+    /// Whether even a ping has been without an answer for a whole period.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.periods >= 2
+    }
+}

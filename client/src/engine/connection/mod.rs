@@ -1,0 +1,9 @@
+//! One TCP connection, called a *link*: its frames, its login, and its requests in flight.
+//!
+//! A link knows nothing of other links, of brokers or of topics. Start reading at `link`.
+
+pub(crate) mod link;
+pub(crate) mod liveness;
+pub(crate) mod login;
+pub(crate) mod request_table;
+pub(crate) mod wire;

@@ -1,0 +1,190 @@
+//! Requests in flight on one link, by correlation id, with the deadlines of their answers.
+
+use crate::engine::RequestId;
+use crate::engine::consumer::assignment::AssignmentId;
+use crate::engine::consumer::fetch::FetchRequest;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::ids::PartitionId;
+use std::collections::VecDeque;
+
+/// A request other than hello, produce and fetch. It is encoded when it is sent, from the state at that time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum ControlRequest {
+    /// Describes a topic: its partitions and their leaders.
+    Describe(usize),
+    /// Resolves the start position of an assignment, for this generation of it.
+    ResolveOffset(AssignmentId, u64),
+    Admin(RequestId),
+}
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// The hello, or the answer to a challenge that followed it.
+    Hello,
+    Reauthenticate,
+    Control(ControlRequest),
+    Produce(ProduceRequest),
+    Fetch(FetchRequest),
+    /// Sent to another broker instead, or no longer needed. The answer is ignored.
+    Superseded,
+}
+
+/// A batch in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProduceRequest {
+    /// Index of the partition.
+    pub partition: usize,
+    pub batch: u64,
+    /// Bytes of the whole frame.
+    pub bytes: usize,
+    /// Id of the partition when the batch was sent.
+    pub id: PartitionId,
+}
+
+/// A request without an answer, and where it ends in the outgoing stream.
+#[derive(Debug)]
+pub(crate) struct InFlight {
+    pub request: Request,
+    pub end: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RequestTable {
+    slots: Vec<Slot>,
+    free: Vec<u32>,
+    /// Answer deadlines and correlation ids, in the order of time. Fetches may take longer by design and have a second
+    /// list.
+    deadlines: [VecDeque<(Monotonic, u64)>; 2],
+}
+
+#[derive(Debug)]
+struct Slot {
+    generation: u32,
+    in_flight: Option<InFlight>,
+}
+
+impl RequestTable {
+    /// Registers a request, and returns its correlation id.
+    pub(crate) fn begin(&mut self, request: Request, answer_by: Monotonic) -> u64 {
+        let list = usize::from(matches!(request, Request::Fetch(_)));
+        let in_flight = Some(InFlight { request, end: u64::MAX });
+        let (index, generation) = match self.free.pop() {
+            Some(index) => {
+                let slot = &mut self.slots[index as usize];
+                slot.in_flight = in_flight;
+                (index, slot.generation)
+            }
+            None => {
+                self.slots.push(Slot { generation: 0, in_flight });
+                (self.slots.len() as u32 - 1, 0)
+            }
+        };
+        let correlation = u64::from(generation) << 32 | u64::from(index);
+        // Answers mostly arrive in order, so answered requests are removed at the front.
+        self.forget_answered_in(list);
+        self.deadlines[list].push_back((answer_by, correlation));
+        correlation
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.free.len() == self.slots.len()
+    }
+
+    pub(crate) fn set_end(&mut self, correlation: u64, end: u64) {
+        if let Some(slot) = self.slots.get_mut(correlation as u32 as usize)
+            && u64::from(slot.generation) == correlation >> 32
+            && let Some(in_flight) = &mut slot.in_flight
+        {
+            in_flight.end = end;
+        }
+    }
+
+    pub(crate) fn get(&self, correlation: u64) -> Option<&InFlight> {
+        let slot = self.slots.get(correlation as u32 as usize)?;
+        (u64::from(slot.generation) == correlation >> 32)
+            .then_some(slot.in_flight.as_ref())
+            .flatten()
+    }
+
+    /// Removes and returns the request with this correlation id, if it is in flight.
+    pub(crate) fn finish(&mut self, correlation: u64) -> Option<InFlight> {
+        self.get(correlation)?;
+        let index = correlation as u32;
+        let slot = &mut self.slots[index as usize];
+        // Bit 63 of a correlation id is `UNANSWERED`.
+        slot.generation = (slot.generation + 1) & 0x7fff_ffff;
+        self.free.push(index);
+        slot.in_flight.take()
+    }
+
+    /// Removes and returns all requests, oldest first.
+    pub(crate) fn take_all(&mut self) -> Vec<InFlight> {
+        let mut all: Vec<_> =
+            self.slots.iter_mut().filter_map(|slot| slot.in_flight.take()).collect();
+        all.sort_by_key(|in_flight| in_flight.end);
+        all
+    }
+
+    /// Whether this admin request is in flight.
+    pub(crate) fn has_admin_request(&self, id: RequestId) -> bool {
+        let mut all = self.slots.iter().filter_map(|slot| slot.in_flight.as_ref());
+        all.any(
+            |it| matches!(it.request, Request::Control(ControlRequest::Admin(own)) if own == id),
+        )
+    }
+
+    /// Removes and returns the control requests that match `wanted`, oldest first. Their answers will be ignored.
+    pub(crate) fn take_control_requests(
+        &mut self,
+        wanted: impl Fn(&ControlRequest) -> bool,
+    ) -> Vec<ControlRequest> {
+        let mut taken = Vec::new();
+        for in_flight in self.slots.iter_mut().filter_map(|slot| slot.in_flight.as_mut()) {
+            if let Request::Control(request) = &in_flight.request
+                && wanted(request)
+                && let Request::Control(request) =
+                    std::mem::replace(&mut in_flight.request, Request::Superseded)
+            {
+                taken.push((in_flight.end, request));
+            }
+        }
+        taken.sort_by_key(|&(end, _)| end);
+        taken.into_iter().map(|(_, request)| request).collect()
+    }
+
+    /// Removes and returns the fetches that match `unwanted`. Their answers will be ignored.
+    pub(crate) fn take_fetches(
+        &mut self,
+        unwanted: impl Fn(&FetchRequest) -> bool,
+    ) -> Vec<FetchRequest> {
+        let mut taken = Vec::new();
+        for in_flight in self.slots.iter_mut().filter_map(|slot| slot.in_flight.as_mut()) {
+            if let Request::Fetch(fetch) = &in_flight.request
+                && unwanted(fetch)
+                && let Request::Fetch(fetch) =
+                    std::mem::replace(&mut in_flight.request, Request::Superseded)
+            {
+                taken.push(fetch);
+            }
+        }
+        taken
+    }
+
+    /// Earliest deadline. May be that of a request that has been answered: see [`Self::forget_answered`].
+    pub(crate) fn first_deadline(&self) -> Option<Monotonic> {
+        self.deadlines.iter().filter_map(|list| list.front()).map(|&(deadline, _)| deadline).min()
+    }
+
+    /// Drops the deadlines of answered requests at the front of both lists.
+    pub(crate) fn forget_answered(&mut self) {
+        (0..self.deadlines.len()).for_each(|list| self.forget_answered_in(list));
+    }
+
+    fn forget_answered_in(&mut self, list: usize) {
+        while let Some(&(_, correlation)) = self.deadlines[list].front()
+            && self.get(correlation).is_none()
+        {
+            self.deadlines[list].pop_front();
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Validates fetched data: whole entries with correct checksums and structure, of the requested partition, in the
+//! order of their offsets, and committed. Anything else is a typed error.
+//!
+//! Compressed batches stay compressed until they are taken. So batches that are fetched ahead use exactly the budgeted
+//! memory.
+//!
+//! Markers of transactions, and aborted batches when reading committed, are *hidden*: only their offsets are passed on.
+
+use super::assignment::AssignmentId;
+use crate::Error;
+use crate::engine::Isolation;
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::batch::Compression;
+use corelog_protocol::batch::Headers;
+use corelog_protocol::batch::Record;
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::ENTRY_HEADER_BYTES;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::entry::entry_bytes;
+use corelog_protocol::ids::Epoch;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::FetchedPartition;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
+///
+/// After compaction some offsets of a batch have no record, or none has. Reading continues at `end_offset` all the same.
+/// The offsets of transaction markers and of aborted records have no record either. They extend the batch in front of
+/// them, or form a batch without records.
+#[derive(Clone)]
+pub struct FetchedBatch {
+    /// The assignment that fetched the batch.
+    pub assignment: AssignmentId,
+    /// Name of the topic.
+    pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
+    pub partition: u32,
+    /// The first requested offset. Earlier records in the batch are skipped.
+    pub first_offset: Offset,
+    /// The first offset that the batch covers.
+    pub base_offset: Offset,
+    /// Offset after the last one that the batch covers.
+    pub end_offset: Offset,
+    /// Leader epoch in which the batch was appended.
+    pub epoch: Epoch,
+    /// Time of the append at the leader, ms since the Unix epoch.
+    pub append_time_ms: i64,
+    /// Compression in which the batch is stored.
+    pub compression: Compression,
+    buffer: Arc<Vec<u8>>,
+    range: Range<usize>,
+    is_packed: bool,
+}
+
+/// A fetched record, borrowed from its batch.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct FetchedRecord<'a> {
+    /// Position of the record in its partition.
+    pub offset: Offset,
+    /// Timestamp set by the producer, ms since the Unix epoch.
+    pub timestamp_ms: i64,
+    /// None: the record has no key.
+    pub key: Option<&'a [u8]>,
+    /// None is null, which differs from an empty value.
+    pub value: Option<&'a [u8]>,
+    /// Headers, in the order in which the producer gave them.
+    pub headers: Headers<'a>,
+}
+
+impl FetchedBatch {
+    pub(crate) fn empty(
+        assignment: AssignmentId,
+        topic: &Arc<str>,
+        partition: u32,
+        buffer: &Arc<Vec<u8>>,
+    ) -> Self {
+        Self {
+            assignment,
+            topic: Arc::clone(topic),
+            partition,
+            first_offset: Offset(0),
+            base_offset: Offset(0),
+            end_offset: Offset(0),
+            epoch: Epoch(0),
+            append_time_ms: 0,
+            compression: Compression::None,
+            buffer: Arc::clone(buffer),
+            range: 0..0,
+            is_packed: false,
+        }
+    }
+
+    /// The uncompressed batch, as the producer built it. Empty if the batch stands only for markers and aborted records.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.buffer.get(self.range.clone()).unwrap_or_default()
+    }
+
+    /// Whether the batch stands only for markers and aborted records.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.range.is_empty()
+    }
+
+    /// Drops the records and the share in the buffer, and keeps the offsets.
+    fn hide(self) -> Self {
+        Self { buffer: Arc::default(), range: 0..0, is_packed: false, ..self }
+    }
+
+    /// Bytes counted in the consumer's fetch budget.
+    pub(crate) fn bytes(&self) -> usize {
+        self.range.len()
+    }
+
+    /// Decompresses the batch into a buffer of its own, if it is compressed.
+    pub(crate) fn unpack(mut self, codec: &mut Codec) -> Result<Self, Error> {
+        if self.is_packed {
+            let (first, end) = (self.first_offset, self.end_offset);
+            let plain = codec.unpack(self.as_bytes());
+            let plain = plain.map_err(|fault| Error::Unpack { first, end, fault })?;
+            self.range = 0..plain.len();
+            self.buffer = Arc::new(plain);
+            self.is_packed = false;
+        }
+        Ok(self)
+    }
+
+    /// Number of records from [`first_offset`](Self::first_offset) on.
+    #[must_use]
+    pub fn record_count(&self) -> u64 {
+        let Ok(view) = BatchView::check_header(self.as_bytes()) else { return 0 };
+        let header = view.header();
+        let is_dense = header.record_count == header.offsets;
+        // Only the engine's counters see a batch that is still compressed. An upper bound is enough for them.
+        if is_dense || self.first_offset == self.base_offset || self.is_packed {
+            let skipped = self.first_offset.0.saturating_sub(self.base_offset.0);
+            let offsets = u64::from(header.offsets).saturating_sub(skipped);
+            return u64::from(header.record_count).min(offsets);
+        }
+        self.records().count() as u64
+    }
+
+    /// Records from [`first_offset`](Self::first_offset) on, without copying.
+    pub fn records(&self) -> impl Iterator<Item = FetchedRecord<'_>> {
+        // Validated when fetched or decompressed, so neither the view nor a record fails here.
+        let records = BatchView::check_header(self.as_bytes()).ok().map(|view| view.records());
+        let (base, first) = (self.base_offset, self.first_offset);
+        records
+            .into_iter()
+            .flatten()
+            .map_while(Result::ok)
+            .map(move |record| {
+                FetchedRecord::new(base.advance(u64::from(record.offset_delta)), &record)
+            })
+            .skip_while(move |record| record.offset < first)
+    }
+}
+
+impl<'a> FetchedRecord<'a> {
+    pub(crate) fn new(offset: Offset, record: &Record<'a>) -> Self {
+        Self {
+            offset,
+            timestamp_ms: record.timestamp,
+            key: record.key,
+            value: record.value,
+            headers: record.headers(),
+        }
+    }
+}
+
+impl fmt::Debug for FetchedBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FetchedBatch")
+            .field("topic", &self.topic)
+            .field("partition", &self.partition)
+            .field("offsets", &(self.first_offset..self.end_offset))
+            .field("bytes", &self.range.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Whether a consumer must not see the records of the batch at `base`.
+fn must_hide(
+    header: &BatchHeader,
+    base: Offset,
+    fetched: &FetchedPartition,
+    isolation: Isolation,
+) -> bool {
+    let may_be_aborted = isolation == Isolation::ReadCommitted && header.flags.is_transactional();
+    header.flags.is_control()
+        || may_be_aborted
+            && fetched.aborted.iter().any(|range| range.contains(header.producer_id, base))
+}
+
+/// Validates the entries in `range` of the template's buffer. Passes the batches from offset `next` on to `keep`, and
+/// advances `next`. On an error, the valid batches before it have been passed on.
+pub(crate) fn accept_entries(
+    template: &mut FetchedBatch,
+    isolation: Isolation,
+    next: &mut Offset,
+    fetched: &FetchedPartition,
+    range: Range<usize>,
+    mut keep: impl FnMut(FetchedBatch),
+) -> Result<(), Error> {
+    let buffer = Arc::clone(&template.buffer);
+    let mut at = range.start;
+    let mut is_first = true;
+    while at < range.end {
+        let expected = *next;
+        let corrupt = |reason| Error::CorruptEntry { expected, reason };
+        let bytes = buffer.get(at..range.end).ok_or(corrupt("cut short"))?;
+        let header = EntryHeader::decode(bytes).map_err(|_| corrupt("header"))?;
+        if header.kind != EntryKind::Batch {
+            return Err(corrupt("not a batch"));
+        }
+        if header.partition != fetched.partition {
+            return Err(corrupt("of another partition"));
+        }
+        let body = at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + header.body_len as usize;
+        let end = at + entry_bytes(header.body_len as usize);
+        if end > range.end {
+            return Err(corrupt("cut short"));
+        }
+        let view = buffer
+            .get(body.clone())
+            .and_then(|batch| BatchView::parse_stored(batch).ok())
+            .ok_or(corrupt("batch"))?;
+        if view.stored_crc() != header.body_crc {
+            return Err(corrupt("body of another header"));
+        }
+        if view.header().offsets != header.offsets {
+            return Err(corrupt("number of offsets"));
+        }
+        let base = header.base_offset;
+        let count = u64::from(header.offsets);
+        let Some(after) = base.0.checked_add(count).map(Offset) else {
+            return Err(corrupt("offset overflow"));
+        };
+        // The first entry may begin before the requested offset. Compaction leaves gaps before any entry.
+        let follows = *next < after && (is_first || *next <= base);
+        if !follows {
+            return Err(Error::NotDense { expected: *next, found: base });
+        }
+        if after > isolation.end(fetched.stable_end, fetched.committed_end) {
+            return Err(corrupt("not committed"));
+        }
+        let batch = FetchedBatch {
+            first_offset: base.max(*next),
+            base_offset: base,
+            end_offset: after,
+            epoch: header.epoch,
+            append_time_ms: header.append_time,
+            compression: view.header().compression,
+            is_packed: view.header().compression != Compression::None,
+            range: body,
+            ..template.clone()
+        };
+        let is_hidden = must_hide(view.header(), base, fetched, isolation);
+        keep(if is_hidden { batch.hide() } else { batch });
+        *next = after;
+        at = end;
+        is_first = false;
+    }
+    Ok(())
+}

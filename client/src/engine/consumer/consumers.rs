@@ -1,0 +1,349 @@
+//! Consumers: groups of assignments that share a fetch budget, and handing fetched batches to the user.
+//! `assignment.rs` has the steps until a partition can be fetched, `fetch.rs` the fetching.
+
+use super::accept::FetchedBatch;
+use super::assignment::Assignment;
+use super::assignment::AssignmentId;
+use super::assignment::Stage;
+use crate::Error;
+use crate::engine::ConsumerConfig;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::cluster::connections::ShardConnection;
+use crate::engine::cluster::context::Context;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::compression::Codec;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::collections::VecDeque;
+use std::ops::Index;
+use std::ops::IndexMut;
+use std::sync::Arc;
+
+/// Identifies a consumer: a group of assignments that share a fetch budget.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ConsumerId(pub u32);
+
+/// Result of [`Engine::take`](crate::engine::Engine::take).
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Fetched {
+    /// The next records of one assignment.
+    Batch(FetchedBatch),
+    /// An error of one assignment, which stops until it is sought or ended. After [`Error::Unreachable`] it continues by
+    /// itself.
+    Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
+}
+
+/// One fetch may return up to this fraction of the budget: an eighth, while few fetches are in flight.
+const BUDGET_PARTS: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Consumer {
+    pub config: ConsumerConfig,
+    /// Budget in use, bytes: fetched and not yet taken, and reserved for fetches in flight.
+    pub used: usize,
+    reserved: usize,
+    /// Number of fetches in flight.
+    fetches: usize,
+    /// Assignments that wait for free budget.
+    pub starved: Vec<AssignmentId>,
+    /// Assignments with a batch or error to take, served in turn.
+    pub readable: VecDeque<AssignmentId>,
+    pub paused: BTreeSet<AssignmentId>,
+    /// Consecutive checks that found a partition unreachable.
+    pub outage_checks: u64,
+    /// The user has dropped the consumer. Its slot is reused once no fetch is in flight.
+    is_ended: bool,
+}
+
+impl Consumer {
+    fn new(config: ConsumerConfig) -> Self {
+        Self {
+            config,
+            used: 0,
+            reserved: 0,
+            fetches: 0,
+            starved: Vec::new(),
+            readable: VecDeque::new(),
+            paused: BTreeSet::new(),
+            outage_checks: 0,
+            is_ended: false,
+        }
+    }
+
+    /// Free budget, bytes.
+    fn room(&self) -> usize {
+        self.config.ahead_bytes_max.saturating_sub(self.used + self.reserved)
+    }
+
+    /// Whether there is budget for another fetch.
+    fn has_room(&self) -> bool {
+        self.room() > self.config.ahead_bytes_max / self.parts()
+    }
+
+    /// Number of parts into which the budget is divided. A fetch holds its part while it waits for records. So there are more
+    /// parts than fetches: otherwise the partitions of idle fetches would keep all others from being fetched.
+    fn parts(&self) -> usize {
+        BUDGET_PARTS.max(self.fetches + 2)
+    }
+
+    /// Reserves at most `wanted` bytes for the answer to a fetch. `None` if the budget is used up.
+    pub(crate) fn reserve(&mut self, wanted: usize) -> Option<usize> {
+        let mut part = self.config.ahead_bytes_max / self.parts();
+        if self.parts() == BUDGET_PARTS {
+            part = part.max(self.config.partition_bytes_max as usize);
+        }
+        let bytes = Some(self.room().min(part.max(1)).min(wanted)).filter(|bytes| *bytes > 0)?;
+        self.reserved += bytes;
+        self.fetches += 1;
+        Some(bytes)
+    }
+
+    /// A fetch has ended, for which so many bytes were reserved.
+    pub(crate) fn release(&mut self, bytes: usize) {
+        self.reserved -= bytes;
+        self.fetches -= 1;
+    }
+}
+
+/// All consumers and their assignments.
+#[derive(Debug, Default)]
+pub(crate) struct Consumers {
+    list: Vec<Consumer>,
+    /// Slots of `list` that are free for reuse.
+    free: Vec<ConsumerId>,
+    pub assignments: BTreeMap<AssignmentId, Assignment>,
+    pub next_assignment: u64,
+    /// Assignments by topic.
+    pub readers: BTreeMap<usize, TopicReaders>,
+    pub outages_checked_at: Monotonic,
+    codec: Codec,
+}
+
+/// Assignments of one topic's partitions, in the order of creation.
+#[derive(Debug, Default)]
+pub(crate) struct TopicReaders {
+    pub all: Vec<AssignmentId>,
+    /// Assignments that wait for the topic's metadata.
+    pub waiting: Vec<AssignmentId>,
+    pub subscribers: Vec<super::subscription::Subscriber>,
+}
+
+/// Result of one step of [`Consumers::take`].
+pub(crate) enum Taken {
+    Fetched(Fetched),
+    /// A batch could not be decompressed. Its error can be taken next.
+    Damaged,
+}
+
+impl Index<ConsumerId> for Consumers {
+    type Output = Consumer;
+
+    fn index(&self, id: ConsumerId) -> &Consumer {
+        &self.list[id.0 as usize]
+    }
+}
+
+impl IndexMut<ConsumerId> for Consumers {
+    fn index_mut(&mut self, id: ConsumerId) -> &mut Consumer {
+        &mut self.list[id.0 as usize]
+    }
+}
+
+impl Consumers {
+    pub(crate) fn create(&mut self, mut config: ConsumerConfig) -> ConsumerId {
+        // A fetch of at most 0 bytes would never make progress. One that waits for 0 bytes would return at once, and
+        // the next would follow immediately.
+        config.ahead_bytes_max = config.ahead_bytes_max.max(1);
+        config.partition_bytes_max = config.partition_bytes_max.max(1);
+        config.bytes_min = config.bytes_min.max(1);
+        let consumer = Consumer::new(config);
+        match self.free.pop() {
+            Some(id) => {
+                self[id] = consumer;
+                id
+            }
+            None => {
+                self.list.push(consumer);
+                ConsumerId(self.list.len() as u32 - 1)
+            }
+        }
+    }
+
+    /// Ends a consumer without assignments.
+    pub(crate) fn end(&mut self, consumer: ConsumerId) {
+        self[consumer].is_ended = true;
+        for readers in self.readers.values_mut() {
+            readers.subscribers.retain(|it| it.consumer != consumer);
+        }
+        self.free_slot(consumer);
+    }
+
+    /// Frees the slot of an ended consumer, if no fetch is in flight.
+    pub(crate) fn free_slot(&mut self, consumer: ConsumerId) {
+        let at = &self[consumer];
+        if at.is_ended && at.reserved == 0 && !self.free.contains(&consumer) {
+            self.free.push(consumer);
+        }
+    }
+
+    pub(crate) fn assignments_of(&self, consumer: ConsumerId) -> Vec<AssignmentId> {
+        let own = self.assignments.iter().filter(|(_, at)| at.consumer == consumer);
+        own.map(|(&id, _)| id).collect()
+    }
+
+    /// Assignments of a topic's partitions, in the order of creation.
+    pub(crate) fn readers_of(&self, topic: usize) -> Vec<AssignmentId> {
+        self.readers.get(&topic).map(|readers| readers.all.clone()).unwrap_or_default()
+    }
+
+    /// Takes the next batch or error of a consumer, from its assignments in turn. The freed budget is used for the next
+    /// fetches.
+    pub(crate) fn take<T>(
+        &mut self,
+        cx: &mut Context,
+        consumer: ConsumerId,
+        effects: &mut Effects<T>,
+    ) -> Option<Taken> {
+        while let Some(id) = self[consumer].readable.pop_front() {
+            let Some(at) = self.assignments.get_mut(&id) else { continue };
+            at.buffer.is_listed = false;
+            if at.is_paused {
+                continue;
+            }
+            if let Some(batch) = at.buffer.take() {
+                if !at.buffer.is_empty() {
+                    at.buffer.is_listed = true;
+                    self[consumer].readable.push_back(id);
+                }
+                self[consumer].used -= batch.bytes();
+                let unpacked = batch.unpack(&mut self.codec);
+                if let Err(error) = &unpacked {
+                    self.fail_damaged(id, error.clone(), effects);
+                }
+                // Success and error both free budget.
+                self.schedule_fetch(cx, id);
+                self.resume_starved(cx, consumer);
+                return Some(
+                    unpacked.map_or(Taken::Damaged, |it| Taken::Fetched(Fetched::Batch(it))),
+                );
+            }
+            if let Some(error) = at.buffer.error.take() {
+                let (topic, partition) = (Arc::clone(&at.name), at.partition);
+                let error = Fetched::Error { assignment: id, topic, partition, error };
+                return Some(Taken::Fetched(error));
+            }
+        }
+        None
+    }
+
+    /// Takes back the unread rest of a batch.
+    pub(crate) fn give_back<T>(&mut self, batch: FetchedBatch, effects: &mut Effects<T>) {
+        let (id, bytes) = (batch.assignment, batch.bytes());
+        if let Some(at) = self.assignments.get_mut(&id) {
+            at.buffer.put_back(batch);
+            let consumer = at.consumer;
+            self[consumer].used += bytes;
+            self.note_readable(id, effects);
+        }
+    }
+
+    /// Reports a batch that cannot be used, and drops the batches fetched after it.
+    pub(crate) fn fail_damaged<T>(
+        &mut self,
+        id: AssignmentId,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        if let Some(at) = self.assignments.get_mut(&id) {
+            let (consumer, bytes) = (at.consumer, at.buffer.clear());
+            self[consumer].used -= bytes;
+            self.fail(id, error, effects);
+        }
+    }
+
+    /// Lists an assignment as readable, if there is something to take.
+    pub(crate) fn note_readable<T>(&mut self, id: AssignmentId, effects: &mut Effects<T>) {
+        let Some(at) = self.assignments.get_mut(&id) else { return };
+        if at.buffer.is_listed || at.is_paused || at.buffer.is_empty() {
+            return;
+        }
+        at.buffer.is_listed = true;
+        let consumer = at.consumer;
+        let readable = &mut self[consumer].readable;
+        readable.push_back(id);
+        if readable.len() == 1 {
+            effects.push(Effect::Readable { consumer });
+        }
+    }
+
+    /// Resumes assignments that wait for budget, if there is some. Drops the batches of paused assignments if that is
+    /// needed.
+    pub(crate) fn resume_starved(&mut self, cx: &mut Context, consumer: ConsumerId) {
+        if self[consumer].starved.is_empty() {
+            return;
+        }
+        if !self[consumer].has_room() {
+            self.drop_paused(consumer);
+        }
+        if self[consumer].has_room() {
+            for id in std::mem::take(&mut self[consumer].starved) {
+                if let Some(at) = self.assignments.get_mut(&id) {
+                    at.unqueue();
+                    self.schedule_fetch(cx, id);
+                }
+            }
+        }
+    }
+
+    /// Drops the fetched batches of paused partitions, to free budget. They are fetched again after the pause.
+    fn drop_paused(&mut self, consumer: ConsumerId) {
+        let consumer = &mut self.list[consumer.0 as usize];
+        for id in &consumer.paused {
+            let Some(at) = self.assignments.get_mut(id) else { continue };
+            // Batches before an error may no longer be available at the broker.
+            if at.stage == Stage::Fetching
+                && let Some(first) = at.buffer.first_offset()
+            {
+                at.next_offset = first;
+                consumer.used -= at.drop_fetched();
+            }
+        }
+    }
+
+    /// A partition of a consumer that cannot deliver records now: its leader is unknown, or the broker that it is
+    /// fetched from does not answer.
+    pub(crate) fn unreachable_partition(
+        &self,
+        cx: &Context,
+        consumer: ConsumerId,
+    ) -> Option<(Arc<str>, u32)> {
+        let at = self.assignments.get(&self.unreachable_assignment(cx, consumer, |_, _| true)?)?;
+        Some((Arc::clone(&at.name), at.partition))
+    }
+
+    pub(crate) fn unreachable_assignment(
+        &self,
+        cx: &Context,
+        consumer: ConsumerId,
+        is_wanted: impl Fn(AssignmentId, &Assignment) -> bool,
+    ) -> Option<AssignmentId> {
+        let answers = |at: &ShardConnection| {
+            at.is_open() && !at.is_suspect() && at.link.iter().all(|it| !it.liveness.is_silent())
+        };
+        let is_unreachable = |at: &Assignment| match at.stage {
+            _ if at.consumer != consumer || at.is_paused => false,
+            Stage::AwaitingMetadata(_) | Stage::ResolvingOffset(_) => true,
+            Stage::Fetching => {
+                at.leader.retry_at.is_some()
+                    || !at.connection.is_some_and(|it| answers(&cx.connections[it]))
+            }
+            Stage::Failed => false,
+        };
+        self.assignments
+            .iter()
+            .find(|&(&id, at)| is_unreachable(at) && is_wanted(id, at))
+            .map(|(&id, _)| id)
+    }
+}

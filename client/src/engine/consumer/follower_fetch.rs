@@ -1,0 +1,179 @@
+//! Fetching from followers. A consumer with a rack fetches from the replica in that rack, even if it is a follower, to
+//! save traffic between racks (Kafka: KIP-392). If the follower refuses, is silent or lags, the consumer falls back to
+//! the leader for some seconds.
+//!
+//! Followers serve only committed records, and every entry is validated like one from a leader. So the choice of
+//! replica changes neither the records nor their order. The next offset is the only state carried over.
+
+use super::assignment::Assignment;
+use super::assignment::AssignmentId;
+use super::consumers::Consumers;
+use crate::engine::cluster::context::Context;
+use crate::engine::producer::outcomes::means_stale_metadata;
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::ShardId;
+
+/// Time for which a consumer stays with the leader after a fallback, ns. A jitter of up to a quarter is taken off.
+const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;
+
+/// Maximum time without progress of a follower that is behind the known end of the partition, ns.
+const LAG_NANOS_MAX: u64 = 1_000 * MILLIS;
+
+/// Follower fetch state of one assignment.
+#[derive(Debug, Default)]
+pub(crate) struct FollowerFetch {
+    /// Whether the current or last fetch goes to a follower.
+    pub is_active: bool,
+    /// Time until which only the leader is used.
+    not_before: Monotonic,
+    /// Highest known end of the partition, from its leader or a follower.
+    known_end: Offset,
+    /// Last time at which the follower returned data or was caught up. Starts with the first fetch from it.
+    last_progress: Monotonic,
+}
+
+impl FollowerFetch {
+    /// Sets whether the next fetches go to a follower.
+    fn set_source(&mut self, is_follower: bool, now: Monotonic) {
+        if is_follower && !self.is_active {
+            self.last_progress = now;
+        }
+        self.is_active = is_follower;
+    }
+
+    /// Takes over the partition's end from its leader.
+    pub(crate) fn on_leader_end(&mut self, end: Offset) {
+        self.known_end = end;
+    }
+}
+
+impl Consumers {
+    /// Chooses the replica for an assignment's next fetches: the closest follower, else the leader. Returns the
+    /// connection to it, or None if the partition has no leader.
+    pub(crate) fn select_source(&mut self, cx: &mut Context, id: AssignmentId) -> Option<usize> {
+        let source = self.source(cx, self.assignments.get(&id)?);
+        let at = self.assignments.get_mut(&id)?;
+        at.connection = source.map(|(connection, _)| connection);
+        at.follower_fetch.set_source(source.is_some_and(|(_, is_follower)| is_follower), cx.now);
+        at.connection
+    }
+
+    /// Connection that `select_source` would choose now.
+    pub(crate) fn preferred_source(&self, cx: &mut Context, id: AssignmentId) -> Option<usize> {
+        self.source(cx, self.assignments.get(&id)?).map(|(connection, _)| connection)
+    }
+
+    /// Connection to the best replica, and whether that is a follower.
+    fn source(&self, cx: &mut Context, at: &Assignment) -> Option<(usize, bool)> {
+        let leader = at.partition_in(&cx.topics)?.leader()?;
+        match self.closest_follower(cx, at) {
+            Some((broker, shard)) => Some((cx.connection_to(broker, shard), true)),
+            None => Some((leader, false)),
+        }
+    }
+
+    /// Follower in the consumer's rack. None if there is none, if the partition has no leader or one in the rack, or
+    /// for a while after a fallback.
+    fn closest_follower(&self, cx: &Context, at: &Assignment) -> Option<(BrokerId, ShardId)> {
+        let rack = self[at.consumer].config.rack.as_deref()?;
+        if rack.is_empty() || cx.now < at.follower_fetch.not_before {
+            return None;
+        }
+        let partition = at.partition_in(&cx.topics)?;
+        let leader = cx.connections[partition.leader()?].broker;
+        let is_near = |id: BrokerId| cx.cluster.get(id).is_some_and(|place| place.rack == rack);
+        if is_near(leader) {
+            return None;
+        }
+        let shard = |id: BrokerId| Some((id, partition.lane.shard(cx.cluster.get(id)?.shards)));
+        let replicas = cx.topics[partition.topic].replicas.get(&partition.lane)?.iter().copied();
+        let near = replicas.filter(|&id| id != leader && is_near(id)).filter_map(shard);
+        let near: Vec<_> = near.filter(|&(id, shard)| cx.is_reachable(id, shard)).collect();
+        // Several followers in the rack share the partitions.
+        let turn = (partition.id.0 as usize).checked_rem(near.len())?;
+        near.get(turn).copied()
+    }
+
+    /// Checks the progress of a follower after its answer. `bytes`: bytes returned; `end`: the partition's end as the
+    /// follower knows it. Falls back to the leader if the follower lags.
+    pub(crate) fn check_follower(
+        &mut self,
+        cx: &mut Context,
+        id: AssignmentId,
+        end: Offset,
+        bytes: usize,
+    ) {
+        let Some(at) = self.assignments.get_mut(&id) else { return };
+        let state = &mut at.follower_fetch;
+        state.known_end = state.known_end.max(end);
+        // The consumer's start offset may not exist at all. Only the leader can tell.
+        let is_unconfirmed = !at.offset_confirmed && end < at.next_offset;
+        if bytes > 0 || end >= at.next_offset && end >= state.known_end {
+            state.last_progress = cx.now;
+        } else if is_unconfirmed || state.last_progress.after(LAG_NANOS_MAX) <= cx.now {
+            self.fall_back_to_leader(cx, id, "lagging");
+        }
+    }
+
+    /// Falls back to the leader after a refusal. If the code suggests a new leader, refreshes the topic's metadata.
+    pub(crate) fn on_follower_refused(
+        &mut self,
+        cx: &mut Context,
+        id: AssignmentId,
+        code: ErrorCode,
+    ) {
+        self.fall_back_to_leader(cx, id, "refused");
+        if let Some(topic) = self.assignments.get(&id).and_then(|at| at.topic)
+            && means_stale_metadata(code, cx.cluster.is_known())
+        {
+            cx.describe_topic(topic);
+        }
+    }
+
+    /// Uses only the leader for the next seconds.
+    fn fall_back_to_leader(&mut self, cx: &mut Context, id: AssignmentId, why: &'static str) {
+        let wait = LEADER_ONLY_NANOS - cx.random.below(LEADER_ONLY_NANOS / 4);
+        if let Some(at) = self.assignments.get_mut(&id) {
+            tracing::debug!(topic = %at.name, partition = at.partition, why, "fetching from the leader instead of a follower");
+            at.follower_fetch.is_active = false;
+            at.follower_fetch.not_before = cx.now.after(wait);
+            cx.counters.followers_left += 1;
+        }
+    }
+
+    /// Falls back to the leaders for all partitions that are fetched from followers over this connection.
+    pub(crate) fn fall_back_from(&mut self, cx: &mut Context, connection: usize) {
+        let is_there =
+            |at: &Assignment| at.follower_fetch.is_active && at.connection == Some(connection);
+        let left = self.assignments.iter().filter(|(_, at)| is_there(at)).map(|(&id, _)| id);
+        let left: Vec<AssignmentId> = left.collect();
+        for &id in &left {
+            self.fall_back_to_leader(cx, id, "silent");
+            if let Some(at) = self.assignments.get_mut(&id) {
+                at.cancel_fetch();
+            }
+            self.dequeue(cx, id);
+            self.schedule_fetch(cx, id);
+        }
+        if !left.is_empty() {
+            self.cancel_obsolete_fetches(cx, connection);
+        }
+    }
+}
+
+impl Context {
+    /// Whether this broker can be asked now: it is neither suspected nor waiting for a reconnect.
+    fn is_reachable(&self, broker: BrokerId, shard: ShardId) -> bool {
+        let shard = self.config.insist_on_shard.unwrap_or(shard);
+        let Some(connection) = self.connections.find(broker, shard) else { return true };
+        let connection = &self.connections[connection];
+        match &connection.link {
+            Some(link) => !link.is_suspect(),
+            None => connection.not_before <= self.now,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Consumers without a group that read all partitions of a topic, also those that are added later.
+
+use super::assignment::Assignment;
+use super::assignment::Stage;
+use super::consumers::Consumers;
+use crate::engine::AssignmentId;
+use crate::engine::ConsumerId;
+use crate::engine::Effects;
+use crate::engine::Engine;
+use crate::engine::Now;
+use crate::engine::Position;
+use crate::engine::cluster::context::Context;
+use crate::engine::cluster::context::Retry;
+use crate::engine::step::time::MILLIS;
+
+/// Longest time between two looks for new partitions, ns.
+const LOOK_NANOS_MAX: u64 = 5_000 * MILLIS;
+
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    pub consumer: ConsumerId,
+    /// Number of partitions in the last description. 0: there was none yet.
+    assigned: u32,
+    /// Where the next partitions start.
+    position: Position,
+}
+
+impl<T> Engine<T> {
+    /// Assigns all partitions of a topic from `position` on. Partitions that are added later are found within 5 s, and
+    /// read from their beginning. Partitions that are assigned already stay as they are.
+    ///
+    /// # Panics
+    /// If there is no such consumer.
+    pub fn subscribe(
+        &mut self,
+        now: Now,
+        consumer: ConsumerId,
+        name: &str,
+        position: Position,
+        effects: &mut Effects<T>,
+    ) {
+        // Every topic has this partition. Its reader reports an invalid or unknown topic.
+        if self.assignment(consumer, name, 0).is_none() {
+            self.assign(now, consumer, name, 0, position, effects);
+        }
+        if let Some(topic) = self.context.topics.find(name) {
+            self.context.now = now.monotonic;
+            let subscriber = Subscriber { consumer, assigned: 0, position };
+            self.consumers.readers.entry(topic).or_default().subscribers.push(subscriber);
+            self.context.retries.retain(|(_, retry)| *retry != Retry::Subscribers(topic));
+            self.consumers.look_for_partitions(&mut self.context, topic);
+            self.pump_all(effects);
+        }
+    }
+
+    /// The assignment by which a consumer reads a partition.
+    #[must_use]
+    pub fn assignment(
+        &self,
+        consumer: ConsumerId,
+        topic: &str,
+        partition: u32,
+    ) -> Option<AssignmentId> {
+        self.consumers.find(consumer, self.context.topics.find(topic)?, partition)
+    }
+}
+
+impl Consumers {
+    fn find(&self, consumer: ConsumerId, topic: usize, partition: u32) -> Option<AssignmentId> {
+        self.readers.get(&topic)?.all.iter().copied().find(|id| {
+            self.assignments
+                .get(id)
+                .is_some_and(|at| (at.consumer, at.partition) == (consumer, partition))
+        })
+    }
+
+    /// Describes a topic again and again, while it has subscribers.
+    pub(crate) fn look_for_partitions(&self, cx: &mut Context, topic: usize) {
+        if self.readers.get(&topic).is_some_and(|it| !it.subscribers.is_empty()) {
+            cx.describe_topic(topic);
+            let wait = cx.config.topic_nanos_max.clamp(10 * MILLIS, LOOK_NANOS_MAX);
+            cx.retry_after(wait, Retry::Subscribers(topic));
+        }
+    }
+
+    /// The topic does not exist, so all its partitions count as added later.
+    pub(crate) fn await_creation(&mut self, topic: usize) {
+        let Some(readers) = self.readers.get_mut(&topic) else { return };
+        readers.subscribers.iter_mut().for_each(|it| it.position = Position::Beginning);
+    }
+
+    /// Assigns the partitions that a new description has revealed.
+    pub(crate) fn assign_to_subscribers<T>(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let Some(readers) = self.readers.get_mut(&topic) else { return };
+        let (name, count) = (cx.topics[topic].name.clone(), cx.topics[topic].partition_count);
+        let advance = |it: &mut Subscriber| {
+            std::mem::replace(
+                it,
+                Subscriber { assigned: count, position: Position::Beginning, ..*it },
+            )
+        };
+        for old in readers.subscribers.iter_mut().map(advance).collect::<Vec<_>>() {
+            let never_began =
+                |it: &Assignment| it.stage == Stage::Failed && it.connection.is_none();
+            if old.assigned == 0
+                && let Some(first) = self.find(old.consumer, topic, 0)
+                && self.assignments.get(&first).is_some_and(never_began)
+            {
+                self.seek(cx, first, old.position, effects);
+            }
+            for partition in old.assigned.max(1)..count {
+                if self.find(old.consumer, topic, partition).is_none() {
+                    self.assign(cx, old.consumer, &name, partition, old.position, effects);
+                }
+            }
+        }
+    }
+}

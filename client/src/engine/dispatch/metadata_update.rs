@@ -1,0 +1,292 @@
+//! Applies the answers to describe requests. When a partition has a new leader, its batches, its readers and the
+//! requests about it move to that leader's connection, in order.
+
+use crate::Error;
+use crate::Refusal;
+use crate::engine::Effects;
+use crate::engine::Engine;
+use crate::engine::OutOfRange;
+use crate::engine::cluster::context::Context;
+use crate::engine::cluster::context::RETRY_NANOS;
+use crate::engine::cluster::topics::PartitionUpdate;
+use crate::engine::connection::wire::ProtocolViolation;
+use crate::engine::consumer::assignment::Position;
+use crate::engine::consumer::assignment::Stage;
+use crate::engine::consumer::consumers::Consumers;
+use crate::engine::producer::produce::Producer;
+use crate::engine::producer::queue::Queue;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::message::PartitionPlace;
+use corelog_protocol::message::TopicInfo;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl<T> Engine<T> {
+    pub(crate) fn on_described(
+        &mut self,
+        connection: usize,
+        topic: usize,
+        answer: Result<TopicInfo, Refusal>,
+        effects: &mut Effects<T>,
+    ) -> Result<(), ProtocolViolation> {
+        let refusal = match answer {
+            Ok(info) => {
+                if *info.name != *self.context.topics[topic].name || info.places.is_empty() {
+                    return Err("description of another topic");
+                }
+                // The refresh remains active while the metadata is applied. Otherwise each partition without a leader
+                // would request it again at once.
+                match self.on_topic_info(connection, topic, &info, effects) {
+                    true => self.context.topics[topic].finish_refresh(),
+                    false => self.context.retry_describe(topic, 0),
+                }
+                return Ok(());
+            }
+            Err(refusal) => refusal,
+        };
+        let cx = &mut self.context;
+        cx.note_refusal(&refusal);
+        // The name was checked before it was sent, so a malformed request was damaged in transit.
+        let was_damaged = refusal.code == ErrorCode::Malformed;
+        if was_damaged || refusal.code.may_retry() || cx.must_ask_another_broker(&refusal) {
+            let wait = cx.hint_nanos(&refusal).max(RETRY_NANOS);
+            cx.retry_describe(topic, wait);
+            self.try_next_address(&refusal, effects);
+        } else if refusal.code == ErrorCode::UnknownTopic {
+            let error = Error::UnknownTopic(Arc::clone(&cx.topics[topic].name));
+            self.consumers.await_creation(topic);
+            self.fail_topic(topic, &error, effects);
+        } else {
+            self.fail_topic(topic, &Error::Refused(refusal), effects);
+        }
+        Ok(())
+    }
+
+    /// Fails everything that waits for a topic that does not exist, or cannot be described.
+    pub(crate) fn fail_topic(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
+        let Self { context: cx, producer, consumers, .. } = self;
+        cx.topics[topic].on_denied();
+        let of_records = cx.needing(error, Operation::Write, topic);
+        producer.fail_pending(cx, topic, &of_records, effects);
+        for partition in cx.topics[topic].partitions.clone() {
+            producer.fail_waiting(cx, partition, &of_records, effects);
+        }
+        consumers.fail_topic(topic, &cx.needing(error, Operation::Read, topic), effects);
+        cx.fail_requests(topic, error, effects);
+    }
+
+    /// Applies a topic description. Returns false if the topic must be described again.
+    pub(crate) fn on_topic_info(
+        &mut self,
+        connection: usize,
+        topic: usize,
+        info: &TopicInfo,
+        effects: &mut Effects<T>,
+    ) -> bool {
+        self.context.update_brokers(connection, info)
+            && self.apply_topic_info(topic, info, effects)
+            && self.is_complete(topic)
+    }
+
+    /// Applies a topic description: partitions, lanes and leaders. Returns false if the topic must be described again:
+    /// the answer was older than the known metadata, or lacks a partition that a record or reader waits for.
+    fn apply_topic_info(
+        &mut self,
+        topic: usize,
+        info: &TopicInfo,
+        effects: &mut Effects<T>,
+    ) -> bool {
+        let Self { context: cx, producer, consumers, .. } = self;
+        if cx.cluster.is_known() && cx.topics[topic].is_newer_than(info) {
+            return false;
+        }
+        let is_alone = !cx.cluster.has_other_broker(info.brokers.me);
+        let is_recreated = cx.topics[topic].begin_update(cx.now, info, is_alone);
+        let is_new = producer.update_partitions(cx, topic, info);
+        cx.topics[topic].is_known = true;
+        producer.fail_removed_partitions(cx, topic, effects);
+        consumers.fail_missing_partitions(cx, topic, effects);
+        if is_recreated {
+            consumers.restart_readers(cx, topic, effects);
+        }
+        consumers.follow_leaders(cx, topic, effects);
+        cx.move_requests(topic, effects);
+        self.close_suspect_links(topic, effects);
+        let Self { context: cx, producer, consumers, .. } = self;
+        producer.append_pending(cx, topic, effects);
+        consumers.start_waiting(cx, topic, effects);
+        consumers.assign_to_subscribers(cx, topic, effects);
+        cx.enqueue_waiting_requests(topic, effects);
+        cx.topics[topic].end_update() && is_new
+    }
+
+    /// Closes suspected connections whose partition has a new leader. The batches in flight on them can then be sent to
+    /// that leader.
+    fn close_suspect_links(&mut self, topic: usize, effects: &mut Effects<T>) {
+        for at in self.context.topics[topic].partitions.clone() {
+            let queue = &self.producer.queues[at];
+            let connection = queue.connection;
+            if queue.is_moving(&self.context.topics.partitions[at])
+                && self.context.connections[connection].is_suspect()
+            {
+                self.close_link(connection, effects);
+            }
+        }
+    }
+
+    /// Whether the metadata is complete: every partition with waiting records, readers or requests has a leader that
+    /// can be reached.
+    fn is_complete(&self, topic: usize) -> bool {
+        let cx = &self.context;
+        if !cx.cluster.is_known() {
+            return true;
+        }
+        let readers = self.consumers.readers_of(topic);
+        let read = readers.iter().filter_map(|id| self.consumers.assignments.get(id));
+        let read = read.filter(|at| at.stage != Stage::Failed).map(|at| at.partition);
+        let requested = cx.requests.about(topic).into_iter().map(|(_, partition)| partition);
+        let wanted: BTreeSet<u32> = read.chain(requested).collect();
+        cx.topics[topic].partitions.iter().all(|&at| {
+            let partition = &cx.topics.partitions[at];
+            let is_reachable = partition.leader().is_some_and(|leader| {
+                let connection = &cx.connections[leader];
+                match &connection.link {
+                    Some(link) => !link.is_suspect(),
+                    None => connection.failures == 0,
+                }
+            });
+            is_reachable
+                || self.producer.queues[at].is_empty() && !wanted.contains(&partition.number)
+        })
+    }
+}
+
+impl<T> Producer<T> {
+    /// Takes over the partitions of a topic and their leaders. Returns false if some of the description is older than
+    /// the known one.
+    fn update_partitions(&mut self, cx: &mut Context, topic: usize, info: &TopicInfo) -> bool {
+        let mut is_new = true;
+        for (number, place) in info.places.iter().enumerate() {
+            let leader = cx.connection_to_leader(place);
+            match cx.topics[topic].partitions.get(number) {
+                Some(&at) => is_new &= self.update_partition(cx, at, place, leader),
+                None => {
+                    // A queue needs a connection even while its partition has no leader.
+                    let connection = leader.unwrap_or_else(|| cx.metadata_connection());
+                    cx.topics.add_partition(topic, place, leader.is_some(), connection);
+                    self.queues.push(Queue::new(connection));
+                }
+            }
+        }
+        is_new
+    }
+
+    fn update_partition(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        place: &PartitionPlace,
+        leader: Option<usize>,
+    ) -> bool {
+        let update = cx.topics.partitions[at].update(place, leader, cx.cluster.is_known());
+        let (is_elected, is_moved) = match update {
+            PartitionUpdate::Applied { is_elected, is_moved } => (is_elected, is_moved),
+            PartitionUpdate::Unchanged => return true,
+            PartitionUpdate::Older => return false,
+        };
+        let queue = &mut self.queues[at];
+        if is_elected {
+            queue.redirects.reset_on_election(cx.now);
+        }
+        if let Some(leader) = leader {
+            if (is_elected || is_moved) && queue.redirects.may_retry_now() {
+                queue.not_before = cx.now;
+            }
+            if is_elected {
+                // The broker has just been elected, so it is alive: skip the remaining reconnect delay.
+                cx.connections[leader].not_before = cx.now;
+            }
+        }
+        self.wake_queue(cx, at);
+        true
+    }
+
+    /// Fails the records of partitions that the topic no longer has, since it was recreated with fewer. Their queues
+    /// remain, with their producer sequences.
+    fn fail_removed_partitions(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let count = cx.topics[topic].partition_count as usize;
+        for removed in count..cx.topics[topic].partitions.len() {
+            let at = cx.topics[topic].partitions[removed];
+            let partition = cx.topics.partitions[at].number;
+            let error =
+                Error::UnknownPartition { topic: Arc::clone(&cx.topics[topic].name), partition };
+            self.fail_waiting(cx, at, &error, effects);
+        }
+    }
+}
+
+impl Consumers {
+    /// Fails the readers of partitions that the topic does not have.
+    fn fail_missing_partitions<T>(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        effects: &mut Effects<T>,
+    ) {
+        for id in self.readers_of(topic) {
+            let Some(at) = self.assignments.get(&id) else { continue };
+            let (partition, stage) = (at.partition, at.stage);
+            if partition < cx.topics[topic].partition_count || stage == Stage::Failed {
+                continue;
+            }
+            let is_waiting = matches!(stage, Stage::AwaitingMetadata(_));
+            if !(is_waiting && cx.topics[topic].must_wait_for(Some(partition))) {
+                let topic = Arc::clone(&at.name);
+                self.fail(id, Error::UnknownPartition { topic, partition }, effects);
+            }
+        }
+    }
+
+    /// Restarts the readers of a recreated topic, since offsets of the old topic mean nothing in the new one.
+    fn restart_readers<T>(&mut self, cx: &mut Context, topic: usize, effects: &mut Effects<T>) {
+        for id in self.readers_of(topic) {
+            let Some(at) = self.assignments.get(&id) else { continue };
+            let consumer = at.consumer;
+            let position = match (at.stage, self[consumer].config.out_of_range) {
+                (Stage::ResolvingOffset(position), _) => position,
+                // No broker has confirmed this offset yet, so it may be meant for the new topic.
+                (Stage::Fetching, _) if !at.offset_confirmed => Position::Offset(at.next_offset),
+                (Stage::Fetching, OutOfRange::Earliest) => Position::Beginning,
+                (Stage::Fetching, OutOfRange::Latest) => Position::End,
+                (Stage::Fetching, OutOfRange::Error) => {
+                    let error = Error::TopicRecreated(Arc::clone(&at.name));
+                    self.fail(id, error, effects);
+                    continue;
+                }
+                (Stage::AwaitingMetadata(_) | Stage::Failed, _) => continue,
+            };
+            cx.counters.positions_moved += u64::from(at.offset_confirmed);
+            let Some(at) = self.assignments.get_mut(&id) else { continue };
+            let bytes = at.drop_fetched();
+            self[consumer].used -= bytes;
+            self.start(cx, id, position, effects);
+        }
+    }
+}
+
+impl Context {
+    /// Connection to a partition's leader. None: the partition has no leader, or its leader is not in the list of
+    /// brokers.
+    fn connection_to_leader(&mut self, place: &PartitionPlace) -> Option<usize> {
+        if self.cluster.is_known() {
+            self.cluster.get(place.broker)?;
+        }
+        Some(self.connection_to(place.broker, place.shard))
+    }
+}

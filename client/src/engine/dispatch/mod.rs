@@ -1,0 +1,9 @@
+//! Passes commands, frames and timers on to the parts of the engine. Only this folder sees the whole `Engine`.
+//!
+//! Start reading at `links`, which matches each answer to its request.
+
+pub(crate) mod links;
+pub(crate) mod metadata_update;
+pub(crate) mod silence;
+pub(crate) mod suspect;
+pub(crate) mod timers;

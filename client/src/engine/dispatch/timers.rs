@@ -1,0 +1,136 @@
+//! Timers: end of linger, delivery deadlines, retries, overdue answers.
+
+use crate::engine::Context;
+use crate::engine::Effects;
+use crate::engine::Engine;
+use crate::engine::cluster::context::Retry;
+use crate::engine::producer::deadlines::Due;
+use crate::engine::producer::objective::Objective;
+use crate::engine::producer::produce::Producer;
+use crate::engine::step::time::Monotonic;
+use std::collections::VecDeque;
+
+impl<T> Engine<T> {
+    /// Time at which to report [`Event::Timer`](crate::engine::Event::Timer), unless another event comes first. May be earlier
+    /// than necessary. If the time has passed already, report the event at once.
+    #[must_use]
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        if self.is_closed {
+            return None;
+        }
+        [
+            self.producer.next_wake(),
+            self.context.retries.first().map(|&(at, _)| at),
+            self.context.next_wake_of_connections(),
+            self.context.requests.next_deadline(),
+            self.context.addresses.next_wake(),
+            self.consumers.next_outage_check(&self.context),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    pub(crate) fn on_timer(&mut self, effects: &mut Effects<T>) {
+        let Self { context: cx, producer, consumers, .. } = self;
+        producer.end_lingers(cx);
+        while let Some(&(at, retry)) = cx.retries.first()
+            && at <= cx.now
+        {
+            cx.retries.remove(&(at, retry));
+            match retry {
+                Retry::Partition(partition) => producer.wake_queue(cx, partition),
+                Retry::Topic(topic) => cx.on_topic_retry(topic),
+                Retry::Assignment(assignment) => consumers.on_retry(cx, assignment, effects),
+                Retry::Request(request) => cx.on_request_retry(request, effects),
+                Retry::Member(member) => cx.requests.for_members.push_back((member, None)),
+                Retry::Subscribers(topic) => consumers.look_for_partitions(cx, topic),
+                Retry::Fetches(_) => {}
+            }
+        }
+        producer.on_deadlines(cx, effects);
+        cx.expire_requests(effects);
+        consumers.report_outages(cx, effects);
+        self.check_links(effects);
+        self.context.addresses.resolve_if_due(self.context.now, effects);
+    }
+}
+
+impl<T> Producer<T> {
+    fn next_wake(&self) -> Option<Monotonic> {
+        [
+            self.lingering.front().map(|&(at, ..)| at),
+            self.deadlines.first().map(|(at, _)| at),
+            self.objective.as_ref().and_then(Objective::due),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Releases the batches whose linger has ended.
+    fn end_lingers(&mut self, cx: &mut Context) {
+        while let Some(&(at, partition, batch)) = self.lingering.front() {
+            let is_gone = self.queues[partition].oldest().is_none_or(|oldest| oldest > batch);
+            if at > cx.now && !is_gone {
+                break;
+            }
+            self.lingering.pop_front();
+            if !is_gone {
+                self.wake_queue(cx, partition);
+            }
+        }
+    }
+
+    /// Fails the records whose delivery deadline has passed.
+    fn on_deadlines(&mut self, cx: &mut Context, effects: &mut Effects<T>) {
+        while let Some((_, due)) = self.next_deadline().filter(|&(at, _)| at <= cx.now) {
+            self.deadlines.remove_first();
+            match due {
+                Due::Batch { partition, batch } => {
+                    self.on_batch_deadline(cx, partition, batch, effects);
+                }
+                Due::Pending { topic } => self.expire_pending(cx, topic, effects),
+            }
+        }
+    }
+
+    /// Next deadline that still has unfinished records. Drops obsolete ones before it.
+    pub(crate) fn next_deadline(&mut self) -> Option<(Monotonic, Due)> {
+        while let Some((at, due)) = self.deadlines.first() {
+            if !self.is_obsolete(at, due) {
+                return Some((at, due));
+            }
+            self.deadlines.remove_first();
+        }
+        None
+    }
+
+    /// Whether all records that this deadline is for are finished.
+    fn is_obsolete(&self, at: Monotonic, due: Due) -> bool {
+        match due {
+            Due::Batch { batch, partition } => !self.queues[partition].holds(batch),
+            Due::Pending { topic } => {
+                let oldest = self.pending.get(&topic).and_then(VecDeque::front);
+                oldest.is_none_or(|pending| pending.deadline > at)
+            }
+        }
+    }
+
+    /// Drops obsolete deadlines, and up to two obsolete linger entries at the front. Each batch adds one linger entry
+    /// at most, so removing two keeps that list short.
+    pub(crate) fn prune_timers(&mut self) {
+        if self.deadlines.needs_pruning() {
+            let mut deadlines = std::mem::take(&mut self.deadlines);
+            deadlines.prune(|at, due| self.is_obsolete(at, due));
+            self.deadlines = deadlines;
+        }
+        for _ in 0..2 {
+            if let Some(&(_, partition, batch)) = self.lingering.front()
+                && self.queues[partition].oldest().is_none_or(|oldest| oldest > batch)
+            {
+                self.lingering.pop_front();
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Delivery deadlines, the earliest first. Most batches are finished long before their deadline. Their entries are not
+//! searched for, but remain until up to half of the list may be obsolete, and are then removed together.
+//!
+//! So a batch costs one push and two lookups. The list has at most twice the entries of the records in flight, plus 64.
+
+use crate::engine::step::time::Monotonic;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// Number of new entries that are always allowed before pruning.
+const OBSOLETE_MIN: usize = 64;
+
+/// Subject of a delivery deadline. At equal times the oldest batch comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Due {
+    Batch {
+        batch: u64,
+        /// Index of the partition.
+        partition: usize,
+    },
+    /// Records that wait for their topic's metadata.
+    Pending { topic: usize },
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Deadlines {
+    /// Entries are mostly pushed in the order of time, which moves nothing in the heap.
+    by_time: BinaryHeap<Reverse<(Monotonic, Due)>>,
+    /// Number of entries after the last pruning.
+    kept_last: usize,
+}
+
+impl Deadlines {
+    pub(crate) fn add(&mut self, at: Monotonic, due: Due) {
+        self.by_time.push(Reverse((at, due)));
+    }
+
+    pub(crate) fn first(&self) -> Option<(Monotonic, Due)> {
+        self.by_time.peek().map(|&Reverse(first)| first)
+    }
+
+    pub(crate) fn remove_first(&mut self) {
+        self.by_time.pop();
+    }
+
+    pub(crate) fn needs_pruning(&self) -> bool {
+        self.by_time.len() >= 2 * self.kept_last + OBSOLETE_MIN
+    }
+
+    pub(crate) fn prune(&mut self, is_obsolete: impl Fn(Monotonic, Due) -> bool) {
+        self.by_time.retain(|&Reverse((at, due))| !is_obsolete(at, due));
+        self.kept_last = self.by_time.len();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.by_time.len()
+    }
+}

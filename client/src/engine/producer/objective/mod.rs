@@ -1,0 +1,186 @@
+//! Latency objective of a producer: the user sets a goal for the 99th percentile of the delivery latency, and learns
+//! whether it is met. The objective only measures, and changes no setting. Pure: times are passed in, no clock is read.
+//!
+//! The latency of a batch is that of its oldest record, from `produce` to delivery, so the measurement errs on the slow
+//! side. After each *interval* the 99th percentile (by records) is compared with the goal. An interval lasts 20 times
+//! the goal, between 20 ms and 1 s. It is extended up to tenfold while fewer than 10 batches were delivered and nothing
+//! is late. An undelivered record that is older than the goal counts as late too.
+//!
+//! The goal is **missed** after eight intervals in a row above it, and while the error budget is spent: see `budget.rs`.
+//! It is **met** again after three intervals in a row within it. The user is notified of both changes.
+
+mod budget;
+mod latencies;
+#[cfg(test)]
+mod tests;
+
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use budget::ErrorBudget;
+use latencies::Latencies;
+use std::time::Duration;
+
+/// An interval with fewer batches is extended while nothing is late, up to this multiple of its usual length.
+const BATCHES_MIN: u64 = 10;
+const LENGTH_MAX: u64 = 10;
+
+/// Consecutive intervals above the goal until it counts as missed.
+const MISSES_MAX: u32 = 8;
+
+/// Consecutive intervals within the goal until it counts as met again.
+const HITS_MIN: u32 = 3;
+
+/// State of a producer's latency objective. A single slow interval does not change it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ObjectiveState {
+    /// There are too few measurements yet.
+    Measuring,
+    /// Records are delivered within the goal.
+    Met,
+    /// More than one record in 100 is late: the load, the linger or the broker's latency is too high.
+    Missed,
+}
+
+/// State of a latency objective, and its latest measurement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ObjectiveReport {
+    /// Result of the recent intervals.
+    pub state: ObjectiveState,
+    /// The latency objective, as configured.
+    pub goal: Duration,
+    /// 99th percentile of the latency in the last interval, from send to delivery. At most 6 % too high.
+    pub p99: Duration,
+    /// Records delivered per second in the last interval.
+    pub records_per_second: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Objective {
+    /// In ns, as are all latencies here.
+    goal: u64,
+    state: ObjectiveState,
+    /// Consecutive intervals within the goal, and above it.
+    hits: u32,
+    misses: u32,
+    last_p99: u64,
+    last_rate: u64,
+    interval: Interval,
+    budget: ErrorBudget,
+}
+
+/// Measurements since the last evaluation.
+#[derive(Debug)]
+struct Interval {
+    /// None: no record is in flight.
+    began: Option<Monotonic>,
+    /// Length in multiples of the usual one.
+    length: u64,
+    ages: Latencies,
+    batches: u64,
+}
+
+impl Interval {
+    /// Drops all measurements, and begins a new interval.
+    fn restart(&mut self, began: Option<Monotonic>) {
+        self.began = began;
+        self.length = 1;
+        self.ages.clear();
+        self.batches = 0;
+    }
+}
+
+impl Objective {
+    /// # Panics
+    /// If the goal is 0.
+    pub(crate) fn new(goal: u64) -> Self {
+        assert!(goal > 0, "a goal of no time at all");
+        Self {
+            goal,
+            state: ObjectiveState::Measuring,
+            hits: 0,
+            misses: 0,
+            last_p99: 0,
+            last_rate: 0,
+            interval: Interval { began: None, length: 1, ages: Latencies::default(), batches: 0 },
+            budget: ErrorBudget::default(),
+        }
+    }
+
+    pub(crate) fn report(&self) -> ObjectiveReport {
+        ObjectiveReport {
+            state: self.state,
+            goal: Duration::from_nanos(self.goal),
+            p99: Duration::from_nanos(self.last_p99),
+            records_per_second: self.last_rate,
+        }
+    }
+
+    /// Begins an interval when a record is accepted, if there is none.
+    pub(crate) fn on_accepted(&mut self, now: Monotonic) {
+        self.interval.began.get_or_insert(now);
+    }
+
+    /// Counts a delivered batch. `age`: latency of its oldest record.
+    pub(crate) fn on_delivered(&mut self, records: u64, age: u64) {
+        self.interval.ages.add(age, records);
+        self.interval.batches += 1;
+        self.budget.add(records, age > self.goal);
+    }
+
+    /// Time at which the interval ends or is extended.
+    pub(crate) fn due(&self) -> Option<Monotonic> {
+        let usual = self.goal.saturating_mul(20).clamp(20 * MILLIS, 1000 * MILLIS);
+        self.interval.began.map(|began| began.after(usual * self.interval.length))
+    }
+
+    /// Evaluates the interval if it has ended. `oldest`: age of the oldest record in flight. Returns whether the user
+    /// must be notified, because the goal is now missed, or met again.
+    pub(crate) fn evaluate(&mut self, now: Monotonic, oldest: Option<u64>) -> bool {
+        let is_over = self.due().is_some_and(|due| due <= now);
+        let Some(began) = self.interval.began.filter(|_| is_over) else { return false };
+        let late = oldest.filter(|&age| age > self.goal);
+        let interval = &mut self.interval;
+        if interval.batches < BATCHES_MIN && late.is_none() && interval.length < LENGTH_MAX {
+            interval.length += 1;
+            return false;
+        }
+        let was_missed = self.is_missed();
+        if let Some(p99) = self.interval.ages.p99().max(late) {
+            self.last_p99 = p99;
+            let nanos = u128::from(now.since(began).max(1));
+            self.last_rate =
+                (u128::from(self.interval.ages.count()) * 1_000_000_000 / nanos) as u64;
+            self.update_state(p99);
+        }
+        self.interval.restart(oldest.map(|_| now));
+        was_missed != self.is_missed()
+    }
+
+    fn is_missed(&self) -> bool {
+        self.state == ObjectiveState::Missed
+    }
+
+    /// Counts an interval that has ended with this 99th percentile.
+    fn update_state(&mut self, p99: u64) {
+        if p99 <= self.goal {
+            self.hits = self.hits.saturating_add(1);
+            self.misses = 0;
+            if !self.is_missed() || self.hits >= HITS_MIN {
+                self.state = ObjectiveState::Met;
+            }
+        } else {
+            self.hits = 0;
+            self.misses = self.misses.saturating_add(1);
+            if self.misses >= MISSES_MAX {
+                self.state = ObjectiveState::Missed;
+            }
+        }
+        self.budget.end_interval();
+        if self.budget.is_spent() {
+            self.state = ObjectiveState::Missed;
+        } else if self.is_missed() {
+            // The user knows of these late records. They must not count again after the load has fallen.
+            self.budget = ErrorBudget::default();
+        }
+    }
+}

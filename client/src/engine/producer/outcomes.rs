@@ -1,0 +1,427 @@
+//! Outcomes of sent batches: acknowledged, refused, connection lost, deadline passed. Each record ends in exactly one
+//! effect, `Delivered` or `Failed`.
+
+use super::batch::Batch;
+use super::batch::BatchState;
+use super::produce::Producer;
+use crate::Error;
+use crate::Leader;
+use crate::Refusal;
+use crate::engine::Delivered;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::Failed;
+use crate::engine::cluster::context::Context;
+use crate::engine::cluster::context::RETRY_NANOS;
+use crate::engine::connection::request_table::ProduceRequest;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::produce::ProduceAck;
+use std::sync::Arc;
+
+/// An acknowledgment, and the connection on which it arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Acked<'a> {
+    pub ack: &'a ProduceAck,
+    pub connection: usize,
+}
+
+/// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
+/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping, recovering or removed may
+/// have been replaced as leader.
+pub(crate) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
+    match code {
+        ErrorCode::UnknownPartition
+        | ErrorCode::UnknownTopic
+        | ErrorCode::NotLeader
+        | ErrorCode::Moved => true,
+        ErrorCode::Stopping | ErrorCode::Recovering | ErrorCode::BrokerRemoved => has_peers,
+        _ => false,
+    }
+}
+
+impl<T> Producer<T> {
+    /// Whether an acknowledgment fits its batch: the right partition and record count, and at least the requested
+    /// level.
+    pub(crate) fn is_ack_valid(&self, request: &ProduceRequest, ack: &ProduceAck) -> bool {
+        let in_flight = &self.queues[request.partition].in_flight;
+        let Some(batch) = in_flight.iter().find(|batch| batch.id == request.batch) else {
+            return true;
+        };
+        let level = batch.kind.level;
+        let level_reached = (!level.is_durable() || ack.level.is_durable())
+            && (!level.is_quorum() || ack.level.is_quorum());
+        ack.partition == request.id && ack.record_count == batch.record_count && level_reached
+    }
+
+    pub(crate) fn on_ack(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        ack: Acked<'_>,
+        effects: &mut Effects<T>,
+    ) {
+        let queue = &mut self.queues[at];
+        if id > queue.unconfirmed {
+            queue.unconfirmed = 0;
+        }
+        queue.redirects.count = 0;
+        queue.one_at_a_time = false;
+        if let Some(batch) = queue.take(id) {
+            self.conclude(cx, at, batch, Ok(Some(ack)), effects);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// The socket has taken all bytes of a batch of level `none`, which completes it.
+    pub(crate) fn on_written(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        effects: &mut Effects<T>,
+    ) {
+        let queue = &mut self.queues[at];
+        queue.one_at_a_time = false;
+        if let Some(batch) = queue.take(id) {
+            self.conclude(cx, at, batch, Ok(None), effects);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    pub(crate) fn on_refused(
+        &mut self,
+        cx: &mut Context,
+        request: &ProduceRequest,
+        refusal: Refusal,
+        effects: &mut Effects<T>,
+    ) {
+        let ProduceRequest { partition: at, batch: id, .. } = *request;
+        let has_peers = cx.cluster.is_known();
+        let queue = &mut self.queues[at];
+        let Some(batch) = queue.in_flight.iter().find(|batch| batch.id == id) else { return };
+        let code = refusal.code;
+        // The broker's metadata may be older than the leader's. Only the refresh requested below is final.
+        let is_stale = means_stale_metadata(code, has_peers);
+        // The batch may have been appended, on this leader or its successor. The next leader recognizes it by its
+        // producer sequence, so sending it again is safe.
+        let is_outcome_unknown = batch.sequence.is_some()
+            && matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::StorageFailed);
+        let is_gap = matches!(
+            code,
+            ErrorCode::OutOfOrder | ErrorCode::UnknownProducer | ErrorCode::ProducerFenced
+        );
+        if is_gap && batch.sequence.is_some() {
+            return self.on_out_of_sequence(cx, at, id, refusal, effects);
+        }
+        if matches!(code, ErrorCode::KeyRequired | ErrorCode::BatchTooLarge)
+            && batch.record_count > 1
+            && !batch.outcome_unknown
+            && batch.state != BatchState::Expired
+        {
+            // `send_batch` takes the batch apart, once the batches behind it have come back too.
+            queue.on_refused(id, Error::Refused(refusal), 0);
+            return self.reschedule_queue(cx, at);
+        }
+        if code == ErrorCode::BatchMissing && batch.outcome_unknown {
+            // Sequences have no gaps, so all later batches are missing too.
+            queue.query_through = queue.query_through.min(id - 1);
+            self.lose_answer(cx, at, id, effects);
+            // `send_batch` must see that the query is answered.
+            self.queues[at].on_refused(id, Error::Refused(refusal), 0);
+            return self.reschedule_queue(cx, at);
+        }
+        let may_have_new_leader = is_stale || is_outcome_unknown;
+        // Batches refused together count as one refusal.
+        let redirects = queue.redirects.count;
+        if may_have_new_leader && !queue.has_refused() {
+            queue.redirects.add();
+        }
+        if code == ErrorCode::NotLeader && redirects > 0 {
+            cx.switch_metadata_broker();
+        }
+        if matches!(code, ErrorCode::NotLeader | ErrorCode::Moved) && id > queue.unconfirmed {
+            // The broker has read this batch, so it has read all earlier ones on the connection.
+            queue.unconfirmed = 0;
+        }
+        let hint = cx.hint_nanos(&refusal);
+        let retry_nanos = match may_have_new_leader {
+            true if has_peers => hint.max(cx.redirect_nanos(redirects)),
+            _ if hint > 0 => hint,
+            _ => RETRY_NANOS,
+        };
+        let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
+        // This client builds only valid frames.
+        let is_damaged_in_transit = code == ErrorCode::Malformed;
+        let is_retriable = is_outcome_unknown
+            || code.is_definite() && (code.may_retry() || is_stale || is_damaged_in_transit);
+        let is_in_time = cx.now.after(retry_nanos) < batch.deadline;
+        let may_retry = is_retriable && is_in_time && batch.state != BatchState::Expired;
+        if may_retry {
+            batch.outcome_unknown |= is_outcome_unknown;
+        }
+        if may_have_new_leader {
+            tracing::debug!(partition = request.id.0, %code, "the broker does not lead the partition: refreshing metadata");
+            cx.describe_topic(cx.topics.partitions[at].topic);
+        }
+        if may_retry {
+            queue.on_refused(id, Error::Refused(refusal), retry_nanos);
+        } else {
+            let topic = &cx.topics[cx.topics.partitions[at].topic].name;
+            let error = cx.refused(refusal, Operation::Write, topic);
+            self.fail_in_flight(cx, at, id, error, effects);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// Handles a refused producer sequence: an earlier batch is missing, the epoch is fenced, or the broker has
+    /// forgotten this producer. The batch was not appended under this sequence.
+    fn on_out_of_sequence(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        refusal: Refusal,
+        effects: &mut Effects<T>,
+    ) {
+        let queue = &mut self.queues[at];
+        let is_fenced = refusal.code == ErrorCode::ProducerFenced;
+        let waits_for_earlier = !is_fenced && queue.has_earlier(id);
+        let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
+        let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
+        let is_expired = batch.state == BatchState::Expired;
+        // The first batch of an epoch follows no gap: the leader could not judge the previous sequence that it named.
+        let is_unjudged = refusal.code == ErrorCode::UnknownProducer
+            && sequence.sequence == 0
+            && batch.earlier.named().is_some();
+        let names_another = is_unjudged && batch.earlier.try_next();
+        let is_final = batch.outcome_unknown && (is_fenced || is_unjudged && !names_another);
+        if queue.sequencer.is_current(sequence) && !waits_for_earlier && !names_another {
+            queue.begin_epoch();
+            cx.counters.producer_epochs += 1;
+        }
+        if is_expired || (is_final && !waits_for_earlier) {
+            self.fail_in_flight(cx, at, id, Error::Refused(refusal), effects);
+        } else {
+            queue.on_refused(id, Error::Refused(refusal), 0);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// Handles a lost link for the batches of one partition. `sent`: bytes of the stream that the socket had taken.
+    pub(crate) fn on_link_lost(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        sent: u64,
+        effects: &mut Effects<T>,
+    ) {
+        let mut lost = Vec::new();
+        for batch in &mut self.queues[at].in_flight {
+            match batch.state {
+                // The batch was not sent completely, so the broker cannot have appended it.
+                BatchState::Sent { end } if end > sent => {
+                    batch.state = BatchState::Refused { error: cx.unreachable(), retry_nanos: 0 };
+                }
+                BatchState::Sent { .. } | BatchState::Expired => lost.push(batch.id),
+                BatchState::Refused { .. } | BatchState::Waiting => {}
+            }
+        }
+        for id in lost {
+            self.lose_answer(cx, at, id, effects);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// The answer to a batch was invalid, so its outcome is unknown.
+    pub(crate) fn on_invalid_ack(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        effects: &mut Effects<T>,
+    ) {
+        self.lose_answer(cx, at, id, effects);
+        self.reschedule_queue(cx, at);
+    }
+
+    /// Sends a batch again whose answer was lost. The broker deduplicates it if it has appended the first attempt. A
+    /// batch without a sequence fails, and so does one that was reported at its deadline.
+    fn lose_answer(&mut self, cx: &mut Context, at: usize, id: u64, effects: &mut Effects<T>) {
+        let queue = &mut self.queues[at];
+        let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
+        if batch.sequence.is_some() && batch.state != BatchState::Expired {
+            batch.outcome_unknown = true;
+            queue.on_refused(id, Error::ConnectionLost, 0);
+        } else {
+            self.fail_in_flight(cx, at, id, Error::ConnectionLost, effects);
+        }
+    }
+
+    /// Fails a batch at its delivery deadline, if it is not finished yet.
+    pub(crate) fn on_batch_deadline(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        effects: &mut Effects<T>,
+    ) {
+        let queue = &mut self.queues[at];
+        if let Some(index) = queue.waiting.iter().position(|batch| batch.id == id) {
+            if let Some(batch) = queue.waiting.remove(index) {
+                let error = self.deadline_error(cx, at, &batch);
+                self.conclude(cx, at, batch, Err(error), effects);
+            }
+        } else if let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) {
+            match batch.state.clone() {
+                BatchState::Sent { .. } => {
+                    // The batch stays in the window until its answer arrives or the connection is lost.
+                    batch.state = BatchState::Expired;
+                    let (tokens, flush) = (std::mem::take(&mut batch.tokens), batch.kind.flush);
+                    let error = Error::DeadlineExceeded { sent: true };
+                    self.fail(cx, at, tokens, flush, error, effects);
+                }
+                BatchState::Refused { error, .. } => {
+                    let error = match batch.outcome_unknown {
+                        true => Error::DeadlineExceeded { sent: true },
+                        false => error,
+                    };
+                    self.fail_in_flight(cx, at, id, error, effects);
+                }
+                BatchState::Expired | BatchState::Waiting => {}
+            }
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// Error of a batch whose deadline passed while it waited to be sent.
+    fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Error {
+        // No leader: the error is a passed deadline, not an unreachable broker.
+        let has_leader = cx.topics.partitions[at].leader().is_some();
+        let is_connected = !has_leader || cx.connections[self.queues[at].connection].is_open();
+        match &batch.refusal {
+            _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
+            Some(refusal) if !matches!(refusal, Error::Unreachable(_)) => refusal.clone(),
+            _ if is_connected => Error::DeadlineExceeded { sent: false },
+            _ => cx.unreachable(),
+        }
+    }
+
+    fn reschedule_queue(&mut self, cx: &mut Context, at: usize) {
+        self.queues[at].requeue_refused(cx.now);
+        self.wake_queue(cx, at);
+    }
+
+    fn fail_in_flight(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        if let Some(batch) = self.queues[at].take(id) {
+            self.conclude(cx, at, batch, Err(error), effects);
+        }
+    }
+
+    /// Reports the outcome of a batch that has been removed from its queue. `Ok(None)`: a batch of level `none` was
+    /// sent.
+    pub(crate) fn conclude(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        batch: Batch<T>,
+        outcome: Result<Option<Acked<'_>>, Error>,
+        effects: &mut Effects<T>,
+    ) {
+        self.memory_used -= batch.bytes;
+        self.pool.return_body(batch.body);
+        if batch.state == BatchState::Expired {
+            // The failure was reported at the deadline.
+            return;
+        }
+        let Batch { tokens, kind, deadline, .. } = batch;
+        let acked = match outcome {
+            Ok(acked) => acked,
+            // An earlier attempt without an answer may have been appended, whatever the error of this attempt.
+            Err(error) if batch.outcome_unknown && error.is_definite() => {
+                let error = match cx.with_cause(error) {
+                    Error::QuorumLost { tried, .. } => Error::QuorumLost { sent: true, tried },
+                    Error::Refused(refusal) if refusal.code == ErrorCode::UnknownProducer => {
+                        Error::ProducerForgotten(refusal.message)
+                    }
+                    _ => Error::ConnectionLost,
+                };
+                return self.fail(cx, at, tokens, kind.flush, error, effects);
+            }
+            Err(error) => return self.fail(cx, at, tokens, kind.flush, error, effects),
+        };
+        let records = tokens.len() as u64;
+        self.note_latency(cx, records, deadline);
+        cx.counters.records_delivered += records;
+        let ack = acked.map(|acked| acked.ack);
+        let leader = acked.map(|acked| {
+            let connection = &cx.connections[acked.connection];
+            Leader { broker: connection.broker, shard: connection.shard }
+        });
+        let partition = &cx.topics.partitions[at];
+        effects.push(Effect::Delivered(Delivered {
+            topic: Arc::clone(&cx.topics[partition.topic].name),
+            partition: partition.number,
+            base_offset: ack.map(|ack| ack.base_offset),
+            level: ack.map_or(kind.level, |ack| ack.level),
+            append_time_ms: ack.map_or(0, |ack| ack.append_time),
+            leader,
+            stages: ack.and_then(|ack| ack.stages),
+            tokens,
+        }));
+        self.on_records_done(kind.flush, records, effects);
+    }
+
+    /// Reports failed records of a partition. `flush`: the flush that waits for them.
+    pub(crate) fn fail(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        tokens: Vec<T>,
+        flush: u64,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        let records = tokens.len() as u64;
+        cx.counters.records_failed += records;
+        let partition = &cx.topics.partitions[at];
+        effects.push(Effect::Failed(Failed {
+            topic: Arc::clone(&cx.topics[partition.topic].name),
+            partition: Some(partition.number),
+            error: cx.with_cause(error),
+            tokens,
+        }));
+        self.on_records_done(flush, records, effects);
+    }
+
+    /// Fails all waiting batches of a partition with this error.
+    pub(crate) fn fail_waiting(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        error: &Error,
+        effects: &mut Effects<T>,
+    ) {
+        while let Some(batch) = self.queues[at].waiting.pop_front() {
+            self.conclude(cx, at, batch, Err(error.clone()), effects);
+        }
+    }
+
+    /// Fails all records when the client is closed. The connections are gone, so no batch is in flight.
+    pub(crate) fn fail_all(&mut self, cx: &mut Context, error: &Error, effects: &mut Effects<T>) {
+        for at in 0..self.queues.len() {
+            self.fail_waiting(cx, at, error, effects);
+        }
+        for topic in self.pending.keys().copied().collect::<Vec<_>>() {
+            self.fail_pending(cx, topic, error, effects);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Records that wait for the metadata of their topic.
+
+use super::batch::BatchKind;
+use super::deadlines::Due;
+use super::produce::Producer;
+use crate::Error;
+use crate::Record;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::Failed;
+use crate::engine::cluster::context::Context;
+use crate::engine::step::time::Monotonic;
+use corelog_protocol::batch::Header;
+use corelog_protocol::batch::NewRecord;
+use corelog_protocol::batch::record_bytes_max;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+type Bytes = Option<Box<[u8]>>;
+
+/// A record that waits for its topic's metadata. Owned, since its batch is not known yet.
+#[derive(Debug)]
+pub(crate) struct Pending<T> {
+    partition: Option<u32>,
+    key: Bytes,
+    value: Bytes,
+    headers: Vec<(Box<str>, Bytes)>,
+    timestamp_ms: i64,
+    kind: BatchKind,
+    token: T,
+    pub deadline: Monotonic,
+    /// Bytes counted in the memory budget.
+    bytes: usize,
+}
+
+impl<T> Pending<T> {
+    pub(crate) fn new(
+        record: &Record<'_>,
+        timestamp_ms: i64,
+        kind: BatchKind,
+        token: T,
+        deadline: Monotonic,
+        bytes: usize,
+    ) -> Self {
+        let headers = record.headers.iter();
+        Self {
+            partition: record.partition,
+            key: record.key.map(Into::into),
+            value: record.value.map(Into::into),
+            headers: headers
+                .map(|header| (header.name.into(), header.value.map(Into::into)))
+                .collect(),
+            timestamp_ms,
+            kind,
+            token,
+            deadline,
+            bytes,
+        }
+    }
+}
+
+impl<T> Producer<T> {
+    /// Keeps a record until the topic's metadata has been refreshed.
+    pub(crate) fn add_pending(&mut self, topic: usize, pending: Pending<T>) {
+        let Pending { deadline, bytes, .. } = pending;
+        self.pending.entry(topic).or_default().push_back(pending);
+        self.memory_used += bytes;
+        self.prune_timers();
+        self.deadlines.add(deadline, Due::Pending { topic });
+    }
+
+    /// Appends the pending records of a topic to its partitions, since the metadata is known. Records for a missing
+    /// partition continue to wait.
+    pub(crate) fn append_pending(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let pending = self.pending.remove(&topic).unwrap_or_default();
+        let (waiting, ready): (VecDeque<_>, VecDeque<_>) =
+            pending.into_iter().partition(|it| cx.topics[topic].must_wait_for(it.partition));
+        // Must be set before records are appended, since that reads the deadlines of pending records.
+        if !waiting.is_empty() {
+            self.pending.insert(topic, waiting);
+        }
+        for Pending {
+            partition,
+            key,
+            value,
+            headers,
+            timestamp_ms,
+            kind,
+            token,
+            deadline,
+            bytes,
+        } in ready
+        {
+            self.memory_used -= bytes;
+            let headers: Vec<Header<'_>> = headers
+                .iter()
+                .map(|(name, value)| Header { name, value: value.as_deref() })
+                .collect();
+            let record = NewRecord {
+                timestamp: timestamp_ms,
+                key: key.as_deref(),
+                value: value.as_deref(),
+                headers: &headers,
+            };
+            let bytes = record_bytes_max(&record);
+            let appended = match self.choose_partition(cx, topic, partition, record.key, bytes) {
+                Err(error) => Err((error, token)),
+                Ok(at) => self
+                    .append(cx, at, &record, kind, token, deadline)
+                    .map(|_| self.wake_queue(cx, at)),
+            };
+            if let Err((error, token)) = appended {
+                self.fail_one(cx, topic, partition, (token, kind.flush), error, effects);
+            }
+        }
+        // A flush requested in the meantime could not close the batches created here.
+        let current = self.flushes.next();
+        for at in cx.topics[topic].partitions.clone() {
+            if let Some(batch) = self.queues[at].waiting.back_mut()
+                && batch.kind.flush != current
+            {
+                batch.close();
+                self.wake_queue(cx, at);
+            }
+        }
+    }
+
+    /// Fails the records that wait for the topic's metadata.
+    pub(crate) fn fail_pending(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        error: &Error,
+        effects: &mut Effects<T>,
+    ) {
+        while let Some(pending) = self.pending.get_mut(&topic).and_then(VecDeque::pop_front) {
+            self.fail_pending_one(cx, topic, pending, error.clone(), effects);
+        }
+    }
+
+    /// Fails the pending records of a topic whose deadline has passed.
+    pub(crate) fn expire_pending(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let connection = cx.metadata_connection();
+        let error = match cx.connections[connection].is_open() {
+            true => Error::DeadlineExceeded { sent: false },
+            false => cx.unreachable(),
+        };
+        while let Some(queue) = self.pending.get_mut(&topic)
+            && queue.front().is_some_and(|pending| pending.deadline <= cx.now)
+            && let Some(pending) = queue.pop_front()
+        {
+            self.fail_pending_one(cx, topic, pending, error.clone(), effects);
+        }
+    }
+
+    fn fail_pending_one(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        pending: Pending<T>,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        self.memory_used -= pending.bytes;
+        let Pending { partition, token, kind, .. } = pending;
+        self.fail_one(cx, topic, partition, (token, kind.flush), error, effects);
+    }
+
+    /// Reports the failure of a record that is in no batch. `flush`: the flush that waits for it.
+    fn fail_one(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        partition: Option<u32>,
+        (token, flush): (T, u64),
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        cx.counters.records_failed += 1;
+        let topic = Arc::clone(&cx.topics[topic].name);
+        let error = cx.with_cause(error);
+        effects.push(Effect::Failed(Failed { topic, partition, error, tokens: vec![token] }));
+        self.on_records_done(flush, 1, effects);
+    }
+}

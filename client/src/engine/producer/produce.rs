@@ -1,0 +1,559 @@
+//! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the answers to
+//! sent batches, `pending.rs` the records of topics without metadata.
+
+use super::batch::Batch;
+use super::batch::BatchKind;
+use super::batch::BatchState;
+use super::batch::Body;
+use super::deadlines::Deadlines;
+use super::deadlines::Due;
+use super::flushes::Flushes;
+use super::objective::Objective;
+use super::pending::Pending;
+use super::pool::BatchPool;
+use super::pool::Builder;
+use super::pool::RECORDS_PER_BATCH;
+use super::queue::Queue;
+use super::sequencer::EarlierSequences;
+use crate::Durability;
+use crate::Error;
+use crate::Partitioner;
+use crate::Record;
+use crate::Refusal;
+use crate::engine::Effect;
+use crate::engine::Effects;
+use crate::engine::FlushId;
+use crate::engine::Outgoing;
+use crate::engine::ProducerConfig;
+use crate::engine::cluster::context::Context;
+use crate::engine::cluster::context::Retry;
+use crate::engine::connection::link::UNANSWERED;
+use crate::engine::connection::link::UnansweredBatch;
+use crate::engine::connection::request_table::ProduceRequest;
+use crate::engine::connection::request_table::Request;
+use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::Monotonic;
+use crate::engine::step::time::Wall;
+use crate::partition_of_key;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::BATCH_HEADER_BYTES;
+use corelog_protocol::batch::Delays;
+use corelog_protocol::batch::Header;
+use corelog_protocol::batch::NewRecord;
+use corelog_protocol::batch::PushError;
+use corelog_protocol::batch::record_bytes_max;
+use corelog_protocol::compression::Codec;
+use corelog_protocol::produce::Produce;
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+pub(crate) const INVALID_DELAY: &str =
+    "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
+
+/// Hard limit of the protocol for a frame, whatever a broker announces.
+pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
+
+/// Memory counted per batch besides its bytes: entries in queues and maps.
+pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;
+
+/// All records accepted and not yet delivered or failed.
+#[derive(Debug)]
+pub(crate) struct Producer<T> {
+    /// When the latest record was accepted. New producer ids begin with this time.
+    pub accepted_at: Wall,
+    /// One queue per partition, by the index of the partition.
+    pub queues: Vec<Queue<T>>,
+    /// Records that wait for metadata, by topic.
+    pub pending: BTreeMap<usize, VecDeque<Pending<T>>>,
+    /// Bytes counted against `memory_bytes_max`.
+    pub memory_used: usize,
+    next_batch: u64,
+    /// End of linger, partition and batch id, in the order of time, because all batches linger equally long.
+    pub lingering: VecDeque<(Monotonic, usize, u64)>,
+    pub deadlines: Deadlines,
+    pub flushes: Flushes,
+    pub pool: BatchPool<T>,
+    codec: Codec,
+    pub objective: Option<Objective>,
+}
+
+/// The connections that may have something to send after a record was accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Sendable {
+    /// The record has joined a batch that waits for an answer or for a timer that is already set.
+    Nothing,
+    On(usize),
+    /// Any connection, since metadata was requested.
+    Anywhere,
+}
+
+/// The batch that has taken a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Appended {
+    ToOpenBatch,
+    ToNewBatch,
+}
+
+impl<T> Producer<T> {
+    pub(crate) fn new(config: &ProducerConfig) -> Self {
+        let ProducerConfig { objective_nanos, batch_bytes_max, .. } = *config;
+        Self {
+            accepted_at: Wall(0),
+            queues: Vec::new(),
+            pending: BTreeMap::new(),
+            memory_used: 0,
+            next_batch: 1,
+            lingering: VecDeque::new(),
+            deadlines: Deadlines::default(),
+            flushes: Flushes::default(),
+            pool: BatchPool::new(batch_bytes_max),
+            codec: Codec::default(),
+            objective: objective_nanos.map(Objective::new),
+        }
+    }
+
+    /// Accepts a record with its due time as one more header.
+    #[cold]
+    fn accept_delayed(
+        &mut self,
+        cx: &mut Context,
+        record: &Record<'_>,
+        due: crate::queue::Due,
+        wall: Wall,
+        token: T,
+    ) -> Result<Sendable, (Error, T)> {
+        let (name, value) = due.header();
+        let headers = [record.headers, &[Header { name, value: Some(value.as_bytes()) }]].concat();
+        self.accept(cx, &Record { headers: &headers, due: None, ..*record }, wall, token)
+    }
+
+    /// Accepts a record, and sends nothing yet.
+    pub(crate) fn accept(
+        &mut self,
+        cx: &mut Context,
+        record: &Record<'_>,
+        wall: Wall,
+        token: T,
+    ) -> Result<Sendable, (Error, T)> {
+        if let Some(due) = record.due {
+            return self.accept_delayed(cx, record, due, wall, token);
+        }
+        self.accepted_at = wall;
+        let new = NewRecord {
+            timestamp: record.timestamp_ms.unwrap_or(wall.0),
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+        };
+        let bytes = record_bytes_max(&new);
+        if bytes + BATCH_HEADER_BYTES > FRAME_BYTES_HARD - Produce::CONTROL_BYTES {
+            return Err((Error::InvalidRecord("larger than the largest frame, 16 MiB"), token));
+        }
+        let cost = bytes + BATCH_HEADER_BYTES + BATCH_OVERHEAD_BYTES;
+        // One record is always accepted, or a small budget would refuse it forever.
+        if self.memory_used > 0 && self.memory_used + cost > cx.config.producer.memory_bytes_max {
+            return Err((Error::Full, token));
+        }
+        let topic = match cx.topic(record.topic) {
+            Ok(topic) => topic,
+            Err(error) => return Err((error, token)),
+        };
+        if !record.headers.is_empty() {
+            let mut delays = Delays::default();
+            delays.add(record.headers.iter().copied());
+            if delays.has_invalid {
+                return Err((Error::InvalidRecord(INVALID_DELAY), token));
+            }
+            cx.topics[topic].has_delays |= delays != Delays::default();
+        }
+        let kind = BatchKind {
+            level: record.level.unwrap_or(cx.config.producer.durability),
+            stages: record.stages,
+            flush: self.flushes.next(),
+        };
+        let deadline = cx.now.after(cx.config.producer.delivery_nanos_max);
+        if cx.topics[topic].must_wait_for(record.partition) {
+            let pending = Pending::new(record, new.timestamp, kind, token, deadline, cost);
+            self.add_pending(topic, pending);
+            self.on_accepted(cx, kind.flush);
+            cx.describe_topic(topic);
+            return Ok(Sendable::Anywhere);
+        }
+        let at = match self.choose_partition(cx, topic, record.partition, record.key, bytes) {
+            Ok(at) => at,
+            Err(error) => return Err((error, token)),
+        };
+        let appended = self.append(cx, at, &new, kind, token, deadline)?;
+        self.on_accepted(cx, kind.flush);
+        self.wake_queue(cx, at);
+        let has_leader = cx.topics.partitions[at].leader().is_some();
+        if !has_leader || cx.topics[topic].is_stale(cx.now, cx.config.topic_nanos_max) {
+            cx.describe_topic(topic);
+            return Ok(Sendable::Anywhere);
+        }
+        // A new batch sets timers, and so may any record under an objective.
+        let keeps_timers = appended == Appended::ToOpenBatch && self.objective.is_none();
+        let queue = &self.queues[at];
+        Ok(match keeps_timers && queue.is_waiting_for_answer(cx.now) {
+            true => Sendable::Nothing,
+            false => Sendable::On(queue.connection),
+        })
+    }
+
+    fn on_accepted(&mut self, cx: &mut Context, flush: u64) {
+        cx.counters.records_accepted += 1;
+        if let Some(objective) = &mut self.objective {
+            objective.on_accepted(cx.now);
+        }
+        self.flushes.on_accepted(flush);
+    }
+
+    /// Index of the partition for a record of at most `bytes`: the given partition, else by the key's hash, else by the
+    /// partitioner.
+    pub(crate) fn choose_partition(
+        &self,
+        cx: &mut Context,
+        topic: usize,
+        partition: Option<u32>,
+        key: Option<&[u8]>,
+        bytes: usize,
+    ) -> Result<usize, Error> {
+        let partitioner = cx.config.producer.partitioner;
+        let topic = &mut cx.topics[topic];
+        let count = topic.partition_count;
+        if count == 0 {
+            return Err(Error::UnknownTopic(Arc::clone(&topic.name)));
+        }
+        let number = match (partition, key) {
+            (Some(number), _) if number < count => number,
+            (Some(partition), _) => {
+                return Err(Error::UnknownPartition { topic: Arc::clone(&topic.name), partition });
+            }
+            (None, Some(key)) => partition_of_key(key, count),
+            (None, None) => {
+                // A full batch ends the partition's turn, even if the next batch could begin there at once. A fast
+                // sender would otherwise never leave the partition.
+                let has_room = |number: u32| {
+                    let last = self.queues[topic.partitions[number as usize]].waiting.back();
+                    last.is_some_and(|batch| batch.has_room(bytes))
+                };
+                let may_stay = |it| partitioner != Partitioner::RoundRobin && has_room(it);
+                topic.sticky.choose(count, may_stay)
+            }
+        };
+        Ok(topic.partitions[number as usize])
+    }
+
+    /// Adds a record to the open batch of a partition, or to a new one.
+    pub(crate) fn append(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        record: &NewRecord<'_>,
+        kind: BatchKind,
+        token: T,
+        deadline: Monotonic,
+    ) -> Result<Appended, (Error, T)> {
+        // At level `none` the batch is gone when the broker refuses it, together with its other records.
+        if !kind.level.is_acknowledged()
+            && record.key.is_none()
+            && cx.topics[cx.topics.partitions[at].topic].is_compacted
+        {
+            let message = "the topic is compacted, and the record has no key".into();
+            return Err((
+                Error::Refused(Refusal { message, ..Refusal::new(ErrorCode::KeyRequired) }),
+                token,
+            ));
+        }
+        if let Some(batch) = self.queues[at].waiting.back_mut()
+            && batch.is_open()
+            && let Body::Open(builder) = &mut batch.body
+        {
+            let before = builder.batch.len_bytes();
+            // All records of a batch expire at the deadline of the first. So a record that comes much later begins a
+            // new batch.
+            let age_max = cx.config.producer.delivery_nanos_max / 8;
+            let is_alike = deadline.since(batch.deadline) <= age_max && batch.kind == kind;
+            if is_alike && builder.batch.push(record).is_ok() {
+                let added = builder.batch.len_bytes() - before + size_of::<T>();
+                batch.bytes += added;
+                batch.tokens.push(token);
+                batch.record_count += 1;
+                self.memory_used += added;
+                return Ok(Appended::ToOpenBatch);
+            }
+            batch.close();
+        }
+        match self.builder_with(record) {
+            Ok(builder) => {
+                self.add_batch(cx, at, builder, kind, token, deadline);
+                Ok(Appended::ToNewBatch)
+            }
+            Err(reason) => Err((Error::InvalidRecord(reason), token)),
+        }
+    }
+
+    /// A builder that contains this record. A record larger than the maximum batch gets a batch of its own.
+    fn builder_with(&mut self, record: &NewRecord<'_>) -> Result<Box<Builder>, &'static str> {
+        let mut builder = self.pool.builder();
+        let error = match builder.batch.push(record) {
+            Ok(()) => return Ok(builder),
+            Err(error) => error,
+        };
+        self.pool.return_builder(builder);
+        match error {
+            PushError::TooLarge { bytes, .. } => {
+                let mut builder = Builder::new(bytes, 1);
+                builder.batch.push(record).map_err(|_| "too large")?;
+                Ok(builder)
+            }
+            PushError::Headers => Err("too many headers"),
+            PushError::Full | PushError::TimestampSpread => Err("does not fit into an empty batch"),
+        }
+    }
+
+    fn add_batch(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        builder: Box<Builder>,
+        kind: BatchKind,
+        token: T,
+        deadline: Monotonic,
+    ) {
+        self.prune_timers();
+        let id = self.next_batch;
+        // Leaves an id for each record, in case the batch must be split.
+        self.next_batch += u64::from(RECORDS_PER_BATCH);
+        let ProducerConfig { linger_nanos, gather_nanos, .. } = cx.config.producer;
+        let linger_until = cx.now.after(linger_nanos);
+        let gather_until = cx.now.after(gather_nanos);
+        if gather_until > linger_until && !self.queues[at].is_empty() {
+            cx.retries.insert((gather_until, Retry::Partition(at)));
+        }
+        let mut tokens = self.pool.tokens();
+        tokens.push(token);
+        let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of::<T>();
+        self.memory_used += bytes;
+        self.queues[at].waiting.push_back(Batch {
+            id,
+            kind,
+            tokens,
+            record_count: 1,
+            body: Body::Open(builder),
+            is_closed: false,
+            bytes,
+            linger_until,
+            gather_until,
+            deadline,
+            state: BatchState::Waiting,
+            refusal: None,
+            sequence: None,
+            earlier: EarlierSequences::default(),
+            outcome_unknown: false,
+        });
+        if linger_nanos > 0 {
+            self.lingering.push_back((linger_until, at, id));
+        }
+        self.deadlines.add(deadline, Due::Batch { batch: id, partition: at });
+    }
+
+    /// Lists the queue as ready on its connection if the next batch may be sent. First moves the queue to the leader's
+    /// connection, if that is another one and nothing is in flight.
+    pub(crate) fn wake_queue(&mut self, cx: &mut Context, at: usize) {
+        let partition = cx.topics.partitions[at];
+        let queue = &mut self.queues[at];
+        let ready = &mut cx.connections[queue.connection].ready;
+        if queue.is_moving(&partition) && queue.in_flight.is_empty() && queue.unconfirmed == 0 {
+            if std::mem::take(&mut queue.is_ready) {
+                ready.retain(|&other| other != at);
+            }
+            queue.connection = partition.connection;
+        } else if partition.leader().is_none() && std::mem::take(&mut queue.is_ready) {
+            ready.retain(|&other| other != at);
+        }
+        if queue.not_before > cx.now && !queue.waiting.is_empty() {
+            cx.retries.insert((queue.not_before, Retry::Partition(at)));
+        } else if !queue.is_ready
+            && queue.may_send(&partition, cx.now, cx.config.producer.window_batches)
+        {
+            queue.is_ready = true;
+            cx.connections[queue.connection].ready.push_back(at);
+        }
+    }
+
+    /// Sends batches of the ready queues of a connection, while its window has room.
+    pub(crate) fn send_batches(
+        &mut self,
+        cx: &mut Context,
+        connection: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let window = cx.config.producer.window_batches;
+        while let Some(&at) = cx.connections[connection].ready.front() {
+            let Some(link) = cx.connections[connection].open_link() else { return };
+            if link.produce_bytes >= cx.config.producer.window_bytes {
+                return;
+            }
+            let frame_bytes_max = link.peer_frame_bytes;
+            cx.connections[connection].ready.pop_front();
+            let queue = &mut self.queues[at];
+            queue.is_ready = false;
+            if queue.connection != connection {
+                self.wake_queue(cx, at);
+                continue;
+            }
+            if !queue.may_send(&cx.topics.partitions[at], cx.now, window) {
+                continue;
+            }
+            let Some(batch) = queue.waiting.pop_front() else { continue };
+            if queue.waiting.is_empty() {
+                // The end of gathering would wake the driver for nothing.
+                cx.retries.remove(&(batch.gather_until, Retry::Partition(at)));
+            }
+            self.send_batch(cx, at, batch, frame_bytes_max, effects);
+            self.wake_queue(cx, at);
+        }
+    }
+
+    /// Builds a batch with its producer sequence and sends it, or fails it if it cannot be sent.
+    fn send_batch(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut batch: Batch<T>,
+        frame_bytes_max: usize,
+        effects: &mut Effects<T>,
+    ) {
+        let mut sequence = None;
+        if batch.kind.level.is_acknowledged() {
+            let sequencer = &mut self.queues[at].sequencer;
+            sequencer.ensure_id(&mut cx.random, self.accepted_at);
+            sequence = sequencer.sequence_for(&batch);
+            if sequence.is_none() {
+                return self.conclude(cx, at, batch, Err(Error::ConnectionLost), effects);
+            }
+        }
+        let new = sequence.filter(|_| sequence != batch.sequence.map(|it| it.current));
+        let (compression, codec) = (cx.config.producer.compression, &mut self.codec);
+        let saved = &mut cx.counters.bytes_saved;
+        let bytes = self.pool.build(&mut batch.body, new, |bytes| {
+            *saved += codec.pack(compression, bytes) as u64;
+        });
+        let has_code =
+            |code| move |error: &mut Error| matches!(error, Error::Refused(it) if it.code == code);
+        if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::KeyRequired)) {
+            return self.fail_keyless(cx, at, batch, &bytes, error, effects);
+        }
+        if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::BatchTooLarge)) {
+            return self.split_or_fail(cx, at, batch, &bytes, error, effects);
+        }
+        if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
+            let is_missing = matches!(&batch.refusal, Some(Error::Refused(it)) if it.code == ErrorCode::BatchMissing);
+            if !batch.outcome_unknown || is_missing {
+                let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
+                let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
+                return self.split_or_fail(cx, at, batch, &bytes, error, effects);
+            }
+            // This leader may have the batch from its predecessor, and a query carries only the header.
+            let queue = &mut self.queues[at];
+            queue.query_through = queue.query_through.max(batch.id);
+        }
+        if let Some(sequence) = sequence {
+            self.queues[at].sequencer.assign(&mut batch, sequence);
+        }
+        self.send_produce(cx, at, batch, bytes, effects);
+    }
+
+    fn send_produce(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut batch: Batch<T>,
+        bytes: Arc<Vec<u8>>,
+        effects: &mut Effects<T>,
+    ) {
+        let queue = &mut self.queues[at];
+        let partition = &cx.topics.partitions[at];
+        let Some(link) = cx.connections[queue.connection].open_link() else { return };
+        // Before the queue moves to another connection, its last batch must be acknowledged: that proves that the
+        // broker has received all earlier ones.
+        let durability = match queue.needs_confirmation(partition) {
+            true if !batch.kind.level.is_acknowledged() => Durability::LeaderMemory,
+            _ => batch.kind.level,
+        };
+        let remaining_ms = batch.deadline.since(cx.now) / MILLIS;
+        let produce = Produce {
+            partition: partition.id,
+            timeout_ms: remaining_ms.clamp(1, u64::from(u32::MAX)) as u32,
+            durability,
+            want_stages: batch.kind.stages,
+            check_delays: cx.topics[partition.topic].has_delays,
+            sent_before: batch.outcome_unknown,
+            former: batch.earlier.named(),
+        };
+        let is_query = queue.must_query(&batch);
+        let frame_bytes =
+            Produce::HEAD_BYTES + if is_query { BATCH_HEADER_BYTES } else { bytes.len() };
+        let end;
+        let correlation;
+        if durability.is_acknowledged() {
+            let request = Request::Produce(ProduceRequest {
+                partition: at,
+                batch: batch.id,
+                bytes: frame_bytes,
+                id: partition.id,
+            });
+            correlation = link.begin(request, cx.now.after(cx.config.request_nanos_max));
+            end = link.order(correlation, frame_bytes);
+        } else {
+            queue.unconfirmed = batch.id;
+            correlation = UNANSWERED | batch.id;
+            end = link.order_unanswered(frame_bytes);
+            link.unanswered.push_back(UnansweredBatch {
+                end,
+                partition: at,
+                batch: batch.id,
+                bytes: frame_bytes,
+            });
+        }
+        link.produce_bytes += frame_bytes;
+        let bytes = match is_query {
+            true => Outgoing::frames(produce.encode_query(correlation, &bytes)),
+            false => Outgoing::produce(produce.encode_head(correlation, bytes.len()), bytes),
+        };
+        cx.counters.batches_sent += 1;
+        cx.counters.batches_retried += u64::from(batch.refusal.is_some());
+        cx.counters.bytes_sent += frame_bytes as u64;
+        batch.state = BatchState::Sent { end };
+        queue.in_flight.push_back(batch);
+        effects.push(Effect::Send { link: link.id, bytes });
+    }
+
+    /// Closes all open batches, so that they are sent at once, and returns the flush that waits for them.
+    pub(crate) fn flush(&mut self, cx: &mut Context, effects: &mut Effects<T>) -> FlushId {
+        let id = self.flushes.request();
+        for at in 0..self.queues.len() {
+            if let Some(batch) = self.queues[at].waiting.back_mut() {
+                batch.close();
+                self.wake_queue(cx, at);
+            }
+        }
+        self.report_flushes(effects);
+        id
+    }
+
+    /// Reports the flushes whose records are all delivered or failed.
+    fn report_flushes(&mut self, effects: &mut Effects<T>) {
+        while let Some(flush) = self.flushes.take_finished() {
+            effects.push(Effect::Flushed { flush });
+        }
+    }
+
+    /// Records that were delivered or failed no longer hold up their flush.
+    pub(crate) fn on_records_done(&mut self, flush: u64, records: u64, effects: &mut Effects<T>) {
+        self.flushes.on_done(flush, records);
+        self.report_flushes(effects);
+    }
+}

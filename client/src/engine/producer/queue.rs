@@ -1,0 +1,207 @@
+//! Outgoing batches of one partition: sent ones without an answer, closed ones that wait, and one open batch that takes
+//! new records. Keeps their order, also when the broker refuses some.
+//!
+//! ```text
+//!  in_flight                      waiting
+//!  [sent][refused][sent] ◄─ window ─ [closed][closed][open] ◄─ produce
+//! ```
+//!
+//!  - While `in_flight` contains a refused batch, no further batch is sent. Once all of them are refused, they return
+//!    to the front of `waiting` and are sent again in order.
+//!  - The broker deduplicates batches and keeps their order, by their producer sequences.
+//!  - A batch of level `none` is sent only when no earlier batch awaits an answer, because it could not be reordered
+//!    later.
+
+use super::batch::Batch;
+use super::batch::BatchState;
+use super::sequencer::Sequencer;
+use crate::Error;
+use crate::engine::cluster::redirects::Redirects;
+use crate::engine::cluster::topics::Partition;
+use crate::engine::step::time::Monotonic;
+use std::collections::VecDeque;
+
+#[derive(Debug)]
+pub(crate) struct Queue<T> {
+    /// Connection that the batches are sent on. It follows the partition's leader once nothing is in flight.
+    pub connection: usize,
+    pub waiting: VecDeque<Batch<T>>,
+    pub in_flight: VecDeque<Batch<T>>,
+    /// The queue is listed in `ready` of its connection.
+    pub is_ready: bool,
+    /// Earliest time of the next send, after a refusal.
+    pub not_before: Monotonic,
+    /// Limits the window to one batch, from a refusal until a batch is appended.
+    pub one_at_a_time: bool,
+    pub redirects: Redirects,
+    /// Id of the last batch sent on this connection without requesting an answer (level `none`), 0 if none. The broker
+    /// may not have read it yet, so batches on another connection could overtake it. Reset when a later batch is
+    /// acknowledged.
+    pub unconfirmed: u64,
+    /// Id of the last batch that was in flight on a silent connection, 0 if none. See [`Self::must_query`].
+    pub query_through: u64,
+    pub sequencer: Sequencer,
+}
+
+impl<T> Queue<T> {
+    pub(crate) fn new(connection: usize) -> Self {
+        Self {
+            connection,
+            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            is_ready: false,
+            not_before: Monotonic(0),
+            one_at_a_time: false,
+            redirects: Redirects::default(),
+            unconfirmed: 0,
+            query_through: 0,
+            sequencer: Sequencer::new(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether a batch is in flight, and the next one is neither ready to be sent nor delayed after a refusal.
+    pub(crate) fn is_waiting_for_answer(&self, now: Monotonic) -> bool {
+        !self.in_flight.is_empty() && !self.is_ready && self.not_before <= now
+    }
+
+    /// Id of the oldest unfinished batch.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.in_flight.front().or(self.waiting.front()).map(|batch| batch.id)
+    }
+
+    /// Whether the batch is unfinished. Both lists are sorted by id.
+    pub(crate) fn holds(&self, id: u64) -> bool {
+        let is_in = |list: &VecDeque<Batch<T>>| list.binary_search_by_key(&id, |it| it.id).is_ok();
+        is_in(&self.in_flight) || is_in(&self.waiting)
+    }
+
+    /// Whether the next batch may be sent, as far as this partition is concerned. The connection has a window of its
+    /// own.
+    pub(crate) fn may_send(&self, partition: &Partition, now: Monotonic, window: usize) -> bool {
+        let Some(next) = self.waiting.front() else { return false };
+        self.is_due(next, now)
+            && self.has_route(partition)
+            && self.has_room_in_window(window)
+            && !self.awaits_retry(now)
+            && self.keeps_order(next)
+    }
+
+    /// Whether the next batch has finished lingering and gathering, or another batch waits behind it.
+    fn is_due(&self, next: &Batch<T>, now: Monotonic) -> bool {
+        let is_behind = !self.in_flight.is_empty();
+        next.is_due(now, is_behind) || self.waiting.len() > 1
+    }
+
+    /// Whether the partition has a leader, and the queue's connection is the right one for the next batch.
+    fn has_route(&self, partition: &Partition) -> bool {
+        partition.leader().is_some()
+            && (!self.is_moving(partition) || self.needs_confirmation(partition))
+    }
+
+    fn has_room_in_window(&self, window: usize) -> bool {
+        let window = if self.one_at_a_time { 1 } else { window };
+        self.in_flight.len() < window
+    }
+
+    /// Whether the delay after a refusal still runs, or batches in flight must return to `waiting` first.
+    fn awaits_retry(&self, now: Monotonic) -> bool {
+        now < self.not_before
+            || self.has_refused()
+            || self.in_flight.iter().any(|batch| !self.is_current(batch))
+    }
+
+    /// Whether sending the batch now keeps the order: no unanswered batch can end up behind it, and the broker still
+    /// remembers the oldest one.
+    fn keeps_order(&self, batch: &Batch<T>) -> bool {
+        if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
+            return false;
+        }
+        let mut unanswered = self
+            .in_flight
+            .iter()
+            .filter(|it| it.kind.level.is_acknowledged() && it.state != BatchState::Expired);
+        if !batch.kind.level.is_acknowledged() {
+            return unanswered.next().is_none();
+        }
+        // Answered batches leave `in_flight`, but still take up room in the broker's memory of this producer.
+        let oldest = unanswered.find_map(|it| it.sequence);
+        batch.sequence.is_some() || oldest.is_none_or(|it| self.sequencer.has_room_after(it))
+    }
+
+    /// Whether the broker is asked for the batch, before its records are sent again.
+    pub(crate) fn must_query(&self, batch: &Batch<T>) -> bool {
+        batch.id <= self.query_through && batch.outcome_unknown
+    }
+
+    /// Begins a new producer epoch. Batches that were sent remember their sequence in the one that ends.
+    pub(crate) fn begin_epoch(&mut self) {
+        for batch in self.in_flight.iter_mut().chain(&mut self.waiting) {
+            self.sequencer.remember_epoch(batch);
+        }
+        self.sequencer.begin_epoch();
+    }
+
+    /// Whether the batch has no sequence, or one of the current epoch. Batches of a former epoch must return to
+    /// `waiting` first.
+    fn is_current(&self, batch: &Batch<T>) -> bool {
+        batch.sequence.is_none_or(|it| self.sequencer.is_current(it.current))
+    }
+
+    /// Whether an earlier batch of the current epoch is still to be answered or sent again.
+    pub(crate) fn has_earlier(&self, id: u64) -> bool {
+        let earlier = self.in_flight.iter().take_while(|batch| batch.id != id);
+        let mut current =
+            earlier.filter(|batch| batch.sequence.is_some() && self.is_current(batch));
+        current.any(|batch| batch.state != BatchState::Expired)
+    }
+
+    /// Whether the partition has a leader on another connection, to which the queue has not moved yet.
+    pub(crate) fn is_moving(&self, partition: &Partition) -> bool {
+        self.connection != partition.connection
+    }
+
+    /// Whether the next batch must request an acknowledgment, whatever its level. The queue moves to another connection
+    /// only after the broker has confirmed all batches of level `none` on the old one.
+    pub(crate) fn needs_confirmation(&self, partition: &Partition) -> bool {
+        self.is_moving(partition) && self.unconfirmed > 0 && self.in_flight.is_empty()
+    }
+
+    pub(crate) fn has_refused(&self) -> bool {
+        self.in_flight.iter().any(Batch::is_refused)
+    }
+
+    /// Removes and returns a batch in flight.
+    pub(crate) fn take(&mut self, id: u64) -> Option<Batch<T>> {
+        // Answers usually arrive in order, so this is the first one.
+        let at = self.in_flight.iter().position(|batch| batch.id == id)?;
+        self.in_flight.remove(at)
+    }
+
+    /// Marks a refused batch for a retry.
+    pub(crate) fn on_refused(&mut self, id: u64, error: Error, retry_nanos: u64) {
+        if let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.id == id) {
+            batch.state = BatchState::Refused { error, retry_nanos };
+        }
+    }
+
+    /// Returns all batches in flight to `waiting`, in order, if every one is refused. Call after each change of
+    /// `in_flight`.
+    pub(crate) fn requeue_refused(&mut self, now: Monotonic) {
+        if !self.in_flight.iter().all(Batch::is_refused) {
+            return;
+        }
+        while let Some(mut batch) = self.in_flight.pop_back() {
+            let state = std::mem::replace(&mut batch.state, BatchState::Waiting);
+            if let BatchState::Refused { error, retry_nanos } = state {
+                self.not_before = self.not_before.max(now.after(retry_nanos));
+                self.one_at_a_time |= retry_nanos > 0;
+                batch.refusal = Some(error);
+            }
+            self.waiting.push_front(batch);
+        }
+    }
+}

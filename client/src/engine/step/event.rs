@@ -1,0 +1,185 @@
+//! Events that the driver reports to the engine, and effects that the engine orders. `mod.rs` has the rules of both.
+
+use crate::Durability;
+use crate::Error;
+use crate::Leader;
+use crate::StageTimes;
+use crate::engine::AdminReply;
+use crate::engine::FlushId;
+use crate::engine::LinkId;
+use crate::engine::ObjectiveReport;
+use crate::engine::RequestId;
+use crate::engine::consumer::consumers::ConsumerId;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::produce::Produce;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// An event of a connection, or the timer.
+///
+/// Events of a link that the engine has closed, or never opened, are ignored. So the driver need not filter late
+/// events.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Event<'a> {
+    /// The connection is established, and under TLS the broker is verified. The engine sends its preamble and hello next.
+    Connected { link: LinkId },
+    /// Bytes were received. They may end anywhere within a frame. The engine copies the bytes that it keeps.
+    Received { link: LinkId, bytes: &'a [u8] },
+    /// The socket has taken this many more of the bytes ordered by [`Effect::Send`].
+    ///
+    /// Must be reported before `Closed`, and before the bytes that answer the request. A request that did not leave
+    /// whole cannot have been executed and is retried. After one that did leave whole, the outcome is unknown.
+    Sent { link: LinkId, bytes: u64 },
+    /// The connection could not be established, was lost, or was closed by the broker.
+    Closed { link: LinkId },
+    /// Like `Closed`, with the reason for which the connection could not be established.
+    ConnectFailed {
+        /// The connection.
+        link: LinkId,
+        /// Error of the operating system, for people.
+        cause: &'a str,
+    },
+    /// Like `Closed`, because one side does not accept the other's certificate, or because of bytes that are not valid TLS.
+    TlsFailed { link: LinkId, cause: &'a str },
+    /// The answer to [`Effect::Resolve`]: the addresses of the name, or why there are none.
+    Resolved {
+        /// The name, as ordered.
+        name: &'a str,
+        /// Result of the lookup.
+        found: Result<Vec<SocketAddr>, String>,
+    },
+    /// The time returned by [`Engine::next_wake`](crate::engine::Engine::next_wake) has come.
+    Timer,
+}
+
+/// Whether the driver has work after [`Engine::produce`](crate::engine::Engine::produce) has accepted a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Accepted {
+    /// The record has joined a waiting batch. There is no new effect, and the time of the next wake-up is the same.
+    Joined,
+    /// The record may have left, or set a timer. The driver carries out the effects, and asks for [`Engine::next_wake`](crate::engine::Engine::next_wake).
+    Scheduled,
+}
+
+/// An order to the driver. Orders for one link must be carried out in sequence.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Effect<T> {
+    /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine's first bytes are the preamble that
+    /// names it.
+    Connect { link: LinkId, address: SocketAddr, shard: ShardId },
+    /// Send these bytes after those ordered before. The engine limits the bytes outstanding.
+    Send { link: LinkId, bytes: Outgoing },
+    /// Close at once and drop unsent bytes. No event need follow.
+    Close { link: LinkId },
+    /// Look up one of [`Config::names`](crate::engine::Config::names) without blocking, and report [`Event::Resolved`].
+    Resolve {
+        /// `host:port`.
+        name: String,
+    },
+    /// A batch of records has reached its durability level.
+    Delivered(Delivered<T>),
+    /// A batch of records has failed, or its outcome is unknown.
+    Failed(Failed<T>),
+    /// Every record accepted before this flush is delivered or failed.
+    Flushed { flush: FlushId },
+    /// An admin request has ended.
+    Answered { request: RequestId, answer: Result<AdminReply, Error> },
+    /// The producer's latency objective is now missed, or met again.
+    Objective(ObjectiveReport),
+    /// [`Engine::take`](crate::engine::Engine::take) has something for this consumer again.
+    Readable { consumer: ConsumerId },
+}
+
+/// Effects in the order in which they must be carried out. The driver drains and reuses the vector.
+pub type Effects<T> = Vec<Effect<T>>;
+
+/// Bytes to send: a short head, and for a produce request the batch. The engine keeps a share in the batch until its
+/// outcome is known. A driver sends both with one vectored write.
+#[derive(Clone)]
+pub struct Outgoing {
+    head: Head,
+    body: Option<Arc<Vec<u8>>>,
+}
+
+/// Leaves out the bytes, which may hold a token.
+impl std::fmt::Debug for Outgoing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outgoing").field("len", &self.len()).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
+enum Head {
+    /// Head of a produce request, inline to save an allocation.
+    Produce([u8; Produce::HEAD_BYTES]),
+    Frames(Vec<u8>),
+}
+
+impl Outgoing {
+    pub(crate) fn frames(bytes: Vec<u8>) -> Self {
+        Self { head: Head::Frames(bytes), body: None }
+    }
+
+    pub(crate) fn produce(head: [u8; Produce::HEAD_BYTES], batch: Arc<Vec<u8>>) -> Self {
+        Self { head: Head::Produce(head), body: Some(batch) }
+    }
+
+    /// Head and batch, in order. Either may be empty.
+    #[must_use]
+    pub fn pieces(&self) -> [&[u8]; 2] {
+        let head = match &self.head {
+            Head::Produce(bytes) => &bytes[..],
+            Head::Frames(bytes) => bytes,
+        };
+        [head, self.body.as_ref().map_or(&[][..], |body| &body[..])]
+    }
+
+    /// Total bytes of head and batch.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.pieces().iter().map(|piece| piece.len()).sum()
+    }
+
+    /// Whether there is nothing to send.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// A batch that reached its durability level. Record `i` of the batch has `tokens[i]`.
+#[derive(Debug)]
+pub struct Delivered<T> {
+    /// Name of the topic.
+    pub topic: Arc<str>,
+    /// Number of the partition in its topic, from 0.
+    pub partition: u32,
+    /// Offset of the first record; the rest follow without gaps. None at level `none`, which is not acknowledged.
+    pub base_offset: Option<Offset>,
+    /// Level reached, at least the one requested.
+    pub level: Durability,
+    /// Time of the append at the leader, ms since the Unix epoch. 0 at level `none`.
+    pub append_time_ms: i64,
+    /// Leader that acknowledged the batch. None at level `none`.
+    pub leader: Option<Leader>,
+    /// Time spent in each stage at the broker, if a record of the batch requested it.
+    pub stages: Option<StageTimes>,
+    /// The driver's tokens, in the order of the records.
+    pub tokens: Vec<T>,
+}
+
+/// A batch that failed, or whose outcome is unknown: see [`Error::is_definite`].
+#[derive(Debug)]
+pub struct Failed<T> {
+    /// Name of the topic.
+    pub topic: Arc<str>,
+    /// None if the partition was not chosen before the failure.
+    pub partition: Option<u32>,
+    /// The cause of the failure.
+    pub error: Error,
+    /// The driver's tokens, in the order of the records.
+    pub tokens: Vec<T>,
+}

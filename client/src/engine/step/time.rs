@@ -1,0 +1,7 @@
+//! Time as the driver passes it to the engine, which never reads a clock.
+
+pub use corelog_protocol::time::Monotonic;
+pub use corelog_protocol::time::Now;
+pub use corelog_protocol::time::Wall;
+
+pub(crate) const MILLIS: u64 = 1_000_000;
