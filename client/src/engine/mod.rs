@@ -29,19 +29,20 @@
 //!
 //! # Who owns what
 //!
-//! | owner | state | files |
+//! A folder imports only from the folders below it in this table.
+//!
+//! | folder | owner | state |
 //! | --- | --- | --- |
-//! | `Context` | settings, time, connections, list of brokers, topics, admin requests | `context`, `addresses`, `connections`, `link`, `liveness`, `login`, `denial`, `request_table`, `cluster`, `topics`, `admin` |
-//! | `Producer` | records until they are delivered or failed | `produce`, `pending`, `queue`, `batch`, `sequencer`, `split`, `outcomes`, `flushes`, `deadlines`, `pool`, `latency`, `objective/` |
-//! | `Consumers` | positions, fetch budgets, fetched batches | `consumer`, `assignment`, `fetch`, `accept`, `follower_fetch`, `outage`, `subscription` |
-//! | `Members` | sessions, partitions and commits in consumer groups | `group/` |
-//! | `Workers` | leased records and their answers in queues | `worker/` |
+//! | `dispatch` | [`Engine`] | all owners below |
+//! | `worker` | `Workers` | leased records and their answers in queues |
+//! | `group` | `Members` | sessions, partitions and commits in consumer groups |
+//! | `consumer` | `Consumers` | positions, fetch budgets, fetched batches |
+//! | `producer` | `Producer` | records until they are delivered or failed |
+//! | `cluster` | `Context` | brokers, topics, the connections to shards, admin requests |
+//! | `connection` | `Link` | one TCP connection and its requests in flight |
+//! | `step` | | none: settings, time, events and effects |
 //!
 //! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
-//! Only these files see several owners:
-//! `dispatch` (events of connections, answers), `login` (fails the work of a refused connection),
-//! `metadata_update` (new leaders), `suspect` (asks other brokers
-//! whether a leader has failed), `silence` (replaces a dead connection to the same broker) and `timers`.
 
 mod cluster;
 mod connection;
@@ -52,80 +53,30 @@ mod producer;
 mod step;
 mod worker;
 
-pub use cluster::admin::AdminReply;
-pub use cluster::admin::AdminRequest;
-pub use cluster::admin::PartitionOffsets;
-pub use connection::login::Credentials;
-pub use connection::login::Session;
-pub use connection::login::TokenSource;
-pub use consumer::accept::FetchedBatch;
-pub use consumer::accept::FetchedRecord;
-pub use consumer::assignment::AssignmentId;
-pub use consumer::assignment::Position;
-pub use consumer::consumed::BatchRecords;
-pub use consumer::consumed::ConsumedRecord;
-pub use consumer::consumers::ConsumerId;
+pub use cluster::admin::{AdminReply, AdminRequest, PartitionOffsets};
+pub use consumer::accept::{FetchedBatch, FetchedRecord};
+pub use consumer::consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::consumers::Fetched;
-pub(crate) use group::Claim;
-pub(crate) use group::ClaimEnd;
-pub use group::Commits;
-pub use group::GroupConfig;
-pub use group::GroupError;
-pub use group::GroupEvent;
-pub use group::Member;
-pub use group::Rebalance;
-pub use group::TopicPartition;
-pub use producer::objective::ObjectiveReport;
-pub use producer::objective::ObjectiveState;
+pub(crate) use group::{Claim, ClaimEnd};
+pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
 pub(crate) use producer::produce::INVALID_DELAY;
-pub use step::config;
-pub use step::config::Config;
-pub use step::config::ConsumerConfig;
-pub use step::config::Isolation;
-pub use step::config::OutOfRange;
-pub use step::config::ProducerConfig;
-pub use step::event;
-pub use step::event::Accepted;
-pub use step::event::Delivered;
-pub use step::event::Effect;
-pub use step::event::Effects;
-pub use step::event::Event;
-pub use step::event::Failed;
-pub use step::event::Outgoing;
-pub use step::time;
-pub use step::time::Monotonic;
-pub use step::time::Now;
-pub use step::time::Wall;
-pub use worker::Ack;
-pub use worker::Leased;
-pub use worker::QueueConfig;
-pub use worker::QueueError;
-pub use worker::Receipt;
-pub use worker::Worker;
+pub use step::config::{Config, ConsumerConfig, Isolation, OutOfRange, Position, ProducerConfig};
+pub use step::credentials::{Credentials, Session, TokenSource};
+pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
+pub use step::ids::{AssignmentId, ConsumerId, FlushId, LinkId, RequestId};
+pub use step::objective_report::{ObjectiveReport, ObjectiveState};
+pub use step::time::{Monotonic, Now, Wall};
+pub use step::{config, event, time};
+pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
-use crate::Error;
-use crate::Record;
+use crate::{Error, Record};
 use cluster::context::Context;
-use consumer::consumers::Consumers;
-use consumer::consumers::Taken;
+use consumer::consumers::{Consumers, Taken};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::random::Random;
 use producer::objective::Objective;
-use producer::produce::Producer;
-use producer::produce::Sendable;
+use producer::produce::{Producer, Sendable};
 use std::sync::Arc;
-
-/// Identifies one TCP connection. Never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct LinkId(pub u64);
-
-/// Identifies one call of [`Engine::flush`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct FlushId(pub u64);
-
-/// Identifies one call of [`Engine::request`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct RequestId(pub u64);
 
 /// Counters since the engine was created. A plain list: no field depends on another.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

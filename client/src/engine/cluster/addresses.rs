@@ -3,16 +3,11 @@
 
 use super::connections::ShardConnection;
 use super::context::Context;
-use crate::FailedAttempt;
-use crate::Unreachable;
-use crate::engine::Config;
-use crate::engine::Effect;
-use crate::engine::Effects;
 use crate::engine::connection::link::LinkState;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{Config, Effect, Effects};
+use crate::{FailedAttempt, Unreachable};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// Time between lookups of a name, ns: while addresses fail, and otherwise.

@@ -3,50 +3,24 @@
 
 mod request;
 
-pub use request::AdminReply;
-pub use request::AdminRequest;
-pub use request::PartitionOffsets;
+pub use request::{AdminReply, AdminRequest, PartitionOffsets};
 
 use super::connections::ShardConnection;
-use super::context::Context;
-use super::context::RETRY_NANOS;
-use super::context::Retry;
-use crate::Error;
-use crate::Offset;
-use crate::Refusal;
-use crate::engine::ConsumerId;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::Position;
-use crate::engine::RequestId;
+use super::context::{Context, RETRY_NANOS, Retry};
+use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::producer::outcomes::means_stale_metadata;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{ConsumerId, Effect, Effects, Engine, Position, RequestId};
+use crate::{Error, Offset, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::DeleteRecords;
-use corelog_protocol::message::Health;
-use corelog_protocol::message::OffsetSearch;
-use corelog_protocol::message::Offsets;
-use corelog_protocol::message::OffsetsQuery;
-use corelog_protocol::message::Operate;
-use corelog_protocol::message::Status;
-use corelog_protocol::message::TopicAlter;
-use corelog_protocol::message::TopicCreate;
-use corelog_protocol::message::TopicDelete;
-use corelog_protocol::message::TopicDescribe;
-use corelog_protocol::message::TopicInfo;
-use corelog_protocol::message::TopicList;
-use corelog_protocol::message::TopicSummary;
-use request::Answer;
-use request::read_answer;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::message::{
+    DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+};
+use request::{Answer, read_answer};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Maximum number of topics in one list.

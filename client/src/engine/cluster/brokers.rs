@@ -9,19 +9,12 @@
 
 use super::connections::ShardConnection;
 use super::context::Context;
-use crate::Error;
-use crate::Refusal;
 use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ClusterId;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::BrokerPlace;
-use corelog_protocol::message::Brokers;
-use corelog_protocol::message::TopicInfo;
+use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
+use corelog_protocol::message::{BrokerPlace, Brokers, TopicInfo};
 
 /// Stands for the broker that answers at the bootstrap addresses, before its id is known.
 pub(crate) const BOOTSTRAP: BrokerId = BrokerId(0);

@@ -2,30 +2,19 @@
 //! waits to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the `ShardConnection`
 //! remains and gets a new one. `dispatch.rs` drives them.
 
-use super::addresses::RESOLVE_NANOS_MIN;
-use super::addresses::Route;
-use super::brokers::BOOTSTRAP;
-use super::brokers::Cluster;
+use super::addresses::{RESOLVE_NANOS_MIN, Route};
+use super::brokers::{BOOTSTRAP, Cluster};
 use super::context::Context;
 use crate::Error;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::LinkId;
-use crate::engine::Outgoing;
-use crate::engine::RequestId;
-use crate::engine::connection::link::Link;
-use crate::engine::connection::link::LinkState;
+use crate::engine::connection::link::{Link, LinkState};
 use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::consumer::assignment::AssignmentId;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::Incarnation;
-use corelog_protocol::ids::ShardId;
+use crate::engine::step::ids::AssignmentId;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{Effect, Effects, LinkId, Outgoing, RequestId};
+use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::ops::Index;
-use std::ops::IndexMut;
+use std::ops::{Index, IndexMut};
 
 /// Maximum number of shards with a connection of their own. Further shards share one connection per broker, to
 /// [`ShardId::ANY`]. So a broker that invents shard numbers cannot make the client open 65,535 connections.

@@ -6,23 +6,20 @@ use super::admin::Requests;
 use super::brokers::Cluster;
 use super::connections::Connections;
 use super::topics::Topics;
-use crate::Error;
-use crate::ErrorCode;
-use crate::Refusal;
-use crate::engine::Config;
-use crate::engine::ConsumerId;
-use crate::engine::Counters;
-use crate::engine::RequestId;
 use crate::engine::connection::login::Authenticator;
-use crate::engine::consumer::assignment::AssignmentId;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::ids::AssignmentId;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{Config, ConsumerId, Counters, RequestId};
+use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::message::Encoder;
 use corelog_protocol::random::Random;
 use std::collections::BTreeSet;
 
 /// Delay before the retry of a retriable refusal that carries no hint, ns.
 pub(crate) const RETRY_NANOS: u64 = 20 * MILLIS;
+
+/// Hard limit of the protocol for a frame, whatever a broker announces.
+pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
 
 /// A broker saves up only 250 ms of a quota, so a client that returns much later than told would not reach its rate.
 const QUOTA_JITTER_NANOS_MAX: u64 = 100 * MILLIS;
@@ -85,7 +82,7 @@ impl Context {
             topics: Topics::default(),
             requests: Requests::default(),
             encoder: Encoder::new(),
-            peer_frame_bytes: crate::engine::producer::produce::FRAME_BYTES_HARD,
+            peer_frame_bytes: FRAME_BYTES_HARD,
         }
     }
 

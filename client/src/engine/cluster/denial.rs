@@ -4,13 +4,9 @@
 //! description names Describe, although the producer or consumer behind it needs more.
 
 use super::context::Context;
-use crate::Error;
-use crate::Refusal;
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::access::Denial;
-use corelog_protocol::access::Operation;
-use corelog_protocol::access::Principal;
-use corelog_protocol::access::ResourceKind;
+use corelog_protocol::access::{Denial, Operation, Principal, ResourceKind};
 
 impl Context {
     /// The error for a refused request about a topic. `needed` is the operation that the caller needs on the topic.

@@ -8,5 +8,6 @@ pub(crate) mod brokers;
 pub(crate) mod connections;
 pub(crate) mod context;
 pub(crate) mod denial;
+pub(crate) mod login;
 pub(crate) mod redirects;
 pub(crate) mod topics;

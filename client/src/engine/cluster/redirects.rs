@@ -1,8 +1,8 @@
 //! Counts consecutive refusals by brokers that do not lead a lane. The more refusals, the longer the delay before the
 //! next try.
 
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::ErrorCode;
+use crate::engine::step::time::{MILLIS, Monotonic};
 
 /// Minimum time between two resets. Brokers that name each other as leader with ever new epochs could otherwise keep
 /// the delay short forever.
@@ -31,5 +31,19 @@ impl Redirects {
     /// be redirecting the client in circles.
     pub fn may_retry_now(&self) -> bool {
         self.count <= 1
+    }
+}
+
+/// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
+/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping, recovering or removed may
+/// have been replaced as leader.
+pub(crate) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
+    match code {
+        ErrorCode::UnknownPartition
+        | ErrorCode::UnknownTopic
+        | ErrorCode::NotLeader
+        | ErrorCode::Moved => true,
+        ErrorCode::Stopping | ErrorCode::Recovering | ErrorCode::BrokerRemoved => has_peers,
+        _ => false,
     }
 }

@@ -4,23 +4,15 @@
 //! A description is current when the broker gives it, but may be older than the record that waits for it. So in a cluster,
 //! "no such partition" is believed only after several answers.
 
-use super::context::Context;
-use super::context::Retry;
+use super::context::{Context, Retry};
 use crate::Error;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::Monotonic;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::LaneId;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::TopicId;
-use corelog_protocol::message::PartitionPlace;
-use corelog_protocol::message::TopicInfo;
-use corelog_protocol::message::check_topic_name;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, TopicId};
+use corelog_protocol::message::{PartitionPlace, TopicInfo, check_topic_name};
 use corelog_protocol::random::Random;
 use std::collections::BTreeMap;
-use std::ops::Index;
-use std::ops::IndexMut;
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 /// Number of answers without a requested partition until the client believes that it does not exist. Applies to

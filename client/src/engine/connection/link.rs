@@ -3,16 +3,11 @@
 
 use super::liveness::Liveness;
 use super::login::LinkLogin;
-use super::request_table::ControlRequest;
-use super::request_table::Request;
-use super::request_table::RequestTable;
-use crate::engine::LinkId;
-use crate::engine::Session;
-use crate::engine::consumer::fetch::FetchRequest;
+use super::request_table::{ControlRequest, Request, RequestTable};
+use crate::engine::connection::request_table::FetchRequest;
 use crate::engine::step::time::Monotonic;
-use corelog_protocol::frame::FRAME_HEADER_BYTES;
-use corelog_protocol::frame::FrameError;
-use corelog_protocol::frame::FrameHeader;
+use crate::engine::{LinkId, Session};
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
 use corelog_protocol::ids::ClusterId;
 use std::collections::VecDeque;
 use std::net::SocketAddr;

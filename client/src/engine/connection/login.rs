@@ -4,42 +4,17 @@
 //! password:  Hello ─► AuthChallenge ─► AuthResponse ─► HelloReply with the broker's proof
 //! token:     Hello ─► HelloReply with a lifetime ··· Reauthenticate with a newer token ─► HelloReply
 //! ```
-//! A login that fails for good fails all work that waits for its connection. New work tries again.
 
-use super::link::Link;
-use super::link::LinkState;
-use super::request_table::ControlRequest;
-use super::request_table::Request;
-use super::wire::ProtocolViolation;
-use super::wire::{self};
-use crate::Error;
 use crate::Refusal;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::LinkId;
-use crate::engine::Outgoing;
-use crate::engine::cluster::connections::OPEN_NANOS_MAX;
-use crate::engine::cluster::context::Context;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::AuthChallenge;
-use corelog_protocol::message::AuthResponse;
-use corelog_protocol::message::CREDENTIALS_BYTES_MAX;
-use corelog_protocol::message::HelloReply;
-use corelog_protocol::message::Reauthenticate;
-use corelog_protocol::sasl::Bearer;
+use crate::engine::Credentials;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use corelog_protocol::message::{AuthChallenge, AuthResponse, HelloReply};
 use corelog_protocol::sasl::Mechanism;
-use corelog_protocol::scram::ClientExchange;
-use corelog_protocol::scram::SaltedPassword;
-use corelog_protocol::scram::ScramError;
-use corelog_protocol::scram::{self};
+use corelog_protocol::scram::{
+    ClientExchange, SaltedPassword, ScramError, {self},
+};
 use corelog_protocol::secret::ExposeSecret;
-use corelog_protocol::secret::Secret;
-use corelog_protocol::secret::SecretString;
 use std::fmt;
-use std::sync::Arc;
 
 /// Every user of Corelog's own tools has this mechanism, and it is the faster one.
 const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;
@@ -47,58 +22,6 @@ const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;
 /// Shortest and longest time between two looks for a newer token, ns.
 const TOKEN_POLL_NANOS_MIN: u64 = 50 * MILLIS;
 const TOKEN_POLL_NANOS_MAX: u64 = 60_000 * MILLIS;
-
-/// The credentials of an engine. `Builder::profile` sets them for a [`Client`](crate::Client).
-#[derive(Clone, Debug)]
-pub enum Credentials {
-    /// SCRAM-SHA-256.
-    Password {
-        /// The user's name, without `User:`.
-        user: String,
-        /// The user's password.
-        password: SecretString,
-        /// The source of nonces, different for each engine. The engine's seed is too short, and its generator predictable.
-        nonce_key: Secret,
-    },
-    /// OAUTHBEARER. The engine sends the token itself, so the driver must encrypt its connections.
-    Token(TokenSource),
-}
-
-/// Supplies the newest token. The engine asks it for each connection, and before a session expires.
-#[derive(Clone)]
-pub struct TokenSource(Arc<dyn Fn() -> Result<SecretString, String> + Send + Sync>);
-
-impl TokenSource {
-    /// `newest` runs inside a step of the engine, so it must be quick. Its error is a cause for people.
-    pub fn new(newest: impl Fn() -> Result<SecretString, String> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(newest))
-    }
-
-    /// Returns the newest token, as the message of its mechanism.
-    fn message(&self) -> Result<Vec<u8>, String> {
-        let token = (self.0)()?;
-        let message = Bearer::encode(token.expose_secret());
-        match message.len() {
-            _ if token.expose_secret().is_empty() => Err("the token is empty".into()),
-            ..=CREDENTIALS_BYTES_MAX => Ok(message),
-            _ => Err(format!("the token exceeds the limit of {CREDENTIALS_BYTES_MAX} bytes")),
-        }
-    }
-}
-
-impl fmt::Debug for TokenSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSource")
-    }
-}
-
-/// The result of a login.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub struct Session {
-    /// The client's identity, such as `User:shop`. Empty if the cluster is not secured.
-    pub principal: String,
-}
 
 /// State that the logins of all links share.
 #[derive(Debug)]
@@ -167,6 +90,16 @@ impl LinkLogin {
         Ok(())
     }
 
+    /// Plans the next attempt. After a retriable refusal, that may send the same token again.
+    pub(crate) fn on_token_refused(&mut self, refusal: &Refusal, now: Monotonic) {
+        if let Self::Token(renewal) = self {
+            if refusal.code.may_retry() {
+                renewal.sent.clear();
+            }
+            renewal.plan_poll(now);
+        }
+    }
+
     pub(crate) fn next_wake(&self) -> Option<Monotonic> {
         match self {
             Self::Token(renewal) => renewal.poll_at,
@@ -182,6 +115,28 @@ fn distrust(error: ScramError) -> String {
 impl Authenticator {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         Self { credentials, exchanges: 0, salted_password: None }
+    }
+
+    pub(crate) fn set_salted_password(&mut self, salted_password: SaltedPassword) {
+        self.salted_password = Some(salted_password);
+    }
+
+    /// Returns the credentials for a `Reauthenticate`, if the session is due for one and there is a newer token.
+    pub(crate) fn newer_token(&self, login: &mut LinkLogin, now: Monotonic) -> Option<Vec<u8>> {
+        let Some(Credentials::Token(source)) = &self.credentials else { return None };
+        let LinkLogin::Token(renewal) = login else { return None };
+        renewal.poll_at.take_if(|at| *at <= now)?;
+
+        match source.message() {
+            Ok(message) if message != renewal.sent => {
+                renewal.sent.clone_from(&message);
+                return Some(message);
+            }
+            Ok(_) => {}
+            Err(cause) => tracing::warn!(cause, "cannot renew the session"),
+        }
+        renewal.plan_poll(now);
+        None
     }
 
     /// Begins the login of a link. Returns its state, and the credentials for its hello.
@@ -203,7 +158,11 @@ impl Authenticator {
     }
 
     /// Answers an `AuthChallenge`, given as its control part.
-    fn respond(&mut self, login: &mut LinkLogin, control: &[u8]) -> Result<AuthResponse, String> {
+    pub(crate) fn respond(
+        &mut self,
+        login: &mut LinkLogin,
+        control: &[u8],
+    ) -> Result<AuthResponse, String> {
         let (Some(Credentials::Password { password, .. }), LinkLogin::Password(exchange)) =
             (&self.credentials, login)
         else {
@@ -213,157 +172,5 @@ impl Authenticator {
         let password = password.expose_secret().as_bytes();
         let data = exchange.respond(&challenge.data, password, &mut self.salted_password);
         Ok(AuthResponse { data: data.map_err(distrust)? })
-    }
-}
-
-impl Context {
-    /// Answers a challenge on the first or second link of a connection. The error is a cause for people.
-    pub(crate) fn answer_challenge<T>(
-        &mut self,
-        connection: usize,
-        id: LinkId,
-        control: &[u8],
-        effects: &mut Effects<T>,
-    ) -> Result<(), String> {
-        let Some(link) = self.connections[connection].link_by_id(id) else { return Ok(()) };
-        let response = self.authenticator.respond(&mut link.login, control)?;
-        // The broker is alive, and may take its time for the verdict.
-        link.handshake_deadline = self.now.after(OPEN_NANOS_MAX.min(self.config.request_nanos_max));
-        let correlation = link.begin(Request::Hello, self.now.after(self.config.request_nanos_max));
-        let mut bytes = Vec::new();
-        response.encode(correlation, &mut bytes);
-        link.order(correlation, bytes.len());
-        self.counters.bytes_sent += bytes.len() as u64;
-        effects.push(Effect::Send { link: id, bytes: Outgoing::frames(bytes) });
-        Ok(())
-    }
-
-    /// Logs in again if the session of a link is due for that, and there is a newer token.
-    pub(crate) fn renew_token<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
-        let (Some(Credentials::Token(source)), Some(link)) =
-            (&self.authenticator.credentials, self.connections[connection].open_link())
-        else {
-            return;
-        };
-        let LinkLogin::Token(renewal) = &mut link.login else { return };
-        if renewal.poll_at.take_if(|at| *at <= self.now).is_none() {
-            return;
-        }
-        match source.message() {
-            Ok(message) if message != renewal.sent => renewal.sent = message,
-            Ok(_) => return renewal.plan_poll(self.now),
-            Err(cause) => {
-                tracing::warn!(cause, "cannot renew the session");
-                return renewal.plan_poll(self.now);
-            }
-        }
-        let credentials = renewal.sent.clone();
-        let request = Reauthenticate { mechanism: link.login.mechanism().into(), credentials };
-        let answer_by = self.now.after(self.config.request_nanos_max);
-        let correlation = link.begin(Request::Reauthenticate, answer_by);
-        let mut bytes = Vec::new();
-        request.encode(correlation, &mut bytes);
-        self.send_frames(connection, correlation, bytes, effects);
-    }
-
-    /// Handles the answer to a `Reauthenticate`. After a refusal the link stays in use until the broker closes it.
-    pub(crate) fn on_token_judged(
-        &mut self,
-        connection: usize,
-        refusal: Option<Refusal>,
-        (kind, control): (FrameKind, &[u8]),
-    ) -> Result<(), ProtocolViolation> {
-        let Some(Link { login, .. }) = self.connections[connection].open_link() else {
-            return Ok(());
-        };
-        let Some(refusal) = refusal else {
-            let hello = wire::hello_reply(kind, control)?;
-            return login.finish(&hello, self.now).map_err(|_| "wrong proof");
-        };
-        tracing::warn!(code = %refusal.code, message = %refusal.message, "the broker refused a newer token");
-        if let LinkLogin::Token(renewal) = login {
-            if refusal.code.may_retry() {
-                renewal.sent.clear();
-            }
-            renewal.plan_poll(self.now);
-        }
-        Ok(())
-    }
-}
-
-impl<T> Engine<T> {
-    /// Supplies the result of PBKDF2 for the engine's password, which saves its first login some milliseconds. It is
-    /// ignored if a broker names another salt or other iterations.
-    pub fn set_salted_password(&mut self, salted_password: SaltedPassword) {
-        self.context.authenticator.salted_password = Some(salted_password);
-    }
-
-    /// Ends a login that the client itself cannot or must not continue.
-    pub(crate) fn abandon_login(
-        &mut self,
-        connection: usize,
-        id: LinkId,
-        cause: &str,
-        effects: &mut Effects<T>,
-    ) {
-        let Some(link) = self.context.connections[connection].link.as_ref() else { return };
-        if link.id != id {
-            return self.context.fail_second(connection, cause, effects);
-        }
-        let address = link.address;
-        tracing::warn!(%address, cause, "abandoning the login");
-        self.context.note_link_failure(connection, cause);
-        self.fail_connection(connection, Error::Login { address, cause: cause.into() }, effects);
-    }
-
-    /// Handles a link that TLS has ended.
-    ///
-    /// Once a broker has accepted the client, the profile is known to be right. A wrong certificate is then an outage of
-    /// that broker, which the client rides out like any other. Before that, it gives up when no address is left to try.
-    pub(crate) fn on_tls_failed(&mut self, id: LinkId, cause: &str, effects: &mut Effects<T>) {
-        let cx = &mut self.context;
-        if let Some(connection) = cx.connections.find_link(id)
-            && let Some(Link { address, state, .. }) = cx.connections[connection].link
-        {
-            tracing::warn!(%address, cause, "TLS has failed");
-            cx.note_link_failure(connection, cause);
-            if state != LinkState::Open && cx.addresses.have_all_always_failed() {
-                let error = Error::Tls { address, cause: cause.into() };
-                return self.fail_connection(connection, error, effects);
-            }
-        }
-        self.on_closed(id, cause, effects);
-    }
-
-    /// Closes a link in its handshake, and fails everything that waits for it, since another attempt would end the same way.
-    pub(crate) fn fail_connection(
-        &mut self,
-        connection: usize,
-        error: Error,
-        effects: &mut Effects<T>,
-    ) {
-        // Taken first, since the close would pass them on to the next broker.
-        let requests = std::mem::take(&mut self.context.connections[connection].control_requests);
-        self.close_link(connection, effects);
-        for request in requests {
-            match request {
-                ControlRequest::Describe(topic) => self.fail_topic(topic, &error, effects),
-                ControlRequest::Admin(id) => self.context.answer(id, Err(error.clone()), effects),
-                ControlRequest::ResolveOffset(id, generation) => {
-                    if self.consumers.needs_offset(id, generation) {
-                        self.consumers.fail(id, error.clone(), effects);
-                    }
-                }
-            }
-        }
-        let Self { context: cx, producer, consumers, .. } = self;
-        for partition in std::mem::take(&mut cx.connections[connection].ready) {
-            producer.queues[partition].is_ready = false;
-            producer.fail_waiting(cx, partition, &error, effects);
-        }
-        for id in std::mem::take(&mut cx.connections[connection].fetchable) {
-            consumers.fail_queued(id, &error, effects);
-        }
-        cx.connections[connection].rejection = Some(error);
     }
 }

@@ -1,9 +1,8 @@
 //! Requests in flight on one link, by correlation id, with the deadlines of their answers.
 
-use crate::engine::RequestId;
-use crate::engine::consumer::assignment::AssignmentId;
-use crate::engine::consumer::fetch::FetchRequest;
+use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
+use crate::engine::{ConsumerId, RequestId};
 use corelog_protocol::ids::PartitionId;
 use std::collections::VecDeque;
 
@@ -187,4 +186,21 @@ impl RequestTable {
             self.deadlines[list].pop_front();
         }
     }
+}
+
+/// A fetch in flight.
+#[derive(Debug)]
+pub(crate) struct FetchRequest {
+    pub consumer: ConsumerId,
+    pub items: Vec<FetchItem>,
+    /// Budget reserved for the answer.
+    pub bytes_max: usize,
+}
+
+/// A partition in a fetch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FetchItem {
+    pub assignment: AssignmentId,
+    pub generation: u64,
+    pub id: PartitionId,
 }

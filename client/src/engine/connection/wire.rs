@@ -2,15 +2,10 @@
 
 use crate::Refusal;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::ErrorReply;
-use corelog_protocol::message::HelloReply;
-use corelog_protocol::message::OffsetsAnswer;
-use corelog_protocol::message::OffsetsReply;
-use corelog_protocol::message::PROTOCOL_VERSION_MAX;
-use corelog_protocol::message::PROTOCOL_VERSION_MIN;
-use corelog_protocol::message::TopicDescribe;
-use corelog_protocol::message::TopicDescribeReply;
-use corelog_protocol::message::TopicInfo;
+use corelog_protocol::message::{
+    ErrorReply, HelloReply, OffsetsAnswer, OffsetsReply, PROTOCOL_VERSION_MAX,
+    PROTOCOL_VERSION_MIN, TopicDescribe, TopicDescribeReply, TopicInfo,
+};
 
 /// How a broker has violated the protocol. For the log.
 pub(crate) type ProtocolViolation = &'static str;

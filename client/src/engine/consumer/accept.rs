@@ -6,21 +6,13 @@
 //!
 //! Markers of transactions, and aborted batches when reading committed, are *hidden*: only their offsets are passed on.
 
-use super::assignment::AssignmentId;
 use crate::Error;
 use crate::engine::Isolation;
-use corelog_protocol::batch::BatchHeader;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::Compression;
-use corelog_protocol::batch::Headers;
-use corelog_protocol::batch::Record;
+use crate::engine::step::ids::AssignmentId;
+use corelog_protocol::batch::{BatchHeader, BatchView, Compression, Headers, Record};
 use corelog_protocol::compression::Codec;
-use corelog_protocol::entry::ENTRY_HEADER_BYTES;
-use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::entry::EntryKind;
-use corelog_protocol::entry::entry_bytes;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::Offset;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, entry_bytes};
+use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::FetchedPartition;
 use std::fmt;
 use std::ops::Range;

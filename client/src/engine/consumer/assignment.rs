@@ -2,50 +2,20 @@
 //! then the offset of the position. `fetch.rs` does the fetching.
 
 use super::accept::FetchedBatch;
-use super::consumers::ConsumerId;
 use super::consumers::Consumers;
 use super::follower_fetch::FollowerFetch;
-use crate::Error;
-use crate::Refusal;
-use crate::engine::Effects;
-use crate::engine::Isolation;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::Retry;
+use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::cluster::redirects::Redirects;
-use crate::engine::cluster::topics::Partition;
-use crate::engine::cluster::topics::Topics;
+use crate::engine::cluster::topics::{Partition, Topics};
 use crate::engine::connection::request_table::ControlRequest;
+use crate::engine::step::ids::ConsumerId;
 use crate::engine::step::time::Monotonic;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::OffsetSearch;
-use corelog_protocol::message::Offsets;
-use corelog_protocol::message::OffsetsAnswer;
-use corelog_protocol::message::OffsetsQuery;
+use crate::engine::{AssignmentId, Effects, Isolation, Position};
+use crate::{Error, Refusal};
+use corelog_protocol::ids::{Epoch, Offset};
+use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery};
 use std::collections::VecDeque;
 use std::sync::Arc;
-
-/// Identifies a partition assigned to a consumer. Never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct AssignmentId(pub u64);
-
-/// Position from which a partition is read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Position {
-    /// The oldest record kept.
-    Beginning,
-    /// The end: only records that are committed from now on. For a consumer that reads committed, the last stable offset.
-    End,
-    /// This offset, which must be in the partition or its end.
-    Offset(Offset),
-    /// The first record whose timestamp is this time or later, ms since the Unix epoch. The end if there is none.
-    /// Producers choose timestamps, so older ones may follow.
-    Time(i64),
-    /// The first record that the leader appended at this time or later, ms since the Unix epoch. The end if there is none.
-    AppendTime(i64),
-    /// The first of the records with the highest timestamp. The end if the partition is empty.
-    HighestTimestamp,
-}
 
 impl Position {
     /// The search with which the leader finds this position, unless the bounds of the partition are enough.

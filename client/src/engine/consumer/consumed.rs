@@ -1,11 +1,8 @@
 //! Owned records. Each holds a share in the buffer of its batch, so it can be kept and sent to another thread. Nothing
 //! is copied; keys and values are decoded on access.
 
-use super::accept::FetchedBatch;
-use super::accept::FetchedRecord;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::Headers;
-use corelog_protocol::batch::RecordCursor;
+use super::accept::{FetchedBatch, FetchedRecord};
+use corelog_protocol::batch::{BatchView, Headers, RecordCursor};
 use corelog_protocol::ids::Offset;
 use std::fmt;
 use std::sync::Arc;

@@ -2,27 +2,17 @@
 //! `assignment.rs` has the steps until a partition can be fetched, `fetch.rs` the fetching.
 
 use super::accept::FetchedBatch;
-use super::assignment::Assignment;
-use super::assignment::AssignmentId;
-use super::assignment::Stage;
+use super::assignment::{Assignment, Stage};
 use crate::Error;
-use crate::engine::ConsumerConfig;
-use crate::engine::Effect;
-use crate::engine::Effects;
 use crate::engine::cluster::connections::ShardConnection;
 use crate::engine::cluster::context::Context;
+use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
+use crate::engine::{ConsumerConfig, ConsumerId, Effect, Effects};
 use corelog_protocol::compression::Codec;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
-use std::ops::Index;
-use std::ops::IndexMut;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
-
-/// Identifies a consumer: a group of assignments that share a fetch budget.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ConsumerId(pub u32);
 
 /// Result of [`Engine::take`](crate::engine::Engine::take).
 #[derive(Clone, Debug)]

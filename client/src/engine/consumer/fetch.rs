@@ -1,40 +1,26 @@
 //! Fetching ahead, within the fetch budget of each consumer. An assignment is in at most one valid fetch at a time.
 //! `accept.rs` validates the answers.
 
-use super::accept::FetchedBatch;
-use super::accept::accept_entries;
-use super::assignment::AssignmentId;
-use super::assignment::FetchState;
-use super::assignment::Stage;
-use super::consumers::ConsumerId;
+use super::accept::{FetchedBatch, accept_entries};
+use super::assignment::{FetchState, Stage};
 use super::consumers::Consumers;
-use crate::Error;
-use crate::Refusal;
-use crate::engine::Effects;
-use crate::engine::Isolation;
-use crate::engine::OutOfRange;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::RETRY_NANOS;
-use crate::engine::cluster::context::Retry;
+use crate::engine::cluster::context::{Context, RETRY_NANOS, Retry};
+use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::link::Frame;
-use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::connection::request_table::Request;
+use crate::engine::connection::request_table::{ControlRequest, FetchItem, FetchRequest, Request};
 use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::producer::outcomes::means_stale_metadata;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::ids::{AssignmentId, ConsumerId};
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{Effects, Isolation, OutOfRange};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::FETCH_PARTITIONS_MAX;
-use corelog_protocol::message::Fetch;
-use corelog_protocol::message::FetchPartition;
-use corelog_protocol::message::FetchReply;
-use corelog_protocol::message::FetchedPartition;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use corelog_protocol::message::{
+    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
+};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -58,23 +44,6 @@ const BURST_NANOS: u64 = 10 * FETCH_PARTITIONS_MAX as u64 * PARTITION_COST_NANOS
 
 /// Reserve for the control part of a reply: 1,024 partitions of 48 bytes, and the header.
 const REPLY_CONTROL_BYTES: usize = 64 << 10;
-
-/// A fetch in flight.
-#[derive(Debug)]
-pub(crate) struct FetchRequest {
-    consumer: ConsumerId,
-    items: Vec<FetchItem>,
-    /// Budget reserved for the answer.
-    bytes_max: usize,
-}
-
-/// A partition in a fetch.
-#[derive(Clone, Copy, Debug)]
-struct FetchItem {
-    assignment: AssignmentId,
-    generation: u64,
-    id: PartitionId,
-}
 
 /// Assignments that are fetched together.
 struct FetchGroup {

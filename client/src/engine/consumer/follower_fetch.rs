@@ -6,16 +6,13 @@
 //! replica changes neither the records nor their order. The next offset is the only state carried over.
 
 use super::assignment::Assignment;
-use super::assignment::AssignmentId;
 use super::consumers::Consumers;
 use crate::engine::cluster::context::Context;
-use crate::engine::producer::outcomes::means_stale_metadata;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::cluster::redirects::means_stale_metadata;
+use crate::engine::step::ids::AssignmentId;
+use crate::engine::step::time::{MILLIS, Monotonic};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{BrokerId, Offset, ShardId};
 
 /// Time for which a consumer stays with the leader after a fallback, ns. A jitter of up to a quarter is taken off.
 const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;

@@ -1,17 +1,10 @@
 //! Consumers without a group that read all partitions of a topic, also those that are added later.
 
-use super::assignment::Assignment;
-use super::assignment::Stage;
+use super::assignment::{Assignment, Stage};
 use super::consumers::Consumers;
-use crate::engine::AssignmentId;
-use crate::engine::ConsumerId;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::Now;
-use crate::engine::Position;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::Retry;
+use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::step::time::MILLIS;
+use crate::engine::{AssignmentId, ConsumerId, Effects, Position};
 
 /// Longest time between two looks for new partitions, ns.
 const LOOK_NANOS_MAX: u64 = 5_000 * MILLIS;
@@ -25,48 +18,27 @@ pub(crate) struct Subscriber {
     position: Position,
 }
 
-impl<T> Engine<T> {
-    /// Assigns all partitions of a topic from `position` on. Partitions that are added later are found within 5 s, and
-    /// read from their beginning. Partitions that are assigned already stay as they are.
-    ///
-    /// # Panics
-    /// If there is no such consumer.
-    pub fn subscribe(
+impl Consumers {
+    /// Lets a consumer read all partitions of a topic, now and later.
+    pub(crate) fn subscribe(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         consumer: ConsumerId,
-        name: &str,
+        topic: usize,
         position: Position,
-        effects: &mut Effects<T>,
     ) {
-        // Every topic has this partition. Its reader reports an invalid or unknown topic.
-        if self.assignment(consumer, name, 0).is_none() {
-            self.assign(now, consumer, name, 0, position, effects);
-        }
-        if let Some(topic) = self.context.topics.find(name) {
-            self.context.now = now.monotonic;
-            let subscriber = Subscriber { consumer, assigned: 0, position };
-            self.consumers.readers.entry(topic).or_default().subscribers.push(subscriber);
-            self.context.retries.retain(|(_, retry)| *retry != Retry::Subscribers(topic));
-            self.consumers.look_for_partitions(&mut self.context, topic);
-            self.pump_all(effects);
-        }
+        let subscriber = Subscriber { consumer, assigned: 0, position };
+        self.readers.entry(topic).or_default().subscribers.push(subscriber);
+        cx.retries.retain(|(_, retry)| *retry != Retry::Subscribers(topic));
+        self.look_for_partitions(cx, topic);
     }
 
-    /// The assignment by which a consumer reads a partition.
-    #[must_use]
-    pub fn assignment(
+    pub(crate) fn find(
         &self,
         consumer: ConsumerId,
-        topic: &str,
+        topic: usize,
         partition: u32,
     ) -> Option<AssignmentId> {
-        self.consumers.find(consumer, self.context.topics.find(topic)?, partition)
-    }
-}
-
-impl Consumers {
-    fn find(&self, consumer: ConsumerId, topic: usize, partition: u32) -> Option<AssignmentId> {
         self.readers.get(&topic)?.all.iter().copied().find(|id| {
             self.assignments
                 .get(id)

@@ -2,31 +2,19 @@
 //! its request.
 
 use super::silence::PING;
-use crate::Error;
-use crate::Refusal;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::LinkId;
-use crate::engine::Outgoing;
-use crate::engine::Session;
 use crate::engine::cluster::addresses::Route;
 use crate::engine::cluster::brokers::BOOTSTRAP;
-use crate::engine::cluster::connections::OPEN_NANOS_MAX;
-use crate::engine::cluster::connections::ShardConnection;
-use crate::engine::connection::link::Frame;
-use crate::engine::connection::link::HELLO_REPLY_BYTES_MAX;
-use crate::engine::connection::link::LinkState;
-use crate::engine::connection::link::UNANSWERED;
-use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::connection::request_table::ProduceRequest;
-use crate::engine::connection::request_table::Request;
-use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::connection::wire::{self};
+use crate::engine::cluster::connections::{OPEN_NANOS_MAX, ShardConnection};
+use crate::engine::connection::link::{Frame, HELLO_REPLY_BYTES_MAX, LinkState, UNANSWERED};
+use crate::engine::connection::request_table::{ControlRequest, ProduceRequest, Request};
+use crate::engine::connection::wire::{
+    ProtocolViolation, {self},
+};
 use crate::engine::producer::outcomes::Acked;
+use crate::engine::{Effect, Effects, Engine, LinkId, Outgoing, Session};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::ProduceAck;

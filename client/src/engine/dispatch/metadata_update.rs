@@ -1,24 +1,19 @@
 //! Applies the answers to describe requests. When a partition has a new leader, its batches, its readers and the
 //! requests about it move to that leader's connection, in order.
 
-use crate::Error;
-use crate::Refusal;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::OutOfRange;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::RETRY_NANOS;
+use crate::engine::cluster::context::{Context, RETRY_NANOS};
 use crate::engine::cluster::topics::PartitionUpdate;
 use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::consumer::assignment::Position;
 use crate::engine::consumer::assignment::Stage;
 use crate::engine::consumer::consumers::Consumers;
 use crate::engine::producer::produce::Producer;
 use crate::engine::producer::queue::Queue;
+use crate::engine::step::config::Position;
+use crate::engine::{Effects, Engine, OutOfRange};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
-use corelog_protocol::message::PartitionPlace;
-use corelog_protocol::message::TopicInfo;
+use corelog_protocol::message::{PartitionPlace, TopicInfo};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

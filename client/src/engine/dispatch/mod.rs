@@ -3,7 +3,11 @@
 //! Start reading at `links`, which matches each answer to its request.
 
 pub(crate) mod links;
+pub(crate) mod login;
+pub(crate) mod members;
 pub(crate) mod metadata_update;
 pub(crate) mod silence;
+pub(crate) mod subscribe;
 pub(crate) mod suspect;
 pub(crate) mod timers;
+pub(crate) mod workers;

@@ -8,20 +8,15 @@
 //! sends only the missing ones.
 
 use crate::Refusal;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Engine;
-use crate::engine::LinkId;
 use crate::engine::cluster::addresses::NO_ANSWER;
 use crate::engine::cluster::context::Context;
-use crate::engine::connection::link::HELLO_REPLY_BYTES_MAX;
-use crate::engine::connection::link::LinkState;
+use crate::engine::connection::link::{HELLO_REPLY_BYTES_MAX, LinkState};
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::connection::wire;
 use crate::engine::step::time::MILLIS;
+use crate::engine::{Effect, Effects, Engine, LinkId};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 
 /// Correlation id of pings. They are not in the request table: a pong does not show that the broker still leads.
 pub(crate) const PING: u64 = u64::MAX;

@@ -3,10 +3,9 @@
 //! has a new leader, because the batches in flight can then be sent there. `silence.rs` finds out whether only the
 //! connection is dead.
 
-use crate::engine::Effects;
-use crate::engine::Engine;
 use crate::engine::cluster::addresses::NO_ANSWER;
 use crate::engine::connection::request_table::ControlRequest;
+use crate::engine::{Effects, Engine};
 
 impl<T> Engine<T> {
     /// Suspects silent connections, closes those with an overdue answer, and renews sessions.

@@ -1,13 +1,11 @@
 //! Timers: end of linger, delivery deadlines, retries, overdue answers.
 
-use crate::engine::Context;
-use crate::engine::Effects;
-use crate::engine::Engine;
 use crate::engine::cluster::context::Retry;
 use crate::engine::producer::deadlines::Due;
 use crate::engine::producer::objective::Objective;
 use crate::engine::producer::produce::Producer;
 use crate::engine::step::time::Monotonic;
+use crate::engine::{Context, Effects, Engine};
 use std::collections::VecDeque;
 
 impl<T> Engine<T> {

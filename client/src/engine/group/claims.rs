@@ -8,15 +8,10 @@
 //! - The outcome of the previous claim is unknown.
 
 use super::Commits;
-use super::member::InProgress;
-use super::member::Member;
-use super::member::Owned;
+use super::member::{InProgress, Member, Owned};
 use crate::Error;
-use crate::engine::AssignmentId;
-use crate::engine::Position;
-use crate::engine::TopicPartition;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::Offset;
+use crate::engine::{AssignmentId, Position, TopicPartition};
+use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::TransactionOffset;
 
 const AUTOMATIC: Error = Error::InvalidArgument(

@@ -1,22 +1,15 @@
 //! Commits of a member. Each partition has at most one offset that waits, so a later commit replaces an earlier one.
 
 use super::Commits;
-use super::member::InProgress;
-use super::member::Member;
+use super::member::{InProgress, Member};
 use super::session::nanos;
 use crate::Error;
-use crate::engine::AdminReply;
-use crate::engine::AdminRequest;
-use crate::engine::AssignmentId;
-use crate::engine::Effect;
-use crate::engine::Monotonic;
-use crate::engine::Position;
-use crate::engine::RequestId;
+use crate::engine::{
+    AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
+};
 use corelog_protocol::ids::Offset;
-use corelog_protocol::message::CommittedOffset;
-use corelog_protocol::message::GroupCommit;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use corelog_protocol::message::{CommittedOffset, GroupCommit};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of offsets in one request, which must fit the smallest frame limit of a broker. And of one offset, without text.
 const COMMIT_BYTES_MAX: usize = 48 << 10;

@@ -1,8 +1,6 @@
 //! Settings of a group's member.
 
-use crate::engine::ConsumerConfig;
-use crate::engine::OutOfRange;
-use crate::engine::Position;
+use crate::engine::{ConsumerConfig, OutOfRange, Position};
 use corelog_protocol::message::Subscription;
 use std::time::Duration;
 

@@ -1,45 +1,28 @@
 //! The state of a member, and the calls of the application.
 
-use super::ConsumedRecord;
-use super::FetchedBatch;
-use super::GroupConfig;
-use super::GroupError;
-use super::GroupEvent;
-use super::Rebalance;
-use super::TopicPartition;
-use super::claims::Claims;
-use super::claims::Delivered;
-use super::commits::Committer;
-use super::commits::Wanted;
+use super::claims::{Claims, Delivered};
+use super::commits::{Committer, Wanted};
 use super::missing_topics::MissingTopics;
 use super::positions::Beginning;
-use super::session::Life;
-use super::session::Session;
-use crate::Error;
-use crate::ErrorCode;
-use crate::Refusal;
-use crate::engine::AssignmentId;
-use crate::engine::BatchRecords;
-use crate::engine::ConsumerId;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Fetched;
-use crate::engine::Monotonic;
-use crate::engine::Position;
+use super::session::{Life, Session};
+use super::{
+    ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance, TopicPartition,
+};
 use crate::engine::cluster::context::Context;
-use crate::engine::consumer::consumers::Consumers;
-use crate::engine::consumer::consumers::Taken;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::GroupPartition;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use crate::engine::consumer::consumers::{Consumers, Taken};
+use crate::engine::{
+    AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
+};
+use crate::{Error, ErrorCode, Refusal};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition};
+use std::collections::{BTreeMap, VecDeque};
 
 const FENCED: &str =
     "a newer member has taken over this instance id: stop this one, or give each its own id";
 
 #[derive(Debug)]
-pub(in crate::engine) struct MemberState {
+pub(crate) struct MemberState {
     pub(super) config: GroupConfig,
     pub(super) session: Session,
     pub(super) committer: Committer,
@@ -102,14 +85,25 @@ pub(super) enum Stage {
 /// A member of a group, borrowed from its engine by [`Engine::member`](crate::engine::Engine::member).
 #[derive(Debug)]
 pub struct Member<'a, T> {
-    pub(super) id: ConsumerId,
-    pub(super) state: &'a mut MemberState,
-    pub(super) cx: &'a mut Context,
-    pub(super) consumers: &'a mut Consumers,
-    pub(super) effects: &'a mut Effects<T>,
+    pub(crate) id: ConsumerId,
+    pub(crate) state: &'a mut MemberState,
+    pub(crate) cx: &'a mut Context,
+    pub(crate) consumers: &'a mut Consumers,
+    pub(crate) effects: &'a mut Effects<T>,
 }
 
 impl MemberState {
+    /// Creates a member, unless a name or its subscription is out of bounds.
+    pub(crate) fn checked(config: GroupConfig, cx: &mut Context) -> Result<Self, Error> {
+        let state = Self::new(config, cx);
+        let checked = state.config.subscription.check().and(state.heartbeat().check());
+        checked.map_err(|error| Error::InvalidArgument(error.reason))?;
+        if state.config.subscription.topics.iter().any(|topic| topic == GROUPS_TOPIC) {
+            return Err(Error::InvalidArgument("a group cannot read the internal topic __groups"));
+        }
+        Ok(state)
+    }
+
     pub(super) fn new(config: GroupConfig, cx: &mut Context) -> Self {
         Self {
             config,
@@ -125,7 +119,7 @@ impl MemberState {
         }
     }
 
-    pub(super) fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.session.life == Life::Left
     }
 }

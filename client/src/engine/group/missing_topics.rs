@@ -4,9 +4,7 @@
 
 use super::member::Member;
 use crate::Error;
-use crate::engine::AdminReply;
-use crate::engine::AdminRequest;
-use crate::engine::RequestId;
+use crate::engine::{AdminReply, AdminRequest, RequestId};
 use std::collections::BTreeMap;
 
 /// The topics that the last heartbeat's answer has named as missing.

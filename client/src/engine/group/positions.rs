@@ -3,13 +3,9 @@
 use super::TopicPartition;
 use super::member::Member;
 use crate::Error;
-use crate::engine::AssignmentId;
-use crate::engine::OutOfRange;
-use crate::engine::Position;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::CommittedOffset;
-use corelog_protocol::message::GroupHeartbeatReply;
+use crate::engine::{AssignmentId, OutOfRange, Position};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{CommittedOffset, GroupHeartbeatReply};
 
 /// When the group began, as its coordinator has stored it.
 #[derive(Clone, Copy, Debug)]

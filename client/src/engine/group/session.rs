@@ -2,28 +2,16 @@
 //! latest heartbeat, and a partition is released only after its last commit.
 
 use super::commits::SentCommit;
-use super::member::InProgress;
-use super::member::Member;
-use super::member::MemberState;
-use super::member::Stage;
+use super::member::{InProgress, Member, MemberState, Stage};
 use super::positions::Beginning;
-use crate::Error;
-use crate::ErrorCode;
-use crate::engine::AdminReply;
-use crate::engine::AdminRequest;
-use crate::engine::Effect;
-use crate::engine::Monotonic;
-use crate::engine::RequestId;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::Retry;
+use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::step::time::MILLIS;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::CommittedOffset;
-use corelog_protocol::message::GroupHeartbeat;
-use corelog_protocol::message::GroupHeartbeatReply;
-use corelog_protocol::message::GroupReply;
-use corelog_protocol::message::GroupRequest;
+use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
+use crate::{Error, ErrorCode};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    CommittedOffset, GroupHeartbeat, GroupHeartbeatReply, GroupReply, GroupRequest,
+};
 use std::time::Duration;
 
 /// Maximum time for one request, ns. The next attempt goes to the coordinator that is known then.
@@ -153,7 +141,7 @@ impl<T> Member<'_, T> {
         request
     }
 
-    pub(super) fn end(&mut self, outcome: Result<(), Error>) {
+    pub(crate) fn end(&mut self, outcome: Result<(), Error>) {
         self.fail_commits(outcome.as_ref().err().unwrap_or(&Error::Closed));
         self.stop_reading();
         if let Life::Leaving(request, _) =
@@ -165,7 +153,7 @@ impl<T> Member<'_, T> {
     }
 
     /// Does everything that is due, and sets the member's timer.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         if self.state.has_left() {
             return;
         }
@@ -306,7 +294,7 @@ impl<T> Member<'_, T> {
         self.state.session.in_flight = Some((id, sent));
     }
 
-    pub(super) fn on_answer(&mut self, request: RequestId, answer: Result<AdminReply, Error>) {
+    pub(crate) fn on_answer(&mut self, request: RequestId, answer: Result<AdminReply, Error>) {
         let Some((_, sent)) = self.state.session.in_flight.take_if(|it| it.0 == request) else {
             self.on_topic_described(request, &answer);
             return self.on_end_found(request, &answer);
@@ -353,10 +341,7 @@ impl<T> Member<'_, T> {
     }
 
     fn on_failure(&mut self, error: Error) {
-        use ErrorCode::FencedInstance;
-        use ErrorCode::FencedMemberEpoch;
-        use ErrorCode::StaleMemberEpoch;
-        use ErrorCode::UnknownMember;
+        use ErrorCode::{FencedInstance, FencedMemberEpoch, StaleMemberEpoch, UnknownMember};
         let (now, session) = (self.cx.now, &mut self.state.session);
         session.not_before =
             now.after(self.cx.redirect_nanos(session.failures).max(self.cx.crowd_nanos()));

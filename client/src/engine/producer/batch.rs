@@ -1,11 +1,9 @@
 //! A batch of records on its way to the broker.
 
 use super::pool::Builder;
-use super::sequencer::BatchSequence;
-use super::sequencer::EarlierSequences;
-use crate::Durability;
-use crate::Error;
+use super::sequencer::{BatchSequence, EarlierSequences};
 use crate::engine::step::time::Monotonic;
+use crate::{Durability, Error};
 use std::sync::Arc;
 
 /// A batch of this size is worth a request of its own, so it does not wait for the answers to earlier batches.

@@ -2,12 +2,9 @@
 
 use super::deadlines::Due;
 use super::produce::Producer;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::ObjectiveReport;
-use crate::engine::ObjectiveState;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::Monotonic;
+use crate::engine::{Effect, Effects, ObjectiveReport, ObjectiveState};
 use std::collections::VecDeque;
 
 impl<T> Producer<T> {

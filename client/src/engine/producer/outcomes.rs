@@ -1,19 +1,13 @@
 //! Outcomes of sent batches: acknowledged, refused, connection lost, deadline passed. Each record ends in exactly one
 //! effect, `Delivered` or `Failed`.
 
-use super::batch::Batch;
-use super::batch::BatchState;
+use super::batch::{Batch, BatchState};
 use super::produce::Producer;
-use crate::Error;
-use crate::Leader;
-use crate::Refusal;
-use crate::engine::Delivered;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Failed;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::RETRY_NANOS;
+use crate::engine::cluster::context::{Context, RETRY_NANOS};
+use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::request_table::ProduceRequest;
+use crate::engine::{Delivered, Effect, Effects, Failed};
+use crate::{Error, Leader, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::produce::ProduceAck;
@@ -24,20 +18,6 @@ use std::sync::Arc;
 pub(crate) struct Acked<'a> {
     pub ack: &'a ProduceAck,
     pub connection: usize,
-}
-
-/// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
-/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping, recovering or removed may
-/// have been replaced as leader.
-pub(crate) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
-    match code {
-        ErrorCode::UnknownPartition
-        | ErrorCode::UnknownTopic
-        | ErrorCode::NotLeader
-        | ErrorCode::Moved => true,
-        ErrorCode::Stopping | ErrorCode::Recovering | ErrorCode::BrokerRemoved => has_peers,
-        _ => false,
-    }
 }
 
 impl<T> Producer<T> {

@@ -3,16 +3,11 @@
 use super::batch::BatchKind;
 use super::deadlines::Due;
 use super::produce::Producer;
-use crate::Error;
-use crate::Record;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Failed;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::Monotonic;
-use corelog_protocol::batch::Header;
-use corelog_protocol::batch::NewRecord;
-use corelog_protocol::batch::record_bytes_max;
+use crate::engine::{Effect, Effects, Failed};
+use crate::{Error, Record};
+use corelog_protocol::batch::{Header, NewRecord, record_bytes_max};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -2,8 +2,7 @@
 
 use super::batch::Body;
 use super::sequencer::ProducerSequence;
-use corelog_protocol::batch::BatchBuilder;
-use corelog_protocol::batch::set_producer;
+use corelog_protocol::batch::{BatchBuilder, set_producer};
 use corelog_protocol::produce::Produce;
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ const POOL_BYTES_MAX: usize = 1 << 20;
 
 /// Limits of the configured batch size: a small frame, and the largest frame of the protocol with some room.
 const BATCH_BYTES_MIN: usize = 4 << 10;
-const BATCH_BYTES_MAX: usize = super::produce::FRAME_BYTES_HARD - 4096;
+const BATCH_BYTES_MAX: usize = crate::engine::cluster::context::FRAME_BYTES_HARD - 4096;
 
 /// Maximum records per batch. 65,536 records of the smallest size are 384 KiB; more would only enlarge the unit of
 /// failure.

@@ -1,58 +1,31 @@
 //! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the answers to
 //! sent batches, `pending.rs` the records of topics without metadata.
 
-use super::batch::Batch;
-use super::batch::BatchKind;
-use super::batch::BatchState;
-use super::batch::Body;
-use super::deadlines::Deadlines;
-use super::deadlines::Due;
+use super::batch::{Batch, BatchKind, BatchState, Body};
+use super::deadlines::{Deadlines, Due};
 use super::flushes::Flushes;
 use super::objective::Objective;
 use super::pending::Pending;
-use super::pool::BatchPool;
-use super::pool::Builder;
-use super::pool::RECORDS_PER_BATCH;
+use super::pool::{BatchPool, Builder, RECORDS_PER_BATCH};
 use super::queue::Queue;
 use super::sequencer::EarlierSequences;
-use crate::Durability;
-use crate::Error;
-use crate::Partitioner;
-use crate::Record;
-use crate::Refusal;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::FlushId;
-use crate::engine::Outgoing;
-use crate::engine::ProducerConfig;
-use crate::engine::cluster::context::Context;
-use crate::engine::cluster::context::Retry;
-use crate::engine::connection::link::UNANSWERED;
-use crate::engine::connection::link::UnansweredBatch;
-use crate::engine::connection::request_table::ProduceRequest;
-use crate::engine::connection::request_table::Request;
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
-use crate::engine::step::time::Wall;
-use crate::partition_of_key;
+use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD, Retry};
+use crate::engine::connection::link::{UNANSWERED, UnansweredBatch};
+use crate::engine::connection::request_table::{ProduceRequest, Request};
+use crate::engine::step::time::{MILLIS, Monotonic, Wall};
+use crate::engine::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
+use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BATCH_HEADER_BYTES;
-use corelog_protocol::batch::Delays;
-use corelog_protocol::batch::Header;
-use corelog_protocol::batch::NewRecord;
-use corelog_protocol::batch::PushError;
-use corelog_protocol::batch::record_bytes_max;
+use corelog_protocol::batch::{
+    BATCH_HEADER_BYTES, Delays, Header, NewRecord, PushError, record_bytes_max,
+};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::produce::Produce;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 pub(crate) const INVALID_DELAY: &str =
     "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
-
-/// Hard limit of the protocol for a frame, whatever a broker announces.
-pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
 
 /// Memory counted per batch besides its bytes: entries in queues and maps.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;

@@ -12,8 +12,7 @@
 //!  - A batch of level `none` is sent only when no earlier batch awaits an answer, because it could not be reordered
 //!    later.
 
-use super::batch::Batch;
-use super::batch::BatchState;
+use super::batch::{Batch, BatchState};
 use super::sequencer::Sequencer;
 use crate::Error;
 use crate::engine::cluster::redirects::Redirects;

@@ -16,8 +16,7 @@
 
 use super::batch::Batch;
 use crate::engine::step::time::Wall;
-use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
-use corelog_protocol::batch::advance_sequence;
+use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, advance_sequence};
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::produce::PreviousSequence;
 use corelog_protocol::random::Random;

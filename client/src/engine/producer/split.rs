@@ -3,23 +3,15 @@
 //! A batch may be too large for its leader: it was filled before the client knew the limit of that broker or of its topic.
 //! Or its topic is compacted, and some of its records have no key.
 
-use super::batch::Batch;
-use super::batch::BatchState;
-use super::batch::Body;
+use super::batch::{Batch, BatchState, Body};
 use super::deadlines::Due;
-use super::pool::Builder;
-use super::pool::RECORDS_PER_BATCH;
-use super::produce::BATCH_OVERHEAD_BYTES;
-use super::produce::FRAME_BYTES_HARD;
-use super::produce::Producer;
+use super::pool::{Builder, RECORDS_PER_BATCH};
+use super::produce::{BATCH_OVERHEAD_BYTES, Producer};
 use super::sequencer::EarlierSequences;
 use crate::Error;
 use crate::engine::Effects;
-use crate::engine::cluster::context::Context;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::NewRecord;
-use corelog_protocol::batch::PushError;
-use corelog_protocol::batch::Record;
+use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD};
+use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
 
 impl<T> Producer<T> {
     /// Puts the parts of a batch at the front of its queue. Fails a single record, and a batch that may be stored

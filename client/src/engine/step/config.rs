@@ -1,14 +1,11 @@
 //! Settings of the engine, each with unit, bound and default.
 
 use super::time::MILLIS;
-use crate::Durability;
-use crate::Partitioner;
 use crate::engine::Credentials;
+use crate::{Durability, Partitioner};
 use corelog_protocol::batch::Compression;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::ShardId;
-use std::net::IpAddr;
-use std::net::SocketAddr;
+use corelog_protocol::ids::{Offset, ShardId};
+use std::net::{IpAddr, SocketAddr};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
 #[derive(Clone, Debug)]
@@ -206,4 +203,22 @@ impl Default for ConsumerConfig {
             isolation: Isolation::ReadCommitted,
         }
     }
+}
+
+/// Position from which a partition is read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Position {
+    /// The oldest record kept.
+    Beginning,
+    /// The end: only records that are committed from now on. For a consumer that reads committed, the last stable offset.
+    End,
+    /// This offset, which must be in the partition or its end.
+    Offset(Offset),
+    /// The first record whose timestamp is this time or later, ms since the Unix epoch. The end if there is none.
+    /// Producers choose timestamps, so older ones may follow.
+    Time(i64),
+    /// The first record that the leader appended at this time or later, ms since the Unix epoch. The end if there is none.
+    AppendTime(i64),
+    /// The first of the records with the highest timestamp. The end if the partition is empty.
+    HighestTimestamp,
 }

@@ -1,17 +1,9 @@
 //! Events that the driver reports to the engine, and effects that the engine orders. `mod.rs` has the rules of both.
 
-use crate::Durability;
-use crate::Error;
-use crate::Leader;
-use crate::StageTimes;
-use crate::engine::AdminReply;
-use crate::engine::FlushId;
-use crate::engine::LinkId;
-use crate::engine::ObjectiveReport;
-use crate::engine::RequestId;
-use crate::engine::consumer::consumers::ConsumerId;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::ShardId;
+use crate::engine::step::ids::ConsumerId;
+use crate::engine::{AdminReply, FlushId, LinkId, ObjectiveReport, RequestId};
+use crate::{Durability, Error, Leader, StageTimes};
+use corelog_protocol::ids::{Offset, ShardId};
 use corelog_protocol::produce::Produce;
 use std::net::SocketAddr;
 use std::sync::Arc;

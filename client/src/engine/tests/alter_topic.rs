@@ -2,13 +2,11 @@
 
 use super::peer::*;
 use crate::Durability::QuorumDurable;
-use crate::Error;
-use crate::Partitioner;
 use crate::engine::*;
+use crate::{Error, Partitioner};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::*;
 use std::collections::BTreeSet;
 

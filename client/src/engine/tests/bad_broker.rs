@@ -6,8 +6,7 @@ use super::peer::*;
 use crate::engine::Event;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::*;
 

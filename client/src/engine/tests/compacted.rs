@@ -1,13 +1,9 @@
 //! Consuming batches from which compaction has removed records.
 
-use super::consuming::reading;
-use super::consuming::take;
-use super::consuming::values;
+use super::consuming::{reading, take, values};
 use super::peer::*;
-use crate::Compression;
-use crate::Offset;
 use crate::engine::*;
-use crate::pack_batch;
+use crate::{Compression, Offset, pack_batch};
 use corelog_protocol::compression::Codec;
 
 /// Reads from `start` in a batch with the offsets 10 to 15, of which `kept` have records. Checks that the consumer

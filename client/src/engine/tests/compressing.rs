@@ -1,19 +1,11 @@
 //! Batches that one engine compresses and another decompresses.
 
-use super::consuming::error;
-use super::consuming::reading;
-use super::consuming::take;
-use super::consuming::values;
+use super::consuming::{error, reading, take, values};
 use super::peer::*;
-use crate::Compression;
-use crate::Error;
-use crate::PackFault;
 use crate::engine::*;
-use crate::pack_batch;
-use corelog_protocol::batch::BATCH_HEADER_BYTES;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
+use crate::{Compression, Error, PackFault, pack_batch};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
+use corelog_protocol::ids::{Offset, PartitionId};
 
 #[test]
 fn compressed_batch_is_delivered_and_retried_unchanged() {

@@ -1,15 +1,13 @@
 //! Consuming: positions, validation, fetch budget, and sharing of fetches.
 
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::peer::*;
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;
 
 /// Creates a consumer of partition 0 of `t` at `position`. Returns the requests that it causes.

@@ -1,12 +1,9 @@
 //! Failover: leaders change, brokers stop and return, and a client of three brokers continues.
 
-use super::consuming::take;
-use super::consuming::values;
+use super::consuming::{take, values};
 use super::peer::*;
 use super::three_brokers::*;
-use crate::Durability::LeaderMemory;
-use crate::Durability::None as Unanswered;
-use crate::Durability::QuorumDurable;
+use crate::Durability::{LeaderMemory, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;

@@ -2,16 +2,14 @@
 //! record exactly once.
 
 use super::peer::*;
-use crate::Durability::LeaderDurable;
-use crate::Durability::{self};
+use crate::Durability::{
+    LeaderDurable, {self},
+};
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::frame::FRAME_HEADER_BYTES;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;
 use corelog_protocol::random::Random;
 

@@ -1,14 +1,11 @@
 //! Idempotent producers: a lost answer neither loses nor duplicates a record.
 
 use super::peer::*;
-use crate::Durability::LeaderDurable;
-use crate::Durability::None as Unanswered;
-use crate::Durability::QuorumDurable;
+use crate::Durability::{LeaderDurable, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
+use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
 use corelog_protocol::ids::ProducerId;
 
 fn three_in_flight() -> Config {

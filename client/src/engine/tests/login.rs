@@ -1,23 +1,16 @@
 //! Logins with passwords and tokens, and the failures that end all retries.
 
 use super::peer::*;
-use crate::Durability;
-use crate::Error;
 use crate::engine::*;
+use crate::{Durability, Error};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::*;
 use corelog_protocol::sasl::Bearer;
-use corelog_protocol::scram::ClientFirst;
-use corelog_protocol::scram::ITERATIONS_MIN;
-use corelog_protocol::scram::Mechanism;
-use corelog_protocol::scram::ServerExchange;
-use corelog_protocol::scram::Verifier;
+use corelog_protocol::scram::{ClientFirst, ITERATIONS_MIN, Mechanism, ServerExchange, Verifier};
 use corelog_protocol::secret::Secret;
-use std::sync::Arc;
-use std::sync::LazyLock;
-use std::sync::Mutex;
+use std::sync::{Arc, LazyLock, Mutex};
 
 const PASSWORD: &str = "correct horse";
 

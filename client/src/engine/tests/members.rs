@@ -1,24 +1,15 @@
 //! A member of a group whose coordinator refuses it, or cannot be reached.
 
-use super::peer::ClientRequest;
-use super::peer::Scene;
-use super::peer::config;
-use super::peer::topic;
-use crate::Error;
-use crate::ErrorCode;
+use super::peer::{ClientRequest, Scene, config, topic};
 use crate::engine::ConsumerId;
-use crate::engine::group::GroupConfig;
-use crate::engine::group::GroupEvent;
-use crate::engine::group::Member;
+use crate::engine::group::{GroupConfig, GroupEvent, Member};
+use crate::{Error, ErrorCode};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::GROUP_HOMES;
-use corelog_protocol::message::GROUPS_TOPIC;
-use corelog_protocol::message::GroupHeartbeatReply;
-use corelog_protocol::message::GroupPartition;
-use corelog_protocol::message::TopicDescribe;
-use corelog_protocol::message::TopicDescribeReply;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    GROUP_HOMES, GROUPS_TOPIC, GroupHeartbeatReply, GroupPartition, TopicDescribe,
+    TopicDescribeReply,
+};
 
 /// Returns a static member, and its request to join.
 fn joining() -> (Scene, ConsumerId, ClientRequest) {

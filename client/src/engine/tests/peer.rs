@@ -1,24 +1,15 @@
 //! One scripted broker: decodes the engine's requests, and sends the answers that a test chooses.
 
-use crate::Durability;
-use crate::Error;
-use crate::Position;
-use crate::Record;
 use crate::engine::*;
+use crate::{Durability, Error, Position, Record};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchBuilder;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::NewRecord;
-use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::entry::EntryKind;
-use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::frame::FrameKind;
+use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
-use corelog_protocol::preamble::PREAMBLE_BYTES;
-use corelog_protocol::preamble::Preamble;
-use corelog_protocol::produce::Produce;
-use corelog_protocol::produce::ProduceAck;
+use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
+use corelog_protocol::produce::{Produce, ProduceAck};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

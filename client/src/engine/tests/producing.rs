@@ -1,16 +1,12 @@
 //! Producing: routing, batching, retries, deadlines and the memory budget.
 
 use super::peer::*;
-use crate::Durability::LeaderDurable;
-use crate::Durability::LeaderMemory;
-use crate::Durability::None as Unanswered;
-use crate::Durability::QuorumDurable;
+use crate::Durability::{LeaderDurable, LeaderMemory, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::*;
 use std::collections::BTreeMap;
 
@@ -75,8 +71,7 @@ fn record_that_joins_a_gathering_batch_leaves_no_work_for_the_driver() {
         scene.engine.produce(scene.now, &record, 0, &mut scene.effects).unwrap()
     });
     // The first record leaves, the second one begins a batch, and the last one ends its gathering.
-    use Accepted::Joined;
-    use Accepted::Scheduled;
+    use Accepted::{Joined, Scheduled};
     assert_eq!(accepted, [Scheduled, Scheduled, Joined, Scheduled]);
 }
 

@@ -1,23 +1,12 @@
 //! Consuming partitions with transactions: markers, aborted batches, and the last stable offset.
 
-use super::consuming::error;
-use super::consuming::offsets;
-use super::consuming::reading;
-use super::consuming::take;
-use super::consuming::values;
+use super::consuming::{error, offsets, reading, take, values};
 use super::peer::*;
-use crate::Error;
-use crate::Offset;
 use crate::engine::*;
-use corelog_protocol::batch::BatchBuilder;
-use corelog_protocol::batch::NewRecord;
-use corelog_protocol::batch::TransactionOutcome;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::message::AbortedRange;
-use corelog_protocol::message::Encoder;
-use corelog_protocol::message::FetchReply;
-use corelog_protocol::message::FetchedPartition;
+use crate::{Error, Offset};
+use corelog_protocol::batch::{BatchBuilder, NewRecord, TransactionOutcome};
+use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::message::{AbortedRange, Encoder, FetchReply, FetchedPartition};
 
 fn transactional(base: u64, producer: u64, value: &str) -> Vec<u8> {
     let mut builder = BatchBuilder::new(1_000, 1);
@@ -110,9 +99,7 @@ fn end_is_the_last_stable_offset() {
 
 #[test]
 fn write_that_is_repeated_after_a_refusal_says_that_it_was_sent_before() {
-    use corelog_protocol::message::TransactionBatch;
-    use corelog_protocol::message::TransactionMessage;
-    use corelog_protocol::message::TransactionWrite;
+    use corelog_protocol::message::{TransactionBatch, TransactionMessage, TransactionWrite};
     let mut scene = Scene::with_topic(config(), &[0]);
     let batches = vec![TransactionBatch { partition: PartitionId(100), bytes: Some(vec![0; 64]) }];
     let write = TransactionWrite { producer: ProducerId(1), batches, ..Default::default() };

@@ -1,10 +1,8 @@
 //! Connections that die without an error, and brokers that move.
 
 use super::peer::*;
-use crate::Durability;
-use crate::Error;
-use crate::Offset;
 use crate::engine::*;
+use crate::{Durability, Error, Offset};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;

@@ -1,19 +1,14 @@
 //! Stale metadata: brokers that do not know new partitions or a recreated topic yet.
 
-use super::consuming::error;
-use super::consuming::offsets;
-use super::consuming::take;
+use super::consuming::{error, offsets, take};
 use super::peer::*;
-use super::three_brokers::address;
-use super::three_brokers::broker_place;
+use super::three_brokers::{address, broker_place};
 use crate::Durability::QuorumDurable;
 use crate::Error;
 use crate::engine::*;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{BrokerId, PartitionId, TopicId};
 use corelog_protocol::message::*;
 
 /// Broker 1 leads all partitions. Broker 2 is the bootstrap address.

@@ -1,14 +1,9 @@
 //! A worker whose process is stopped while a reply waits in its socket.
 
-use super::peer::Scene;
-use super::peer::config;
-use crate::queue::QueueConfig;
-use crate::queue::QueueRecord;
-use crate::queue::QueueSettings;
-use crate::queue::QueueStatus;
+use super::peer::{Scene, config};
+use crate::queue::{QueueConfig, QueueRecord, QueueSettings, QueueStatus};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::QueueDescribeReply;
-use corelog_protocol::message::QueueFetchReply;
+use corelog_protocol::message::{QueueDescribeReply, QueueFetchReply};
 
 /// Returns whether the application gets a job with a lease of 2 s, whose reply the client reads after this pause.
 fn gets_job_after(pause_ms: u64) -> bool {

@@ -1,23 +1,13 @@
 //! The answers of a worker, from the application's call to their outcome.
 
-use super::Ack;
-use super::Receipt;
-use super::millis;
-use crate::Error;
-use crate::Offset;
-use crate::engine::AdminReply;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Monotonic;
-use crate::engine::RequestId;
-use corelog_protocol::message::AckAction;
-use corelog_protocol::message::LeaseEnd;
-use corelog_protocol::message::QUEUE_RECORDS_MAX;
-use corelog_protocol::message::QueueAck;
-use corelog_protocol::message::REASON_BYTES_MAX;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use super::{Ack, Receipt, millis};
+use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
+use crate::{Error, Offset};
+use corelog_protocol::message::{
+    AckAction, LeaseEnd, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX,
+};
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The answers in one request have about this size at most, which every broker takes.
 const REQUEST_BYTES_MAX: usize = 12 << 10;

@@ -14,19 +14,12 @@ mod state;
 
 pub use state::Worker;
 
-use super::ConsumerConfig;
 use super::ConsumerId;
-use super::Effects;
-use super::Engine;
-use super::Now;
-use crate::Error;
-use crate::Offset;
-use corelog_protocol::message::HIDDEN_TOPIC;
-use corelog_protocol::message::QueueConfigure;
-use corelog_protocol::message::QueueRecord;
-use corelog_protocol::message::QueueRequest;
-use corelog_protocol::message::QueueSettings;
-use state::WorkerState;
+use crate::{Error, Offset};
+use corelog_protocol::message::{
+    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
+};
+pub(super) use state::WorkerState;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -266,61 +259,5 @@ impl fmt::Display for QueueError {
 impl std::error::Error for QueueError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(&self.error)
-    }
-}
-
-impl<T> Engine<T> {
-    /// Creates the worker of a queue. It sends nothing until it is used.
-    ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] if a name or a setting is out of bounds.
-    pub fn add_worker(&mut self, config: QueueConfig) -> Result<ConsumerId, Error> {
-        if self.is_closed {
-            return Err(Error::Closed);
-        }
-        let topic = self.context.topic(&config.topic)?;
-        config.check()?;
-        // The consumer only lends its id, under which answers, timers and the driver find the worker.
-        let id = self.consumers.create(ConsumerConfig::default());
-        let worker_id = self.context.random.next_u64().max(1);
-        self.workers.insert(id, WorkerState::new(config, topic, worker_id));
-        Ok(id)
-    }
-
-    /// Acts on a worker, then sends everything that may be sent. None: the worker has ended, or the engine is closed.
-    pub fn worker<R>(
-        &mut self,
-        now: Now,
-        id: ConsumerId,
-        effects: &mut Effects<T>,
-        act: impl FnOnce(&mut Worker<'_, T>) -> R,
-    ) -> Option<R> {
-        self.context.now = now.monotonic;
-        let result = self.with_worker(id, effects, act);
-        self.pump_all(effects);
-        result
-    }
-
-    pub(super) fn with_worker<R>(
-        &mut self,
-        id: ConsumerId,
-        effects: &mut Effects<T>,
-        act: impl FnOnce(&mut Worker<'_, T>) -> R,
-    ) -> Option<R> {
-        let mut worker =
-            Worker { id, state: self.workers.get_mut(&id)?, cx: &mut self.context, effects };
-        let result = act(&mut worker);
-        worker.advance();
-        if worker.state.has_ended() {
-            self.workers.remove(&id);
-            self.consumers.end(id);
-        }
-        Some(result)
-    }
-
-    pub(super) fn close_workers(&mut self, effects: &mut Effects<T>) {
-        for (id, state) in std::mem::take(&mut self.workers) {
-            state.close(id, effects);
-        }
     }
 }

@@ -1,36 +1,18 @@
 //! The requests of a worker. They travel as admin requests about a partition, which find its leader.
 
-use super::QueueConfig;
-use super::Receipt;
 use super::acks::PendingAck;
 use super::fetch_numbers::FetchNumbers;
 use super::held::Terms;
-use super::state::Demand;
-use super::state::Fetched;
-use super::state::SettingsCheck;
-use super::state::Worker;
-use crate::Error;
-use crate::ErrorCode;
-use crate::Refusal;
-use crate::engine::AdminReply;
-use crate::engine::AdminRequest;
-use crate::engine::Effect;
-use crate::engine::Monotonic;
-use crate::engine::RequestId;
+use super::state::{Demand, Fetched, SettingsCheck, Worker};
+use super::{QueueConfig, Receipt};
 use crate::engine::cluster::context::Retry;
 use crate::engine::step::time::MILLIS;
-use corelog_protocol::message::AckAction;
-use corelog_protocol::message::LEASE_MS_MAX;
-use corelog_protocol::message::LeaseEnd;
-use corelog_protocol::message::QueueConfigure;
-use corelog_protocol::message::QueueDescribe;
-use corelog_protocol::message::QueueDescribeReply;
-use corelog_protocol::message::QueueFetch;
-use corelog_protocol::message::QueueFetchReply;
-use corelog_protocol::message::QueueReply;
-use corelog_protocol::message::QueueRequest;
-use corelog_protocol::message::QueueWatch;
-use corelog_protocol::message::WORKER_GRACE_MS;
+use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
+use crate::{Error, ErrorCode, Refusal};
+use corelog_protocol::message::{
+    AckAction, LEASE_MS_MAX, LeaseEnd, QueueConfigure, QueueDescribe, QueueDescribeReply,
+    QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueWatch, WORKER_GRACE_MS,
+};
 
 /// A leader answers within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
@@ -99,7 +81,7 @@ pub(super) enum Sent {
 
 impl<T> Worker<'_, T> {
     /// Sends the requests that are due, and sets the timer.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         let now = self.cx.now;
         self.return_unclaimed();
         self.keep_leases();

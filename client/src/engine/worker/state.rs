@@ -1,28 +1,15 @@
 //! The state of a worker, and the calls of its application.
 
-use super::Ack;
-use super::Leased;
-use super::QueueConfig;
-use super::QueueError;
-use super::Receipt;
 use super::acks::Acks;
-use super::held::Held;
-use super::held::Terms;
-use super::requests::InFlight;
-use super::requests::Sent;
-use super::requests::Source;
+use super::held::{Held, Terms};
+use super::requests::{InFlight, Sent, Source};
+use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
 use crate::Error;
-use crate::engine::AdminReply;
-use crate::engine::ConsumerId;
-use crate::engine::Effect;
-use crate::engine::Effects;
-use crate::engine::Monotonic;
-use crate::engine::RequestId;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::MILLIS;
+use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
 use corelog_protocol::message::QUEUE_RECORDS_MAX;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
@@ -32,14 +19,14 @@ const LINGER_NANOS_MAX: u64 = 25 * MILLIS;
 /// The worker of a queue during one call of [`Engine::worker`](crate::engine::Engine::worker).
 #[derive(Debug)]
 pub struct Worker<'a, T> {
-    pub(super) id: ConsumerId,
-    pub(super) state: &'a mut WorkerState,
-    pub(super) cx: &'a mut Context,
-    pub(super) effects: &'a mut Effects<T>,
+    pub(crate) id: ConsumerId,
+    pub(crate) state: &'a mut WorkerState,
+    pub(crate) cx: &'a mut Context,
+    pub(crate) effects: &'a mut Effects<T>,
 }
 
 #[derive(Debug)]
-pub(in crate::engine) struct WorkerState {
+pub(crate) struct WorkerState {
     pub(super) config: QueueConfig,
     pub(super) topic: usize,
     /// The name of this worker at the brokers, never 0.
@@ -99,7 +86,7 @@ pub(super) enum Demand {
 }
 
 impl WorkerState {
-    pub(super) fn new(config: QueueConfig, topic: usize, worker_id: u64) -> Self {
+    pub(crate) fn new(config: QueueConfig, topic: usize, worker_id: u64) -> Self {
         let (sources, in_flight, fetched, error, acks, drains, turn, describe_at, wake_at) =
             Default::default();
         let settings_check =
@@ -145,12 +132,12 @@ impl WorkerState {
         matches!(self.demand, Demand::Draining | Demand::Ending)
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.demand == Demand::Ending && self.is_drained()
     }
 
     /// The engine is closed. Open answers may have been sent.
-    pub(super) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
+    pub(crate) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
         let calls = self.acks.open_calls().chain(self.drains).chain(self.held.watchers());
         effects.extend(
             calls.map(|request| Effect::Answered { request, answer: Err(Error::ConnectionLost) }),

@@ -1,52 +1,20 @@
 //! The kinds of admin requests, their replies, and the decoding of a reply.
 
-use crate::Error;
-use crate::Refusal;
-use crate::engine::Isolation;
-use crate::engine::Position;
 use crate::engine::connection::wire;
 use crate::engine::connection::wire::ProtocolViolation;
+use crate::engine::{Isolation, Position};
+use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::LaneId;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::message::AccessChange;
-use corelog_protocol::message::AccessChangeReply;
-use corelog_protocol::message::AccessDescribe;
-use corelog_protocol::message::AccessDescribeReply;
-use corelog_protocol::message::ClientList;
-use corelog_protocol::message::ClientListReply;
-use corelog_protocol::message::ClusterStatus;
-use corelog_protocol::message::ClusterStatusReply;
-use corelog_protocol::message::ConfigChange;
-use corelog_protocol::message::DeleteRecordsReply;
-use corelog_protocol::message::FailedPrecondition;
-use corelog_protocol::message::GROUPS_TOPIC;
-use corelog_protocol::message::GroupReply;
-use corelog_protocol::message::GroupRequest;
-use corelog_protocol::message::HealthReply;
-use corelog_protocol::message::OperateReply;
-use corelog_protocol::message::Operation;
-use corelog_protocol::message::QueueReply;
-use corelog_protocol::message::QueueRequest;
-use corelog_protocol::message::SlowRequests;
-use corelog_protocol::message::SlowRequestsReply;
-use corelog_protocol::message::Space;
-use corelog_protocol::message::SpaceReply;
-use corelog_protocol::message::StatusReply;
-use corelog_protocol::message::TopicAlterReply;
-use corelog_protocol::message::TopicChanges;
-use corelog_protocol::message::TopicConfig;
-use corelog_protocol::message::TopicCreateReply;
-use corelog_protocol::message::TopicDeleteReply;
-use corelog_protocol::message::TopicInfo;
-use corelog_protocol::message::TopicListReply;
-use corelog_protocol::message::TopicSettings;
-use corelog_protocol::message::TopicSummary;
-use corelog_protocol::message::TransactionMessage;
-use corelog_protocol::message::TransactionReply;
+use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClientList,
+    ClientListReply, ClusterStatus, ClusterStatusReply, ConfigChange, DeleteRecordsReply,
+    FailedPrecondition, GROUPS_TOPIC, GroupReply, GroupRequest, HealthReply, OperateReply,
+    Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space, SpaceReply,
+    StatusReply, TopicAlterReply, TopicChanges, TopicConfig, TopicCreateReply, TopicDeleteReply,
+    TopicInfo, TopicListReply, TopicSettings, TopicSummary, TransactionMessage, TransactionReply,
+};
 use std::time::Duration;
 
 /// A request to the cluster, not to a partition's data.

@@ -14,8 +14,8 @@ mod latencies;
 #[cfg(test)]
 mod tests;
 
-use crate::engine::step::time::MILLIS;
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{ObjectiveReport, ObjectiveState};
 use budget::ErrorBudget;
 use latencies::Latencies;
 use std::time::Duration;
@@ -29,30 +29,6 @@ const MISSES_MAX: u32 = 8;
 
 /// Consecutive intervals within the goal until it counts as met again.
 const HITS_MIN: u32 = 3;
-
-/// State of a producer's latency objective. A single slow interval does not change it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ObjectiveState {
-    /// There are too few measurements yet.
-    Measuring,
-    /// Records are delivered within the goal.
-    Met,
-    /// More than one record in 100 is late: the load, the linger or the broker's latency is too high.
-    Missed,
-}
-
-/// State of a latency objective, and its latest measurement.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ObjectiveReport {
-    /// Result of the recent intervals.
-    pub state: ObjectiveState,
-    /// The latency objective, as configured.
-    pub goal: Duration,
-    /// 99th percentile of the latency in the last interval, from send to delivery. At most 6 % too high.
-    pub p99: Duration,
-    /// Records delivered per second in the last interval.
-    pub records_per_second: u64,
-}
 
 #[derive(Debug)]
 pub(crate) struct Objective {

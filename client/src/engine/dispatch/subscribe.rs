@@ -1,0 +1,40 @@
+//! Commands for consumers that read all partitions of a topic without a group.
+
+use crate::engine::{AssignmentId, ConsumerId, Effects, Engine, Now, Position};
+
+impl<T> Engine<T> {
+    /// Assigns all partitions of a topic from `position` on. Partitions that are added later are found within 5 s, and
+    /// read from their beginning. Partitions that are assigned already stay as they are.
+    ///
+    /// # Panics
+    /// If there is no such consumer.
+    pub fn subscribe(
+        &mut self,
+        now: Now,
+        consumer: ConsumerId,
+        name: &str,
+        position: Position,
+        effects: &mut Effects<T>,
+    ) {
+        // Every topic has this partition. Its reader reports an invalid or unknown topic.
+        if self.assignment(consumer, name, 0).is_none() {
+            self.assign(now, consumer, name, 0, position, effects);
+        }
+        if let Some(topic) = self.context.topics.find(name) {
+            self.context.now = now.monotonic;
+            self.consumers.subscribe(&mut self.context, consumer, topic, position);
+            self.pump_all(effects);
+        }
+    }
+
+    /// The assignment by which a consumer reads a partition.
+    #[must_use]
+    pub fn assignment(
+        &self,
+        consumer: ConsumerId,
+        topic: &str,
+        partition: u32,
+    ) -> Option<AssignmentId> {
+        self.consumers.find(consumer, self.context.topics.find(topic)?, partition)
+    }
+}
