@@ -8,7 +8,6 @@ mod support;
 use std::path::Path;
 
 use serde_json::Value;
-
 use support::{bench, succeeds};
 
 fn compare(folder: &Path, arguments: &[&str]) -> Value {

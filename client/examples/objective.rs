@@ -4,8 +4,9 @@
 //! cargo run -p corelog --example objective -- 127.0.0.1:7420 greetings 5ms
 //! ```
 
-use corelog::{Client, Record};
 use std::time::{Duration, Instant};
+
+use corelog::{Client, Record};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);

@@ -4,8 +4,9 @@
 //! printf 'one\ntwo\n' | cargo run -p corelog --example produce -- 127.0.0.1:7420 greetings
 //! ```
 
-use corelog::{Client, Durability, Error, ErrorCode, Record};
 use std::io::BufRead;
+
+use corelog::{Client, Durability, Error, ErrorCode, Record};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);

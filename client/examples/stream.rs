@@ -4,12 +4,13 @@
 //! cargo run -p corelog --example stream -- 127.0.0.1:7420 greetings
 //! ```
 
-use corelog::{Client, Position};
-use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+
+use corelog::{Client, Position};
+use futures_core::Stream;
 
 async fn read(address: String, topic: String) -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder().address(&address).connect_async().await?;

@@ -1,7 +1,8 @@
 //! The time of each step of the engine.
 
-use corelog_protocol::time::{Monotonic, Now, WallCache};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use corelog_protocol::time::{Monotonic, Now, WallCache};
 
 #[derive(Debug)]
 pub(crate) struct Clock {

@@ -1,14 +1,16 @@
 //! Errors of the client, and the conclusions that a caller may draw from them.
 
-use crate::Unreachable;
-use crate::cluster::NoPlan;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Denial;
 use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::{FailedPrecondition, LeaseEnd};
-use std::net::SocketAddr;
-use std::sync::Arc;
+
+use crate::Unreachable;
+use crate::cluster::NoPlan;
 
 /// An error of the client, or a refusal by the broker.
 ///

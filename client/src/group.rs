@@ -3,12 +3,14 @@
 //!
 //! Start with [`Client::join`](crate::Client::join), which returns a [`GroupConsumer`].
 
-pub use crate::engine::{Commits, GroupConfig, GroupError, Rebalance, TopicPartition};
-pub use crate::thread::{Completion, GroupConsumer, Membership, PartitionLag, Reset, ResetTo};
-pub use crate::thread::{Lag, RankedGroup};
 pub use corelog_protocol::message::{
     CommittedOffset, GroupDescribeReply, GroupLoss, GroupMember, GroupPartition, GroupStandstill,
     GroupState, GroupSummary, Subscription,
+};
+
+pub use crate::engine::{Commits, GroupConfig, GroupError, Rebalance, TopicPartition};
+pub use crate::thread::{
+    Completion, GroupConsumer, Lag, Membership, PartitionLag, RankedGroup, Reset, ResetTo,
 };
 
 /// Names the kind of a group, from its [`GroupSummary::protocol_type`]. The coordinator assigns the partitions of an

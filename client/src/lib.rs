@@ -35,21 +35,19 @@ mod thread;
 pub mod transaction;
 mod unreachable;
 
-pub use corelog_protocol::Durability;
-pub use corelog_protocol::ErrorCode;
 pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
 pub use corelog_protocol::message::{
-    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ConfigAction, ConfigChange,
-    DirectorySpace, PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters,
-    SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo, TopicSettings, TopicSpace,
-    TopicSummary,
+    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ClientConnection,
+    ClientListReply, ConfigAction, ConfigChange, DirectorySpace, Disturbance,
+    PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SlowOutcome,
+    SlowRequest, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,
+    TopicSettings, TopicSpace, TopicSummary,
 };
-pub use corelog_protocol::message::{ClientConnection, ClientListReply};
-pub use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequest, SlowRequestsReply};
 pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};
+pub use corelog_protocol::{Durability, ErrorCode};
 pub use engine::{
     BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, Isolation,
     ObjectiveReport, ObjectiveState, OutOfRange, Position, Session,

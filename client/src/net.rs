@@ -1,8 +1,9 @@
 //! Socket options and name lookups.
 
-use socket2::{SockRef, TcpKeepalive};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
 
 /// The kernel probes an idle connection at this interval, which also keeps it in the tables of NAT gateways.
 const KEEPALIVE: Duration = Duration::from_secs(15);

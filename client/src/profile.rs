@@ -1,10 +1,11 @@
 //! Profiles: the addresses of a cluster, the authorities that vouch for its brokers, and the client's credentials, in one
 //! TOML file. The crate's README describes the file. No error of this module quotes a value from it.
 
-use corelog_protocol::secret::{ExposeSecret, SecretString};
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
+
+use corelog_protocol::secret::{ExposeSecret, SecretString};
 use toml::{Table, Value};
 
 /// Maximum bytes of a profile or a token file. A bundle of all public authorities takes a quarter of it.

@@ -6,16 +6,17 @@
 //! Start with [`Client::worker`](crate::Client::worker), which runs a handler for each job. For a loop of your own,
 //! [`Client::queue`](crate::Client::queue) returns a [`QueueWorker`].
 
-pub use crate::engine::{Ack, QueueConfig, QueueError, Receipt};
-pub use crate::thread::{
-    Completion, DeadLetters, Job, JobResult, JobRunner, QueueStart, QueueWorker, Redriven,
-};
+use std::time::Duration;
+
 pub use corelog_protocol::message::{
     LeaseEnd, PendingState, QueueHeader, QueuePending, QueueRecord, QueueSettings, QueueStatus,
     queue_headers as headers,
 };
 
-use std::time::Duration;
+pub use crate::engine::{Ack, QueueConfig, QueueError, Receipt};
+pub use crate::thread::{
+    Completion, DeadLetters, Job, JobResult, JobRunner, QueueStart, QueueWorker, Redriven,
+};
 
 /// The time before which no queue delivers a record. It travels as a header of the record.
 ///

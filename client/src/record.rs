@@ -1,9 +1,11 @@
 //! A record to be sent. Borrowed by the caller, and copied once, into its batch.
 
+use std::time::Duration;
+
+use corelog_protocol::batch::Header;
+
 use crate::Durability;
 use crate::queue::Due;
-use corelog_protocol::batch::Header;
-use std::time::Duration;
 
 /// A record to be sent. Borrows everything: the data is copied once, into the batch.
 ///

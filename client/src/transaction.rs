@@ -10,17 +10,17 @@
 //! Consumers skip aborted records, and wait for open transactions, unless their [`Isolation`](crate::Isolation) says
 //! otherwise. A commit becomes visible in different lanes at different moments, shortly after it has returned.
 
-pub use crate::thread::transaction::{
-    AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalConfig,
-    TransactionalProducer,
-};
 pub use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::BESIDE_CONFIG;
 pub use corelog_protocol::message::{
     PartitionProducer, TRANSACTIONS_TOPIC, TransactionState, TransactionStatus,
 };
 
 use crate::TopicConfig;
-use corelog_protocol::message::BESIDE_CONFIG;
+pub use crate::thread::transaction::{
+    AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalConfig,
+    TransactionalProducer,
+};
 
 /// Returns the config that creates a topic in the lanes of another one. Partitions with the same number then share a
 /// lane, so one [`AtomicWrite`] can reach both.

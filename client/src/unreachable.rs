@@ -1,7 +1,8 @@
 //! The addresses that a client has tried in vain.
 
-use corelog_protocol::ids::BrokerId;
 use std::fmt;
+
+use corelog_protocol::ids::BrokerId;
 
 /// Details of [`Error::Unreachable`](crate::Error::Unreachable).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -4,10 +4,11 @@
 #[path = "it/peer.rs"]
 mod peer;
 
-use corelog::{Client, Error, Producer, Record};
-use peer::Peer;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use corelog::{Client, Error, Producer, Record};
+use peer::Peer;
 use tracing::span::{Attributes, Id, Record as Fields};
 use tracing::{Event, Metadata, Subscriber};
 

@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen, NodeLayout};
 use corelog_protocol::ids::BrokerId;
+use network::Network;
 use rustix::process::{Pid, Signal, kill_process};
+use volume::Volume;
 
 use crate::os;
-use network::Network;
-use volume::Volume;
 
 /// Name of the hidden command that runs the broker that is linked into this program.
 pub const COMMAND: &str = "broker";

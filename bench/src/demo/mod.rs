@@ -19,6 +19,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use corelog_protocol::Durability;
+use screen::{Interrupt, Screen};
 
 use crate::brokers::{Brokers, Program, all_cores, base_config};
 use crate::conditions;
@@ -29,7 +30,6 @@ use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{History, Stream};
 use crate::report::thousands;
 use crate::schedule::Plan;
-use screen::{Interrupt, Screen};
 
 #[derive(Args, Debug)]
 pub struct Arguments {

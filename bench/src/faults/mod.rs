@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
+pub use examine::{examine, is_proved, report};
 
 use crate::brokers::Brokers;
 use crate::harness::run::Run;
 use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{Partition, Stream};
 use crate::schedule::Plan;
-pub use examine::{examine, is_proved, report};
 
 /// The longest time between two acknowledgments around a fault. `times`: of acknowledgments, ascending; all ns.
 pub fn longest_outage(times: &[u64], from: u64, until: u64) -> Option<Duration> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+pub use commit::Mode;
 use corelog_runtime::IoBackend;
 use serde_json::{Value, json};
 
@@ -23,7 +24,6 @@ use crate::conditions::{self, Conditions, Watch};
 use crate::latency::Latencies;
 use crate::load::{self, Outcome, Shape, Span};
 use crate::report::{Table, thousands};
-pub use commit::Mode;
 
 /// The cores of the broker and of the load.
 #[derive(Clone, Copy, Debug)]

@@ -6,10 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use serde::Serialize;
 
-use super::hlog;
 use super::outcome::Outcome;
-use super::page;
 use super::results::Series;
+use super::{hlog, page};
 use crate::schedule::Plan;
 
 const TRACE: &str = "trace.txt";

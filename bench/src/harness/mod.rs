@@ -36,12 +36,12 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, StopSignal};
-
-use crate::brokers;
 use outcome::Outcome;
 use run::Progress;
 use scenario::{Fault, FaultKind, Scenario, shipped};
 use target::{Session, Target};
+
+use crate::brokers;
 
 #[derive(Subcommand)]
 pub enum Command {

@@ -1,6 +1,5 @@
 //! The stored result of a run: everything that a report contains, and no name of a host or a folder.
 
-use super::scenario::Fault;
 use std::fs;
 use std::path::Path;
 
@@ -14,7 +13,7 @@ use super::floors::{self, Floor};
 use super::host::Host;
 use super::results::ShardStages;
 use super::run::{CatchUp, Measured, Resources};
-use super::scenario::Scenario;
+use super::scenario::{Fault, Scenario};
 use super::target::{Origin, Session};
 use crate::latency::{Latencies, Quantiles, show};
 use crate::report::with_two_digits;

@@ -22,10 +22,9 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use corelog_protocol::Durability;
-
 pub use anomaly::{Anomaly, Location, Reader};
 pub use content::{Content, RecordId};
+use corelog_protocol::Durability;
 pub use lineage::{Disk, Entry, Log};
 pub use result::CheckResult;
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use connections::{QuietConnections, SLOW_SECONDS_MAX};
 
 use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
@@ -24,7 +25,6 @@ use crate::load::admin::Admin;
 use crate::os;
 use crate::report::{Bounds, Table, megabytes, thousands};
 use crate::rounds::{Sample, Subject, counters, sampled};
-use connections::{QuietConnections, SLOW_SECONDS_MAX};
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -12,13 +12,13 @@ pub mod wire;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use admin::Admin;
 use anyhow::{Result, bail};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::{PartitionId, ShardId};
+pub use generator::run;
 
 use crate::latency::Latencies;
-use admin::Admin;
-pub use generator::run;
 
 /// How long a new topic may take until it has a leader.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(20);

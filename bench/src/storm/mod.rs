@@ -14,13 +14,13 @@ use clap::Args;
 use corelog::cluster::ClusterStatusReply;
 use corelog::{Client, Durability, ExposeSecret, Login, Record};
 use corelog_protocol::message::Hello;
+use strangers::{Connector, Storm, connect_from, greet};
 
 use crate::brokers::{Brokers, Program, base_config};
 use crate::conditions::{self, Watch};
 use crate::latency::{Latencies, median};
 use crate::os;
 use crate::report::{Bounds, Table, thousands};
-use strangers::{Connector, Storm, connect_from, greet};
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -8,8 +8,7 @@ use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_controller::view::lane_shard;
 use corelog_driver::monitor::Results;
 use corelog_health::Change;
-use corelog_protocol::message::TRANSACTIONS_TOPIC;
-use corelog_protocol::message::{Finding, GROUPS_TOPIC};
+use corelog_protocol::message::{Finding, GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 use corelog_replica::Traffic;
 use serde_json::{Value, json};
 

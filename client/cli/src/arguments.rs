@@ -549,8 +549,9 @@ pub struct Status {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::CommandFactory;
+
+    use super::*;
 
     #[test]
     fn clap_accepts_the_command_definitions() {

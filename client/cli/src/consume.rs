@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use corelog::{Client, Consumer, ConsumerConfig, Error, Position};
+use format::Printer;
+use span::Spans;
 
 use crate::arguments::Consume;
 use crate::context::Context;
@@ -15,8 +17,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::place::Place;
 use crate::transaction::warn_of_held_back;
-use format::Printer;
-use span::Spans;
 
 /// Interval at which the end time is checked while there are no records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -27,11 +27,10 @@ mod why_slow;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser};
-use corelog::access::Operation;
-
 use arguments::{Arguments, Command};
+use clap::{CommandFactory, Parser};
 use context::Context;
+use corelog::access::Operation;
 use failure::{Exit, Failure};
 use output::Output;
 

@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 use corelog::{Builder, Error, Header, ObjectiveState, Record};
 use corelog_admin::units::count;
 use indicatif::{ProgressBar, ProgressStyle};
+use input::{Input, split};
+use json::JsonRecord;
+use results::{Place, SendResults, State};
 use serde_json::{Value, json};
 
 use crate::arguments::{Format, Produce};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
-use input::{Input, split};
-use json::JsonRecord;
-use results::{Place, SendResults, State};
 
 pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<(), Failure> {
     let input = Input::open(command)?;

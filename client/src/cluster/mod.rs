@@ -7,7 +7,6 @@
 mod operation;
 mod plan;
 
-pub use crate::thread::PlanProgress;
 pub use corelog_protocol::message::{
     BrokerStatus, ClusterStatusReply, DiskStatus, FailedPrecondition, Finding, HealthReply,
     LaneLoad, LaneStatus, Operation, Peer, ReplicaFiles, ReplicaStatus, Severity,
@@ -16,3 +15,5 @@ pub use operation::{PlannedTransfer, Standing, bytes_left, planned_transfers, st
 pub use plan::{
     NoPlan, plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
+
+pub use crate::thread::PlanProgress;

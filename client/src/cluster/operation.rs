@@ -238,9 +238,10 @@ fn has_replicas(lane: &LaneStatus, brokers: &[BrokerId]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use corelog_protocol::ids::{Epoch, Incarnation};
     use corelog_protocol::message::BrokerStatus;
+
+    use super::*;
 
     const LANES: [LaneId; 2] = [LaneId(1), LaneId(2)];
 

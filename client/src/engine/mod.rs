@@ -53,13 +53,21 @@ mod producer;
 mod step;
 mod worker;
 
+use std::sync::Arc;
+
 pub use cluster::admin::{AdminReply, AdminRequest, PartitionOffsets};
+use cluster::context::Context;
 pub use consumer::accept::{FetchedBatch, FetchedRecord};
 pub use consumer::consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::consumers::Fetched;
+use consumer::consumers::{Consumers, Taken};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::random::Random;
 pub(crate) use group::{Claim, ClaimEnd};
 pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
+use producer::objective::Objective;
 pub(crate) use producer::produce::INVALID_DELAY;
+use producer::produce::{Producer, Sendable};
 pub use step::config::{Config, ConsumerConfig, Isolation, OutOfRange, Position, ProducerConfig};
 pub use step::credentials::{Credentials, Session, TokenSource};
 pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
@@ -70,13 +78,6 @@ pub use step::{config, event, time};
 pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
 use crate::{Error, Record};
-use cluster::context::Context;
-use consumer::consumers::{Consumers, Taken};
-use corelog_protocol::ids::Offset;
-use corelog_protocol::random::Random;
-use producer::objective::Objective;
-use producer::produce::{Producer, Sendable};
-use std::sync::Arc;
 
 /// Counters since the engine was created. A plain list: no field depends on another.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

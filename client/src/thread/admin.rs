@@ -1,5 +1,10 @@
 //! Blocking admin client: topics, partition offsets, status, and cluster operations.
 
+use std::ops::Range;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
 use super::{AsyncAdmin, Inner};
 use crate::access::{
     AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Membership, Principal, Quota,
@@ -9,9 +14,8 @@ use crate::cluster::{
     ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, bytes_left, standing,
 };
 use crate::engine::{PartitionOffsets, Position};
-use crate::group::RankedGroup;
 use crate::group::{
-    GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, Reset, ResetTo,
+    GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, RankedGroup, Reset, ResetTo,
 };
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
 use crate::transaction::{PartitionProducer, ProducerId, TransactionStatus};
@@ -19,10 +23,6 @@ use crate::{
     ConfigChange, Error, Offset, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges,
     TopicConfig, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
-use std::ops::Range;
-use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
 
 /// Manages topics and runs cluster operations. Every call blocks, at most for its timeout.
 ///

@@ -1,19 +1,21 @@
 //! Admin requests as futures. `admin.rs` has their blocking forms, `group_admin.rs` those about groups.
 
-use super::{Completion, Inner};
-use corelog_protocol::ids::LaneId;
-use corelog_protocol::message::ClusterStatus;
+use std::sync::Arc;
+use std::time::Duration;
 
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::message::{
+    CLIENT_LABEL_BYTES_MAX, ClientList, ClientListReply, ClusterStatus, SlowRequests,
+    SlowRequestsReply, Space,
+};
+
+use super::{Completion, Inner};
 use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
 use crate::{
     ConfigChange, Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicConfig,
     TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
-use corelog_protocol::message::{CLIENT_LABEL_BYTES_MAX, ClientList, ClientListReply};
-use corelog_protocol::message::{SlowRequests, SlowRequestsReply, Space};
-use std::sync::Arc;
-use std::time::Duration;
 
 pub(super) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 

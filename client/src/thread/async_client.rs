@@ -1,5 +1,10 @@
 //! The client for async programs, on any runtime. Sockets and timers stay with the client's IO thread.
 
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use super::signal::Signal;
 use super::{
     AsyncAdmin, Builder, Client, Consumer, Deliveries, Delivery, GroupConsumer, Inner, Producer,
@@ -7,10 +12,6 @@ use super::{
 use crate::engine::{ConsumerConfig, Counters, GroupConfig};
 use crate::queue::{QueueConfig, QueueWorker};
 use crate::{Error, Record};
-use std::future::poll_fn;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// A [`Client`] whose calls wait as futures. Cheap to clone.
 ///

@@ -1,14 +1,15 @@
 //! Waits for a future of the client on a plain thread, which reads the sockets meanwhile if it can: see `poller`.
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
 use super::core::Shared;
 use super::mark::ThreadMark;
 use super::poller::Reader;
 use super::signal::Signal;
 use crate::Error;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::time::{Duration, Instant};
 
 /// Resolution of a wait for the sockets. The last part of a timeout is spent on a condition variable, which is exact.
 const RESOLUTION: Duration = Duration::from_millis(1);

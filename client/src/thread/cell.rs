@@ -3,11 +3,12 @@
 //! A fast producer has many thousands of records in flight, so their cells leave the processor's caches. Cells are therefore
 //! small and allocated in pages, and all records of a batch refer to one result.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
+
 use super::core::Shared;
 use super::delivery::Report;
 use crate::Error;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll, Waker};
 
 /// Cells of a page. Each keeps the whole page of 1 KiB allocated, with the results that were never taken from it.
 const PAGE_CELLS: usize = 32;

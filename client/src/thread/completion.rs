@@ -1,14 +1,15 @@
 //! Requests in flight as futures.
 
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
 use super::Inner;
 use super::delivery::Token;
 use super::signal::Signal;
 use super::worker::with_worker;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 
 /// A commit, a leave or the answer to a job, in progress.
 /// Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.

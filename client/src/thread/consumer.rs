@@ -1,5 +1,12 @@
 //! The consumer for blocking code, iterators, futures and streams.
 
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
 use super::Inner;
 use super::core::Step;
 use super::signal::Signal;
@@ -9,12 +16,6 @@ use crate::engine::{
     Position,
 };
 use crate::{Error, Offset};
-use std::collections::BTreeMap;
-use std::fmt;
-use std::future::poll_fn;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
 
 /// Reads its assigned partitions, each in the order of offsets. Fetches ahead.
 ///

@@ -37,6 +37,9 @@
 //!
 //! Read on in `io.rs` for the loop of the IO thread, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
 use super::cell::CellAllocator;
 use super::delivery::Token;
 use super::mark::ThreadMark;
@@ -49,8 +52,6 @@ use super::tls::Connector;
 use crate::Error;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 /// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
 /// for which a batch gathers, so the timer of one batch also serves the next few, which saves their system calls.

@@ -1,10 +1,12 @@
 //! Turns the login of a profile into the engine's credentials. The engine itself has no files and no true randomness.
 
+use std::io::{self, ErrorKind};
+
+use corelog_protocol::secret::Secret;
+
 use crate::engine::{Credentials, TokenSource};
 use crate::profile::read_secret;
 use crate::{ExposeSecret, Login};
-use corelog_protocol::secret::Secret;
-use std::io::{self, ErrorKind};
 
 /// Fails if a token would travel without TLS. SCRAM needs none, since it reveals no password.
 pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {

@@ -1,13 +1,14 @@
 //! One handle for the results of many records.
 
-use super::core::Shared;
-use super::delivery::Report;
-use super::signal::Signal;
-use crate::Error;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
+
+use super::core::Shared;
+use super::delivery::Report;
+use super::signal::Signal;
+use crate::Error;
 
 /// Handle of the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
 ///

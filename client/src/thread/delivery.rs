@@ -1,14 +1,15 @@
 //! Delivery reports: a handle that can be waited for or awaited, or a callback.
 
-use super::cell::{BatchResult, Cell};
-use super::deliveries::Results;
-use crate::engine::{Delivered, Failed, ObjectiveReport};
-use crate::{Durability, Error, Leader, Offset, StageTimes};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+
+use super::cell::{BatchResult, Cell};
+use super::deliveries::Results;
+use crate::engine::{Delivered, Failed, ObjectiveReport};
+use crate::{Durability, Error, Leader, Offset, StageTimes};
 
 /// Report of a delivered record.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,5 +1,11 @@
 //! The member of a consumer group, for blocking code, iterators, futures and streams.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
 use super::completion::Completion;
 use super::delivery::Token;
 use super::signal::Signal;
@@ -8,11 +14,6 @@ use crate::engine::{
     ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId, TopicPartition,
 };
 use crate::{ConsumedRecord, Error, FetchedBatch, Offset, Position};
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 /// Reads a share of the partitions of its group, from the group's committed offsets on.
 ///

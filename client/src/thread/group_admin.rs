@@ -1,16 +1,18 @@
 //! Administration of consumer groups: list, describe, lag, reset, remove a member, delete.
 
-use super::async_admin::{AsyncAdmin, WRONG_KIND};
-use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, TopicPartition};
-use crate::{Error, ErrorCode, Offset, Position};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_HOMES, GROUP_PAGE_MAX, GroupDelete, GroupDescribe, GroupDescribeReply,
     GroupList, GroupOffsets, GroupPartition, GroupRemoveMember, GroupReply, GroupRequest,
     GroupReset, GroupSummary,
 };
-use std::collections::BTreeMap;
-use std::time::Duration;
+
+use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, TopicPartition};
+use crate::{Error, ErrorCode, Offset, Position};
 
 /// Offset lookups in flight at once. A broker takes 256 waiting requests per connection.
 pub(super) const LOOKUPS_MAX: usize = 64;

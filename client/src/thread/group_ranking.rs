@@ -1,16 +1,18 @@
 //! Finds the consumer groups that are furthest behind, among thousands and within a time limit.
 
-use super::async_admin::AsyncAdmin;
-use super::group_admin::{LOOKUPS_MAX, PartitionLag};
-use crate::engine::{AdminReply, AdminRequest, PartitionOffsets};
-use crate::{Error, Offset, Position};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     GroupOffsets, GroupPartition, GroupReply, GroupRequest, GroupState, GroupSummary,
 };
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+
+use super::async_admin::AsyncAdmin;
+use super::group_admin::{LOOKUPS_MAX, PartitionLag};
+use crate::engine::{AdminReply, AdminRequest, PartitionOffsets};
+use crate::{Error, Offset, Position};
 
 /// How far a group is behind in several partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

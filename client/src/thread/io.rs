@@ -1,14 +1,15 @@
 //! The IO thread of a client: waits for sockets and timers, reads, steps the engine and delivers results.
 //! Only the IO thread runs callbacks, so they run one at a time and in order.
 
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use super::core::Shared;
 use super::delivery::{Outcome, Token};
 use super::notifications::{Answer, PendingNotifications};
 use super::signal::Signal;
 use crate::engine::Event;
-use std::io::{self, ErrorKind};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 /// State of the IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
 pub(super) struct IoThread {

@@ -1,12 +1,13 @@
 //! Work that blocks, on threads of its own: name lookups, and the search for an address that accepts connections.
 
-use super::core::Shared;
-use crate::engine::{Config, Event};
-use crate::{FailedAttempt, Unreachable, net};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
+
+use super::core::Shared;
+use crate::engine::{Config, Event};
+use crate::{FailedAttempt, Unreachable, net};
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name("corelog-lookup".into()).spawn(work).map(drop)

@@ -36,12 +36,22 @@ mod tls;
 pub(crate) mod transaction;
 mod worker;
 
+use core::Shared;
+use std::fmt::Display;
+use std::io::{Error as IoError, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
 pub use admin::{Admin, PlanProgress};
 pub use async_admin::AsyncAdmin;
 pub use async_client::{AsyncClient, AsyncProducer};
 pub use completion::Completion;
 pub use consumer::{ConsumeError, Consumer, Records};
+use corelog_protocol::ids::ShardId;
 pub use deliveries::{Deliveries, SendAllError};
+use delivery::Listener;
 pub use delivery::{Delivery, Report};
 pub use group::{GroupConsumer, Membership};
 pub use group_admin::{PartitionLag, Reset, ResetTo};
@@ -51,21 +61,12 @@ pub use queue_admin::QueueStart;
 pub use read_to_end::ReadToEnd;
 pub use redrive::{DeadLetters, Redriven};
 pub use runner::{JobResult, JobRunner};
+use signal::Signal;
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
 use crate::engine::{Config, ConsumerConfig, Counters, Engine, ObjectiveReport};
 use crate::{Compression, Durability, Error, Partitioner, Profile, Session};
-use core::Shared;
-use corelog_protocol::ids::ShardId;
-use delivery::Listener;
-use signal::Signal;
-use std::fmt::Display;
-use std::io::{Error as IoError, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
 
 /// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3
 /// s for records in flight, fails the rest, and closes its connections. To wait without that limit, call

@@ -1,7 +1,8 @@
 //! Stands in for `tls.rs` in a build without the feature `tls`. The types have no values.
 
-use crate::Tls;
 use std::io::{self, ErrorKind, IoSlice};
+
+use crate::Tls;
 
 #[derive(Debug)]
 pub(super) enum Connector {}

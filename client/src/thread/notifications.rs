@@ -3,12 +3,13 @@
 //! Results are delivered after the lock is released, possibly by several threads at once. A flush may complete only when
 //! all earlier results have been delivered, so the deliveries in progress are tracked.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
 use super::delivery::{Listener, Outcome, Token};
 use super::signal::Signal;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effect, FlushId, RequestId};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
 
 /// Results that are not delivered yet, and the threads and tasks that wait for them. Protected by the lock.
 #[derive(Debug, Default)]

@@ -1,10 +1,11 @@
 //! The bytes that wait for a socket: first as the engine has ordered them, and under TLS then as encrypted records.
 
-use super::tls::Cipher;
-use crate::engine::Outgoing;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
+
+use super::tls::Cipher;
+use crate::engine::Outgoing;
 
 /// Maximum slices per vectored write. The kernel takes 1,024, but more than a few dozen gain nothing.
 pub(super) const PIECES_MAX: usize = 64;

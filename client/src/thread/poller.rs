@@ -3,17 +3,19 @@
 //! That is the IO thread, unless an application's thread blocks for an answer. Then that thread *borrows* the sockets, so
 //! the answer wakes one thread instead of two. This is the pattern of Schmidt et al., "Leader/Followers" (2000).
 
+use std::io::{self, ErrorKind, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::time::Duration;
+
+use mio::net::TcpStream;
+use mio::{Events, Poll, Registry, Waker};
+
 use super::core::{Shared, Step};
 use super::socket::SHORT_IO_REARMS;
 use super::standby::Standby;
 use super::tls::Cipher;
 use crate::engine::LinkId;
-use mio::net::TcpStream;
-use mio::{Events, Poll, Registry, Waker};
-use std::io::{self, ErrorKind, Read};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
-use std::time::Duration;
 
 /// Token of the waker. Links are numbered from 1.
 const WAKER: mio::Token = mio::Token(0);

@@ -1,11 +1,12 @@
 //! The producer for blocking code, futures and callbacks.
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use super::core::Step;
 use super::delivery::{Callback, Delivery, Report, Token};
 use super::{Deliveries, Inner};
 use crate::{Error, Record};
-use std::sync::Arc;
-use std::time::Instant;
 
 /// Records that [`Producer::send_all`] adds under one lock. Full batches leave between two such steps.
 const RECORDS_PER_STEP: usize = 1024;

@@ -3,14 +3,16 @@
 //! Each partition stores its own part of a queue. A change goes through the partitions in order, and may be repeated if
 //! it fails on the way. Partitions that lack the queue take its settings from partition 0.
 
-use super::async_admin::{AsyncAdmin, WRONG_KIND};
-use crate::engine::{AdminReply, AdminRequest, QueueConfig};
-use crate::{Error, ErrorCode, Offset, Position, Refusal};
+use std::ops::Range;
+
 use corelog_protocol::message::{
     EditAction, QUEUE_RECORDS_MAX, QueueConfigure, QueueDelete, QueueDescribe, QueueEdit,
     QueuePending, QueueReply, QueueRequest, QueueSettings, QueueStatus,
 };
-use std::ops::Range;
+
+use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use crate::engine::{AdminReply, AdminRequest, QueueConfig};
+use crate::{Error, ErrorCode, Offset, Position, Refusal};
 
 /// The first record of a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,16 +3,17 @@
 //! A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. A redrive works that queue off: it
 //! accepts the letters that it has sent, and chosen ones of other queues. It releases the rest for the next redrive.
 
+use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
+use corelog_protocol::message::{
+    AckAction, HIDDEN_TOPIC, QueueAck, QueueFetch, QueueRecord, QueueReply, QueueRequest,
+    QueueSettings,
+};
+
 use super::async_admin::{AsyncAdmin, WRONG_KIND};
 use super::async_client::AsyncProducer;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
 use crate::{
     CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
-};
-use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
-use corelog_protocol::message::{
-    AckAction, HIDDEN_TOPIC, QueueAck, QueueFetch, QueueRecord, QueueReply, QueueRequest,
-    QueueSettings,
 };
 
 /// Dead letters that a redrive leases at a time.

@@ -1,9 +1,5 @@
 //! Runs a handler for each job of a queue, for async code and for threads.
 
-use super::signal::Signal;
-use super::worker::{Job, Outstanding, QueueWorker};
-use super::{AsyncClient, Client};
-use crate::engine::{Ack, QueueConfig, QueueError};
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
@@ -12,6 +8,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+
+use super::signal::Signal;
+use super::worker::{Job, Outstanding, QueueWorker};
+use super::{AsyncClient, Client};
+use crate::engine::{Ack, QueueConfig, QueueError};
 
 /// A blocked runner looks at its flag so often. A signal handler can set a flag, but cannot wake a thread.
 const FLAG_PERIOD: Duration = Duration::from_millis(50);

@@ -1,14 +1,16 @@
 //! Non-blocking sockets, with or without TLS. Writes are vectored.
 
-use super::outbox::{Ciphertext, PIECES_MAX, Plaintext};
-use super::tls::{Cipher, Connector};
-use crate::engine::{LinkId, Outgoing};
-use mio::net::TcpStream;
-use mio::{Interest, Registry};
-use socket2::SockRef;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+use mio::net::TcpStream;
+use mio::{Interest, Registry};
+use socket2::SockRef;
+
+use super::outbox::{Ciphertext, PIECES_MAX, Plaintext};
+use super::tls::{Cipher, Connector};
+use crate::engine::{LinkId, Outgoing};
 
 /// A broker without a cluster key closes a connection that begins with TLS.
 const CLOSED_IN_HANDSHAKE: &str =
@@ -243,9 +245,10 @@ fn send(stream: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use super::*;
     use std::net::{Shutdown, TcpListener};
     use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
 
     /// The handler stays installed. That does not disturb other tests: a handled SIGPIPE acts like an ignored one.
     #[test]

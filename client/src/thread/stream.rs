@@ -1,10 +1,12 @@
 //! The consumer as a `futures_core::Stream`, for any runtime. Its streams never end; they wait for the next record.
 
-use super::consumer::{ConsumeError, Consumer};
-use crate::engine::{ConsumedRecord, FetchedBatch};
-use futures_core::Stream;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+
+use futures_core::Stream;
+
+use super::consumer::{ConsumeError, Consumer};
+use crate::engine::{ConsumedRecord, FetchedBatch};
 
 /// Stream of records, in the order of offsets within each partition. An error of one partition is an item, and the
 /// other partitions continue after it.

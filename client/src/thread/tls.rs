@@ -4,14 +4,16 @@
 //! Senders encrypt under the client's lock, and the reading thread decrypts without it. So each [`Cipher`] has a lock of
 //! its own. A thread that holds that lock takes no other one, and makes no system call.
 
-use crate::{ExposeSecret, Tls};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::{self, cipher_suite};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, RootCertStore};
-use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::{ExposeSecret, Tls};
 
 /// Application protocols. The second one asks the broker to use the cluster key's authority on both sides.
 const ALPN_CLIENT: &[u8] = b"corelog";

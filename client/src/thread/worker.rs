@@ -1,5 +1,14 @@
 //! The worker of a queue and its jobs, for blocking code, iterators, futures and streams.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use corelog_protocol::message::QueueRecord;
+
 use super::completion::Completion;
 use super::core::Shared;
 use super::delivery::Token;
@@ -7,13 +16,6 @@ use super::signal::Signal;
 use super::{Client, Inner};
 use crate::Error;
 use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, RequestId, Worker};
-use corelog_protocol::message::QueueRecord;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 /// Leases the records of a queue. A topic may have more workers than partitions. [`Client::worker`] has a ready-made loop.
 ///

@@ -1,5 +1,11 @@
 //! A small in-memory broker on real sockets.
 
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
 use corelog::Durability;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -8,11 +14,6 @@ use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
 
 const PARTITIONS: u32 = 2;
 

@@ -1,8 +1,5 @@
 //! The threaded driver, against a small in-memory broker on real sockets.
 
-use crate::peer::Peer;
-use corelog::{Client, Durability, Error, Offset, Position, Producer, Record};
-use futures_lite::future::block_on;
 use std::collections::HashSet;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;
@@ -11,6 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::thread::ThreadId;
 use std::time::Duration;
+
+use corelog::{Client, Durability, Error, Offset, Position, Producer, Record};
+use futures_lite::future::block_on;
+
+use crate::peer::Peer;
 
 pub const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -1,7 +1,10 @@
 //! The threaded driver under TLS, against the in-memory broker and against impostors.
 
-use crate::peer::Peer;
-use crate::thread_driver::{PATIENCE, record};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use corelog::{
     Client, ClientCertificate, Durability, Error, Login, Offset, Position, Profile, Tls,
 };
@@ -9,10 +12,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
-use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
+use crate::peer::Peer;
+use crate::thread_driver::{PATIENCE, record};
 
 const NAME: &str = "cluster.example";
 const TOKEN: &str = "marked-token";

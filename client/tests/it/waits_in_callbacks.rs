@@ -1,13 +1,15 @@
 //! Blocking calls inside a delivery callback. The callback runs on the IO thread, so their results could never arrive.
 
-use crate::peer::Peer;
-use crate::thread_driver::{PATIENCE, record};
-use corelog::group::GroupConfig;
-use corelog::queue::QueueConfig;
-use corelog::{Client, Error, Offset, Position, Record};
 use std::mem::ManuallyDrop;
 use std::sync::mpsc;
 use std::time::Duration;
+
+use corelog::group::GroupConfig;
+use corelog::queue::QueueConfig;
+use corelog::{Client, Error, Offset, Position, Record};
+
+use crate::peer::Peer;
+use crate::thread_driver::{PATIENCE, record};
 
 /// Runs `call` in a delivery callback of a new client, and returns its result. The client must still work afterwards.
 fn in_callback<R: Send + 'static>(call: fn(&Client) -> R) -> R {

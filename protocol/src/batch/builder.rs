@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::fmt;
 
-use super::header::BatchFlags;
 use super::header::{
-    BATCH_HEADER_BYTES, BatchHeader, Compression, RECORDS_PER_BATCH_MAX, is_producer_in_range,
+    BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression, RECORDS_PER_BATCH_MAX,
+    is_producer_in_range,
 };
 use super::record::NewRecord;
 use crate::ids::ProducerId;

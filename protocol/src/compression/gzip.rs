@@ -1,9 +1,11 @@
 //! Gzip: one member per batch, at the library's default level.
 
-use super::PackFault;
+use std::io::{Read, Write};
+
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
-use std::io::{Read, Write};
+
+use super::PackFault;
 
 /// Appends the member to `out`. Returns false if that failed; the appended bytes are then useless.
 pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {

@@ -1,8 +1,10 @@
 //! LZ4: one frame per batch, with independent blocks. No checksums, since the batch has one.
 
-use super::PackFault;
-use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use std::io::{BufRead, Write};
+
+use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+
+use super::PackFault;
 
 /// Magic number of a frame. Rejects the legacy format with its 8 MiB blocks.
 const MAGIC: [u8; 4] = 0x184d_2204u32.to_le_bytes();

@@ -12,8 +12,9 @@ mod snappy;
 mod tests;
 mod zstd;
 
-use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, RecordSummary};
 use std::fmt;
+
+use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, RecordSummary};
 
 /// Maximum decompressed bytes of the records of one batch. The client compresses no larger one, since an uncompressed
 /// batch must fit into a frame.

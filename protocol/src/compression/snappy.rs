@@ -4,8 +4,9 @@
 //! stream: magic, 8 B │ version i32 │ oldest compatible version i32 │ length i32 │ raw block │ length i32 │ …
 //! ```
 
-use super::PackFault;
 use snap::raw::{Decoder, Encoder, decompress_len};
+
+use super::PackFault;
 
 /// No raw block starts like this: its first element would be a back reference.
 const MAGIC: &[u8] = b"\x82SNAPPY\0";

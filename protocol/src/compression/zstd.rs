@@ -1,10 +1,12 @@
 //! Zstandard: one frame per batch, at the library's default level.
 
-use super::PackFault;
 use std::fmt;
+
 use zstd::bulk::Compressor;
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 use zstd::zstd_safe::get_frame_content_size;
+
+use super::PackFault;
 
 /// 3, the default. Higher levels make a batch of 256 KiB little smaller and much slower.
 const LEVEL: i32 = zstd::DEFAULT_COMPRESSION_LEVEL;

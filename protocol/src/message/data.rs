@@ -2,16 +2,14 @@
 
 use std::ops::Range;
 
-use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, Vector, WIPOffset};
 
 use super::{Message, TABLES_MAX, check, message, read_root, sealed};
 use crate::error_code::ErrorCode;
 use crate::frame::FrameKind;
 use crate::generated::data as wire;
-use crate::ids::ProducerId;
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, ProducerId};
 use crate::malformed::MalformedError;
-use flatbuffers::Vector;
 
 /// Maximum number of partitions in one `Fetch` or `Offsets` request.
 pub const FETCH_PARTITIONS_MAX: usize = 1024;

@@ -2,12 +2,11 @@
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
-use super::TransactionState;
 use super::{
     AckAction, Assigner, EditAction, GroupState, LeaseEnd, PendingState, Severity, SlowOutcome,
+    TransactionState,
 };
-use crate::ids::ProducerId;
-use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ShardId};
+use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ProducerId, ShardId};
 use crate::malformed::MalformedError;
 
 /// A type that a field of a table can have.
@@ -225,4 +224,5 @@ macro_rules! messages {
     };
 }
 
-pub(super) use {messages, tables};
+pub(super) use messages;
+pub(super) use tables;

@@ -32,8 +32,6 @@ mod transactions;
 
 use std::fmt;
 
-use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
-
 pub use access::*;
 pub use brokers::{
     BROKERS_MAX, BrokerPlace, Brokers, RACK_BYTES_MAX, REPLICA_PLACES_MAX, ReplicaPlace,
@@ -49,6 +47,7 @@ pub use data::{
     AbortedRange, FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
     OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,
 };
+use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
 pub use groups::*;
 pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};
 pub use login::{AuthChallenge, AuthResponse, CREDENTIALS_BYTES_MAX, Reauthenticate};

@@ -19,12 +19,11 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+pub use client::ClientExchange;
 use hmac::{Hmac, KeyInit, Mac};
+pub use server::{ClientFirst, ServerExchange};
 use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
-
-pub use client::ClientExchange;
-pub use server::{ClientFirst, ServerExchange};
 
 use crate::secret::{ExposeSecret, SecretSlice};
 

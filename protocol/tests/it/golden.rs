@@ -4,7 +4,6 @@
 //!
 //! A new version gets a new folder. `CORELOG_GOLDEN=write` writes missing files; existing files are never overwritten.
 
-use crate::{for_each_message, support};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -16,6 +15,8 @@ use corelog_protocol::message::*;
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, PeerRelation};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck};
+
+use crate::{for_each_message, support};
 
 const CAP: u32 = 1 << 20;
 

@@ -1,8 +1,6 @@
 //! Robustness tests (I15): no byte sequence makes a decoder panic, hang or exhaust memory. Random bytes and randomly
 //! damaged samples go through every decoder. A value that still decodes must survive another round trip.
 
-use crate::for_each_message;
-use crate::support::{self, Random, seeded};
 use corelog_protocol::batch::{BatchError, BatchView, RecordCheck, RecordFault};
 use corelog_protocol::checksum::{Crc, crc32c};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, Entries, EntryHeader};
@@ -11,6 +9,9 @@ use corelog_protocol::message::*;
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_protocol::produce::{Produce, ProduceAck};
+
+use crate::for_each_message;
+use crate::support::{self, Random, seeded};
 
 /// Counts accepted and rejected inputs. A test whose inputs are all rejected early proves nothing.
 #[derive(Default, Debug)]

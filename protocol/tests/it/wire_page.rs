@@ -1,12 +1,13 @@
 //! Tests that `WIRE.md` matches the code: its tables of frame kinds and error codes, and its example.
 
-use crate::support;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
+
+use crate::support;
 
 const PAGE: &str = include_str!("../../WIRE.md");
 

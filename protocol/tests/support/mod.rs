@@ -2,8 +2,9 @@
 
 #![allow(dead_code, reason = "each test uses a part")]
 
-use corelog_protocol::message::Peer;
 use std::fmt::Write as _;
+
+use corelog_protocol::message::Peer;
 
 mod access;
 mod cluster;
@@ -15,12 +16,6 @@ mod transactions;
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use access::*;
 pub use cluster::*;
-#[allow(unused_imports, reason = "each test uses a part")]
-pub use groups::*;
-pub use login::*;
-pub use queues::*;
-pub use transactions::*;
-
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::FrameHeader;
@@ -30,6 +25,11 @@ use corelog_protocol::peer::{PeerHello, PeerIdentity};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
+#[allow(unused_imports, reason = "each test uses a part")]
+pub use groups::*;
+pub use login::*;
+pub use queues::*;
+pub use transactions::*;
 
 /// Formats bytes as in the golden files:
 ///

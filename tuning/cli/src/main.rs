@@ -21,7 +21,6 @@ mod verify;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-
 use error::Result;
 
 /// Inspects and measures a host, proposes a per-core layout for Corelog, and proves whether it helps

@@ -12,9 +12,8 @@ pub mod null;
 #[cfg(feature = "redis")]
 pub mod redis;
 
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 

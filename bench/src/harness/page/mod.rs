@@ -6,14 +6,15 @@ mod stages;
 
 use std::fmt::Write;
 
+use axis::{Axis, nines};
+use chart::Band;
+pub use chart::{Chart, Line};
+
 use super::drivers::About;
 use super::outcome::{Interval, Outcome};
 use super::text;
 use crate::latency::{Quantiles, show};
 use crate::report::{Table, thousands, with_two_digits};
-use axis::{Axis, nines};
-use chart::Band;
-pub use chart::{Chart, Line};
 
 const STYLE: &str = include_str!("style.css");
 

@@ -11,12 +11,13 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+pub use series::{Interval, Series};
+pub use stages::ShardStages;
+
 use super::drivers::Delivery;
 use super::scenario::Scenario;
 use crate::history::{History, Partition, ReadBatch, RecordId, Reply};
 use crate::latency::Latencies;
-pub use series::{Interval, Series};
-pub use stages::ShardStages;
 
 /// A message that the sender is about to hand to the client.
 #[derive(Clone, Copy, Debug)]

@@ -15,6 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use progress::Meter;
+pub use progress::Progress;
+pub use reading::{Batches, CatchUp};
+pub use resources::Resources;
 
 use super::clock::Clock;
 use super::drivers::{Deliveries, Driver, Producer, Reader, ShardWork, TopicPlan};
@@ -27,10 +31,6 @@ use crate::brokers::Brokers;
 use crate::conditions::Watch;
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
 use crate::os::{self, join};
-use progress::Meter;
-pub use progress::Progress;
-pub use reading::{Batches, CatchUp};
-pub use resources::Resources;
 
 /// Between the creation of the clients and the first message.
 const LEAD_TIME: Duration = Duration::from_millis(50);

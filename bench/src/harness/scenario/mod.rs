@@ -5,12 +5,12 @@ pub mod shipped;
 
 use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
+pub use read::read;
 use serde::{Deserialize, Serialize};
 
 use crate::history::content::HEAD_BYTES;
 use crate::history::{Partition, Stream};
 use crate::schedule::Plan;
-pub use read::read;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -65,7 +65,8 @@ pub struct Messages {
 
 /// A durability level by its name in the client.
 mod level {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
     use super::Durability;
 

@@ -3,7 +3,7 @@
 //! No match over kinds of requests has a `_` arm here, so the compiler asks whether a new kind is such a change.
 
 use corelog_controller::view::View;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::message::{
     DeleteRecords, EditAction, GroupRequest, GroupReset, QueueConfigure, QueueEdit, QueueReply,
     QueueRequest, Space,
@@ -12,7 +12,6 @@ use corelog_protocol::message::{
 use crate::kafka_group::{ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest};
 use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, Refusal, Reply, Request};
-use corelog_protocol::ids::ProducerId;
 
 /// Offsets of a reset or deletion that its description lists.
 const OFFSETS_MAX: usize = 16;

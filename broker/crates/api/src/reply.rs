@@ -9,12 +9,11 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::{
     AccessChangeReply, AccessDescribeReply, ClientListReply, ClusterStatusReply,
     FailedPrecondition, FetchedPartition, GroupReply, HealthReply, OffsetsAnswer, QueueReply,
-    SlowRequestsReply, SpaceReply, StatusReply, TopicInfo, TopicListReply,
+    SlowRequestsReply, SpaceReply, StatusReply, TopicInfo, TopicListReply, TransactionReply,
 };
 use corelog_protocol::produce::ProduceAck;
 
 use crate::kafka_group::KafkaGroupReply;
-use corelog_protocol::message::TransactionReply;
 
 /// The result of a request that was not refused. Large and rare kinds are boxed.
 #[derive(Debug)]

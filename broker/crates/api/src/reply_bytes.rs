@@ -2,10 +2,10 @@
 
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, GroupPartition, GroupReply, QueueFetchReply, QueueRecord, QueueReply,
+    TransactionReply, TransactionStatus,
 };
 
 use crate::{Payload, Reply};
-use corelog_protocol::message::{TransactionReply, TransactionStatus};
 
 impl Reply {
     /// Heap bytes that count against a shard's budget while this reply travels to another shard. 0 for the kinds that are

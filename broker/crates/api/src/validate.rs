@@ -6,9 +6,10 @@ use corelog_controller::topic::{AUDIT_TOPIC, is_valid_name};
 use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    ACCESS_EDITS_MAX, AccessChange, AccessEdit, ConfigAction, ConfigChange, FETCH_PARTITIONS_MAX,
-    Fetch, GROUP_NAME_BYTES_MAX, GroupRequest, LANE_REPLICAS_MAX, Operation, QueueRequest,
-    TOPIC_CONFIGS_MAX, TopicAlter, TopicCreate, is_queue_name,
+    ACCESS_EDITS_MAX, AccessChange, AccessEdit, BESIDE_CONFIG, ConfigAction, ConfigChange,
+    FETCH_PARTITIONS_MAX, Fetch, GROUP_NAME_BYTES_MAX, GroupRequest, LANE_REPLICAS_MAX, Operation,
+    QueueRequest, TOPIC_CONFIGS_MAX, TRANSACTION_TIMEOUT_MS_MAX, TopicAlter, TopicCreate,
+    is_queue_name, is_state_topic, is_transactional_id,
 };
 use corelog_protocol::{ErrorCode, MalformedError};
 
@@ -16,9 +17,6 @@ use crate::kafka_group::SHARE_GROUP_NAME_RULE;
 use crate::refusal::{AUDIT_TOPIC_RESERVED, INTERNAL_TOPIC};
 use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, FetchDialect, Refusal, Request, TopicCheck};
-use corelog_protocol::message::{
-    BESIDE_CONFIG, TRANSACTION_TIMEOUT_MS_MAX, is_state_topic, is_transactional_id,
-};
 
 /// A rule that a request violates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -273,11 +271,10 @@ fn validate_admin(request: &AdminRequest) -> Result<(), Invalid> {
 #[cfg(test)]
 mod tests {
     use corelog_protocol::message::{
-        CommittedOffset, GroupCommit, QueueConfigure, QueueSettings, TopicDelete,
+        CommittedOffset, GROUPS_TOPIC, GroupCommit, QueueConfigure, QueueSettings, TopicDelete,
     };
 
     use super::*;
-    use corelog_protocol::message::GROUPS_TOPIC;
 
     fn is_malformed(request: Request) -> bool {
         matches!(request.validate(), Err(Invalid::Malformed(_)))

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corelog_base::limits::TRANSACTIONS_VERSION;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
 use super::access::AccessTable;
@@ -10,7 +11,6 @@ use super::broker::BrokerRecord;
 use super::lane::LaneRecord;
 use super::state::State;
 use super::topic::{LaneAssignment, Topic};
-use corelog_base::limits::TRANSACTIONS_VERSION;
 
 /// The metadata as of one version, seen from one broker. A later view never has a lower version.
 #[derive(Debug, Default)]

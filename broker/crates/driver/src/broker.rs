@@ -2,69 +2,55 @@
 //! their own.
 
 use std::fs::File;
-use std::io::Read;
-use std::io::{self};
+use std::io::{
+    Read, {self},
+};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::Receiver;
-use std::sync::mpsc::RecvTimeoutError;
-use std::sync::mpsc::{self};
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::mpsc::{
+    Receiver, RecvTimeoutError, {self},
+};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
-use corelog_protocol::ids::ClusterId;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{ClusterId, ShardId};
 use corelog_runtime::IoBackend;
-use corelog_shard::Shard;
-use corelog_shard::ShardConfig;
-use corelog_shard::Volume;
+use corelog_shard::{Shard, ShardConfig, Volume};
 use corelog_tuning::Sizing;
 use socket2::Socket;
 
-use crate::config::Config;
-use crate::config::ConfigError;
+use crate::config::{Config, ConfigError};
 use crate::disk::directories::Directories;
-use crate::disk::file_watch;
-use crate::disk::identity::Identity;
-use crate::disk::identity::{self};
+use crate::disk::identity::{
+    Identity, {self},
+};
 use crate::disk::reclaim::Reclaimer;
-use crate::disk::recover;
-use crate::disk::space;
-use crate::executor::command::Command;
-use crate::executor::command::ShardHandle;
-use crate::executor::command::ShardReport;
-use crate::executor::counters::Counters;
-use crate::executor::counters::ShardCounters;
+use crate::disk::{file_watch, recover, space};
+use crate::executor::command::{Command, ShardHandle, ShardReport};
+use crate::executor::counters::{Counters, ShardCounters};
 use crate::executor::machine::Machine;
 use crate::executor::mail::ShardChannels;
-use crate::executor::shard_thread::End;
-use crate::executor::shard_thread::ShardThread;
+use crate::executor::shard_thread::{End, ShardThread};
 use crate::executor::tasks::Setup;
-use crate::net::accept::AcceptConfig;
-use crate::net::accept::Protocol;
-use crate::net::gate::Gate;
-use crate::net::gate::GateConfig;
+use crate::net::accept::{AcceptConfig, Protocol};
+use crate::net::gate::{Gate, GateConfig};
 use crate::net::kafka_ports::KafkaPorts;
-use crate::net::name_resolution::BrokerAddresses;
-use crate::net::name_resolution::{self};
+use crate::net::name_resolution::{
+    BrokerAddresses, {self},
+};
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 use crate::process::housekeeping::HousekeepingPin;
 use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
-use crate::process::security;
-use crate::process::start::Prepared;
-use crate::process::start::Resources;
+use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
-use crate::process::watchdog;
+use crate::process::{security, watchdog};
 
 /// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
 /// unnoticed.

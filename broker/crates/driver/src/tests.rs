@@ -1,45 +1,25 @@
 //! Tests of the driver alone: real executors, sockets and files around a test state machine. Each runs on both backends.
 
 use std::collections::BTreeMap;
-use std::io::Read;
-use std::io::Write;
-use std::net::Ipv4Addr;
-use std::net::SocketAddr;
-use std::net::TcpListener;
-use std::net::TcpStream;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use corelog_base::io::connection::Conn;
-use corelog_base::io::connection::DialId;
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::disk::DiskDone;
-use corelog_base::io::disk::DiskError;
-use corelog_base::io::disk::DiskOrder;
-use corelog_base::io::disk::DiskPath;
-use corelog_base::io::disk::FileId;
-use corelog_base::io::disk::OpId;
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Piece;
-use corelog_base::io::memory::Slot;
-use corelog_base::io::time::Nanos;
-use corelog_base::io::time::Now;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ShardId;
+use corelog_base::io::connection::{Conn, DialId};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::time::{Nanos, Now};
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
-use corelog_runtime::Executor;
-use corelog_runtime::ExecutorConfig;
-use corelog_runtime::IoBackend;
+use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
 use corelog_shard::ShardConfig;
-use corelog_shard::effect::Effect;
-use corelog_shard::effect::Effects;
+use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
 use corelog_shard::message::ShardMessage;
-use corelog_testhost::has_io_uring;
-use corelog_testhost::real_directory;
+use corelog_testhost::{has_io_uring, real_directory};
 
 use crate::Driver;
-use crate::config::Config;
-use crate::config::IoChoice;
+use crate::config::{Config, IoChoice};
 use crate::executor::machine::Machine;
 use crate::executor::memory::DmaMemory;
 use crate::process::fatal::FatalReason;

@@ -2,8 +2,7 @@
 
 use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
 use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, ProducerId, TopicId};
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;

@@ -1,6 +1,5 @@
 //! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
 
-use crate::activity::{Activity, Backlog, ShardTotals};
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -12,6 +11,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
 use super::observation::{ClusterFacts, Follower, Observation};
 use super::report::{BrokerReport, Disk, Fault, Membership};
 use super::{Evaluator, Reporter};
+use crate::activity::{Activity, Backlog, ShardTotals};
 
 /// A cluster with one lane per broker and ten topics, as broker 1 sees it.
 struct Rig {

@@ -6,6 +6,7 @@
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_BODY_BYTES_MIN, EntryHeader, EntryKind, entry_bytes};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
@@ -23,7 +24,6 @@ use super::reserve::ReserveAccess;
 use super::segment::{Indexed, states};
 use super::segments::SegmentSizes;
 use super::{Io, LOCAL_PARTITION, Log, State, is_replayed_to_shard};
-use corelog_protocol::batch::BatchFlags;
 
 /// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);

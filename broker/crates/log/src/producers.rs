@@ -23,19 +23,19 @@ mod forgotten;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
 use forgotten::Forgotten;
 
 pub use super::format::producers::KnownBatch;
 use super::format::producers::{Pair, ProducersImage};
 use super::transactions::Transactions;
-use corelog_protocol::message::PartitionProducer;
-use std::ops::RangeInclusive;
 
 /// End of the linked list.
 const NONE: u32 = u32::MAX;

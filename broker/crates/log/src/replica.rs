@@ -21,6 +21,7 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::Resume;
 use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, Position};
 
@@ -32,7 +33,6 @@ use super::producers::{KnownBatch, ProducerInfo};
 use super::reserve::ReserveAccess;
 use super::retention::Retainer;
 use super::{Io, LOCAL_PARTITION, LaneSnapshot, Log, State};
-use corelog_protocol::batch::BatchFlags;
 
 /// Bytes of the leader's records that may go into reserved disk space. That covers what a leader had appended before it
 /// learned that the follower's disk is full. A follower that misses more leaves the reserve to other lanes.

@@ -12,7 +12,6 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use super::append::EntrySpec;
 use super::clean::{CleanContext, Cleaner};
 use super::clock::{self, IDLE_MS_MAX, LaneClock};
-use super::compact;
 use super::compact::{Compactor, RoundTime};
 use super::event::{LogSpace, NO_PARTITION, PartitionBytes};
 use super::format::checkpoint::{self, CheckpointImage};
@@ -23,7 +22,7 @@ use super::reserve::ReserveAccess;
 use super::retention::{LaneTime, Retainer};
 use super::segment::SealedSegment;
 use super::transactions::Transactions;
-use super::{Io, Log, State, Thinning};
+use super::{Io, Log, State, Thinning, compact};
 
 /// Ticks between two lane checkpoints, at least, unless the clock jumps.
 const CHECKPOINT_TICKS: u64 = 3;

@@ -54,6 +54,7 @@ mod wire;
 
 use std::sync::Arc;
 
+pub use corelog_api::{Volume, audit};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
@@ -70,7 +71,6 @@ pub use crate::step::event::CoreSample;
 use crate::step::event::Event;
 use crate::step::lane_index::LaneIndex;
 pub use crate::step::{admission, config, counters, effect, event, message};
-pub use corelog_api::{Volume, audit};
 
 /// One core's part of a broker: the state that all parts have in common, and the parts.
 pub struct Shard {

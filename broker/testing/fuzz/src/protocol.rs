@@ -1,6 +1,7 @@
 //! Fuzzes the decoders of frames, messages, batches and entries. The input is the encoded data itself. Checksums are
 //! corrected where random bytes would rarely pass.
 
+use corelog_api::transaction::CommitMessage;
 use corelog_controller::Command;
 use corelog_controller::status::{self, AppliedMessage, ReplicationStatus};
 use corelog_protocol::batch::{BatchBuilder, BatchError, BatchView, NewRecord, RecordCheck};
@@ -23,7 +24,9 @@ use corelog_protocol::message::{
     Reauthenticate, ReplicaFiles, ReplicaStatus, SlowRequests, SlowRequestsReply, Space,
     SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
     TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply,
-    TopicSettings,
+    TopicSettings, TransactionAbort, TransactionChanged, TransactionEnd, TransactionInit,
+    TransactionList, TransactionListReply, TransactionProducers, TransactionProducersReply,
+    TransactionWrite,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -31,11 +34,6 @@ use corelog_protocol::produce::{Produce, ProduceAck};
 use corelog_protocol::{Durability, ErrorCode};
 
 use crate::tape::{Script, Tape, repair_body, repair_frame};
-use corelog_api::transaction::CommitMessage;
-use corelog_protocol::message::{
-    TransactionAbort, TransactionChanged, TransactionEnd, TransactionInit, TransactionList,
-    TransactionListReply, TransactionProducers, TransactionProducersReply, TransactionWrite,
-};
 
 /// Decodes a byte stream as a broker or client does: an optional preamble, and then frames.
 pub fn frame(input: &[u8]) {

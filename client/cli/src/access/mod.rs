@@ -14,11 +14,10 @@ mod rules;
 mod user;
 
 use corelog::access::{AccessChangeReply, NameError, Principal};
-use serde_json::Value;
-
 pub use quota::{QuotaCommand, run as quota};
 pub use rights::denial_fix;
 pub use rules::{AclCommand, Change, RoleCommand, acl, grant, revoke, role};
+use serde_json::Value;
 pub use user::{UserCommand, run as user};
 
 use crate::failure::{Exit, Failure, warn};

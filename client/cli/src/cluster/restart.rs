@@ -1,11 +1,10 @@
 //! `corelog cluster restart`: restarts brokers one after the other. Each one is drained first, and the next one follows
 //! when the cluster is healthy again.
 
-use std::io;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply, Operation};
 use corelog::{Admin, BrokerId, Error};

@@ -5,6 +5,8 @@ mod work;
 
 use std::time::Duration;
 
+pub use arguments::QueueCommand;
+use arguments::{Answer, Name, Receive};
 use corelog::queue::{
     Ack, Due, Job, PendingState, QueueConfig, QueuePending, QueueSettings, QueueStart,
 };
@@ -22,8 +24,6 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::group::print;
 use crate::output::Output;
-pub use arguments::QueueCommand;
-use arguments::{Answer, Name, Receive};
 
 pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
     let admin = || context.connect().map(|client| context.admin(&client));

@@ -13,18 +13,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
+use columns::Column;
 use corelog_admin::units::span;
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use readings::Readings;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
+use terminal::Terminal;
+use view::View;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
-use columns::Column;
-use readings::Readings;
-use terminal::Terminal;
-use view::View;
 
 /// Time between two looks for new readings.
 const TICK: Duration = Duration::from_millis(100);

@@ -12,7 +12,6 @@ use corelog::{Client, Record};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, LocalCluster};
 use serde_json::Value;
-
 use support::{PATIENCE, Ran, command, feed, small_broker};
 
 /// Brokers with one lane each, and the topic `orders` with one partition.

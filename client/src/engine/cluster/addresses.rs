@@ -1,14 +1,15 @@
 //! Where connections go: the bootstrap addresses, the host names behind them, and the addresses that have failed. The
 //! driver does the lookups.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
 use super::connections::ShardConnection;
 use super::context::Context;
 use crate::engine::connection::link::LinkState;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Config, Effect, Effects};
 use crate::{FailedAttempt, Unreachable};
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 /// Time between lookups of a name, ns: while addresses fail, and otherwise.
 pub(crate) const RESOLVE_NANOS_MIN: u64 = 500 * MILLIS;

@@ -3,7 +3,17 @@
 
 mod request;
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::message::{
+    DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+};
 pub use request::{AdminReply, AdminRequest, PartitionOffsets};
+use request::{Answer, read_answer};
 
 use super::connections::ShardConnection;
 use super::context::{Context, RETRY_NANOS, Retry};
@@ -13,15 +23,6 @@ use crate::engine::connection::wire::ProtocolViolation;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{ConsumerId, Effect, Effects, Engine, Position, RequestId};
 use crate::{Error, Offset, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::message::{
-    DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
-};
-use request::{Answer, read_answer};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 /// Maximum number of topics in one list.
 const TOPICS_LISTED_MAX: usize = 1_000_000;

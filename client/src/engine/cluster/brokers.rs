@@ -7,14 +7,15 @@
 //! broker that refuses to lead. The candidates are all brokers by id, and then the bootstrap addresses. A broker
 //! without a cluster reports no list; the client then uses the bootstrap addresses only.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
+use corelog_protocol::message::{BrokerPlace, Brokers, TopicInfo};
+
 use super::connections::ShardConnection;
 use super::context::Context;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::{Error, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
-use corelog_protocol::message::{BrokerPlace, Brokers, TopicInfo};
 
 /// Stands for the broker that answers at the bootstrap addresses, before its id is known.
 pub(crate) const BOOTSTRAP: BrokerId = BrokerId(0);

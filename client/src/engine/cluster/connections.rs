@@ -2,6 +2,12 @@
 //! waits to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the `ShardConnection`
 //! remains and gets a new one. `dispatch.rs` drives them.
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::ops::{Index, IndexMut};
+
+use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
+
 use super::addresses::{RESOLVE_NANOS_MIN, Route};
 use super::brokers::{BOOTSTRAP, Cluster};
 use super::context::Context;
@@ -11,10 +17,6 @@ use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effect, Effects, LinkId, Outgoing, RequestId};
-use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
-use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::ops::{Index, IndexMut};
 
 /// Maximum number of shards with a connection of their own. Further shards share one connection per broker, to
 /// [`ShardId::ANY`]. So a broker that invents shard numbers cannot make the client open 65,535 connections.

@@ -1,6 +1,11 @@
 //! State that all parts of the engine share: settings, time, counters, and the control plane (connections, brokers,
 //! topics, admin requests). The producer and the consumers borrow it for each call, but never each other.
 
+use std::collections::BTreeSet;
+
+use corelog_protocol::message::Encoder;
+use corelog_protocol::random::Random;
+
 use super::addresses::Addresses;
 use super::admin::Requests;
 use super::brokers::Cluster;
@@ -11,9 +16,6 @@ use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Config, ConsumerId, Counters, RequestId};
 use crate::{Error, ErrorCode, Refusal};
-use corelog_protocol::message::Encoder;
-use corelog_protocol::random::Random;
-use std::collections::BTreeSet;
 
 /// Delay before the retry of a retriable refusal that carries no hint, ns.
 pub(crate) const RETRY_NANOS: u64 = 20 * MILLIS;

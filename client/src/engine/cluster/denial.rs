@@ -3,10 +3,11 @@
 //! A request by partition id gets no topic name in its denial, and a partition in a fetch gets only the code. A denied
 //! description names Describe, although the producer or consumer behind it needs more.
 
-use super::context::Context;
-use crate::{Error, Refusal};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Denial, Operation, Principal, ResourceKind};
+
+use super::context::Context;
+use crate::{Error, Refusal};
 
 impl Context {
     /// The error for a refused request about a topic. `needed` is the operation that the caller needs on the topic.

@@ -1,5 +1,8 @@
 //! Sends the frames of a login after the hello: the answer to a challenge, and newer tokens.
 
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::message::Reauthenticate;
+
 use crate::Refusal;
 use crate::engine::cluster::connections::OPEN_NANOS_MAX;
 use crate::engine::cluster::context::Context;
@@ -9,8 +12,6 @@ use crate::engine::connection::wire::{
     ProtocolViolation, {self},
 };
 use crate::engine::{Effect, Effects, LinkId, Outgoing};
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::message::Reauthenticate;
 
 impl Context {
     /// Answers a challenge on the first or second link of a connection. The error is a cause for people.

@@ -4,16 +4,18 @@
 //! A description is current when the broker gives it, but may be older than the record that waits for it. So in a cluster,
 //! "no such partition" is believed only after several answers.
 
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, TopicId};
+use corelog_protocol::message::{PartitionPlace, TopicInfo, check_topic_name};
+use corelog_protocol::random::Random;
+
 use super::context::{Context, Retry};
 use crate::Error;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::Monotonic;
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, TopicId};
-use corelog_protocol::message::{PartitionPlace, TopicInfo, check_topic_name};
-use corelog_protocol::random::Random;
-use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
-use std::sync::Arc;
 
 /// Number of answers without a requested partition until the client believes that it does not exist. Applies to
 /// clusters; the answers are at least 10 ms apart and come from different brokers.

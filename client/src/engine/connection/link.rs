@@ -1,16 +1,18 @@
 //! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and reassembly of frames.
 //! Knows correlation ids, but not the content of requests.
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
+use corelog_protocol::ids::ClusterId;
+
 use super::liveness::Liveness;
 use super::login::LinkLogin;
 use super::request_table::{ControlRequest, Request, RequestTable};
 use crate::engine::connection::request_table::FetchRequest;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{LinkId, Session};
-use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
-use corelog_protocol::ids::ClusterId;
-use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 /// Bit in the correlation id of batches of level `none`, which are not acknowledged. The broker may still answer with
 /// an error.

@@ -5,16 +5,18 @@
 //! token:     Hello ─► HelloReply with a lifetime ··· Reauthenticate with a newer token ─► HelloReply
 //! ```
 
-use crate::Refusal;
-use crate::engine::Credentials;
-use crate::engine::step::time::{MILLIS, Monotonic};
+use std::fmt;
+
 use corelog_protocol::message::{AuthChallenge, AuthResponse, HelloReply};
 use corelog_protocol::sasl::Mechanism;
 use corelog_protocol::scram::{
     ClientExchange, SaltedPassword, ScramError, {self},
 };
 use corelog_protocol::secret::ExposeSecret;
-use std::fmt;
+
+use crate::Refusal;
+use crate::engine::Credentials;
+use crate::engine::step::time::{MILLIS, Monotonic};
 
 /// Every user of Corelog's own tools has this mechanism, and it is the faster one.
 const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;

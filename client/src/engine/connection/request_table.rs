@@ -1,10 +1,12 @@
 //! Requests in flight on one link, by correlation id, with the deadlines of their answers.
 
+use std::collections::VecDeque;
+
+use corelog_protocol::ids::PartitionId;
+
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{ConsumerId, RequestId};
-use corelog_protocol::ids::PartitionId;
-use std::collections::VecDeque;
 
 /// A request other than hello, produce and fetch. It is encoded when it is sent, from the state at that time.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,11 +1,12 @@
 //! Encodes requests and decodes replies. Rejects replies that a correct broker never sends.
 
-use crate::Refusal;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{
     ErrorReply, HelloReply, OffsetsAnswer, OffsetsReply, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN, TopicDescribe, TopicDescribeReply, TopicInfo,
 };
+
+use crate::Refusal;
 
 /// How a broker has violated the protocol. For the log.
 pub(crate) type ProtocolViolation = &'static str;

@@ -6,17 +6,19 @@
 //!
 //! Markers of transactions, and aborted batches when reading committed, are *hidden*: only their offsets are passed on.
 
-use crate::Error;
-use crate::engine::Isolation;
-use crate::engine::step::ids::AssignmentId;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
 use corelog_protocol::batch::{BatchHeader, BatchView, Compression, Headers, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, entry_bytes};
 use corelog_protocol::ids::{Epoch, Offset};
 use corelog_protocol::message::FetchedPartition;
-use std::fmt;
-use std::ops::Range;
-use std::sync::Arc;
+
+use crate::Error;
+use crate::engine::Isolation;
+use crate::engine::step::ids::AssignmentId;
 
 /// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
 ///

@@ -1,6 +1,12 @@
 //! Assignments: the partitions of a consumer, their positions, and the steps until a partition can be fetched: metadata,
 //! then the offset of the position. `fetch.rs` does the fetching.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corelog_protocol::ids::{Epoch, Offset};
+use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery};
+
 use super::accept::FetchedBatch;
 use super::consumers::Consumers;
 use super::follower_fetch::FollowerFetch;
@@ -12,10 +18,6 @@ use crate::engine::step::ids::ConsumerId;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{AssignmentId, Effects, Isolation, Position};
 use crate::{Error, Refusal};
-use corelog_protocol::ids::{Epoch, Offset};
-use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery};
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 impl Position {
     /// The search with which the leader finds this position, unless the bounds of the partition are enough.

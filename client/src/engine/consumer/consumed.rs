@@ -1,11 +1,13 @@
 //! Owned records. Each holds a share in the buffer of its batch, so it can be kept and sent to another thread. Nothing
 //! is copied; keys and values are decoded on access.
 
-use super::accept::{FetchedBatch, FetchedRecord};
-use corelog_protocol::batch::{BatchView, Headers, RecordCursor};
-use corelog_protocol::ids::Offset;
 use std::fmt;
 use std::sync::Arc;
+
+use corelog_protocol::batch::{BatchView, Headers, RecordCursor};
+use corelog_protocol::ids::Offset;
+
+use super::accept::{FetchedBatch, FetchedRecord};
 
 /// A record that was read. Cheap to clone. It keeps its whole batch in memory, up to a few hundred KiB: copy key and
 /// value to keep them for long.

@@ -1,6 +1,12 @@
 //! Consumers: groups of assignments that share a fetch budget, and handing fetched batches to the user.
 //! `assignment.rs` has the steps until a partition can be fetched, `fetch.rs` the fetching.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use corelog_protocol::compression::Codec;
+
 use super::accept::FetchedBatch;
 use super::assignment::{Assignment, Stage};
 use crate::Error;
@@ -9,10 +15,6 @@ use crate::engine::cluster::context::Context;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{ConsumerConfig, ConsumerId, Effect, Effects};
-use corelog_protocol::compression::Codec;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{Index, IndexMut};
-use std::sync::Arc;
 
 /// Result of [`Engine::take`](crate::engine::Engine::take).
 #[derive(Clone, Debug)]

@@ -1,6 +1,18 @@
 //! Fetching ahead, within the fetch budget of each consumer. An assignment is in at most one valid fetch at a time.
 //! `accept.rs` validates the answers.
 
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{
+    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
+};
+
 use super::accept::{FetchedBatch, accept_entries};
 use super::assignment::{FetchState, Stage};
 use super::consumers::Consumers;
@@ -13,16 +25,6 @@ use crate::engine::step::ids::{AssignmentId, ConsumerId};
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effects, Isolation, OutOfRange};
 use crate::{Error, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::access::Operation;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{
-    FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
-};
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
-use std::sync::Arc;
 
 /// Maximum fetches in flight per connection. The last two wait only briefly for data, so that another partition soon
 /// gets its turn when all are in use.

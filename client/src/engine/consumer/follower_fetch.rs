@@ -5,14 +5,15 @@
 //! Followers serve only committed records, and every entry is validated like one from a leader. So the choice of
 //! replica changes neither the records nor their order. The next offset is the only state carried over.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, Offset, ShardId};
+
 use super::assignment::Assignment;
 use super::consumers::Consumers;
 use crate::engine::cluster::context::Context;
 use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{BrokerId, Offset, ShardId};
 
 /// Time for which a consumer stays with the leader after a fallback, ns. A jitter of up to a quarter is taken off.
 const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;

@@ -1,11 +1,12 @@
 //! Tells consumers that they reach no broker, once per delivery timeout. Their assignments keep trying.
 
+use std::collections::BTreeSet;
+
 use super::consumers::{Consumer, Consumers};
 use crate::Error;
 use crate::engine::Effects;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::{MILLIS, Monotonic};
-use std::collections::BTreeSet;
 
 /// Checks per delivery timeout. An outage is reported if all of them have seen it.
 const CHECKS: u64 = 8;

@@ -1,6 +1,12 @@
 //! Life of links: handshake, sending, loss, reconnect. [`Engine::on_frame`] is the only place that matches an answer to
 //! its request.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::message::Hello;
+use corelog_protocol::preamble::Preamble;
+use corelog_protocol::produce::ProduceAck;
+
 use super::silence::PING;
 use crate::engine::cluster::addresses::Route;
 use crate::engine::cluster::brokers::BOOTSTRAP;
@@ -13,11 +19,6 @@ use crate::engine::connection::wire::{
 use crate::engine::producer::outcomes::Acked;
 use crate::engine::{Effect, Effects, Engine, LinkId, Outgoing, Session};
 use crate::{Error, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::message::Hello;
-use corelog_protocol::preamble::Preamble;
-use corelog_protocol::produce::ProduceAck;
 
 impl<T> Engine<T> {
     pub(crate) fn pump_all(&mut self, effects: &mut Effects<T>) {

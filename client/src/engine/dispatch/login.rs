@@ -1,10 +1,11 @@
 //! Ends a login that has failed for good, and with it all work that waits for its connection. New work tries again.
 
+use corelog_protocol::scram::SaltedPassword;
+
 use crate::Error;
 use crate::engine::connection::link::{Link, LinkState};
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::{Effects, Engine, LinkId};
-use corelog_protocol::scram::SaltedPassword;
 
 impl<T> Engine<T> {
     /// Supplies the result of PBKDF2 for the engine's password, which saves its first login some milliseconds. It is

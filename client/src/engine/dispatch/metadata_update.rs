@@ -1,6 +1,13 @@
 //! Applies the answers to describe requests. When a partition has a new leader, its batches, its readers and the
 //! requests about it move to that leader's connection, in order.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::message::{PartitionPlace, TopicInfo};
+
 use crate::engine::cluster::context::{Context, RETRY_NANOS};
 use crate::engine::cluster::topics::PartitionUpdate;
 use crate::engine::connection::wire::ProtocolViolation;
@@ -11,11 +18,6 @@ use crate::engine::producer::queue::Queue;
 use crate::engine::step::config::Position;
 use crate::engine::{Effects, Engine, OutOfRange};
 use crate::{Error, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::access::Operation;
-use corelog_protocol::message::{PartitionPlace, TopicInfo};
-use std::collections::BTreeSet;
-use std::sync::Arc;
 
 impl<T> Engine<T> {
     pub(crate) fn on_described(

@@ -7,6 +7,9 @@
 //! itself the reason for the silence. After the replacement the producer asks which of its batches have arrived, and
 //! sends only the missing ones.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::{FrameHeader, FrameKind};
+
 use crate::Refusal;
 use crate::engine::cluster::addresses::NO_ANSWER;
 use crate::engine::cluster::context::Context;
@@ -15,8 +18,6 @@ use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::connection::wire;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Effect, Effects, Engine, LinkId};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
 
 /// Correlation id of pings. They are not in the request table: a pong does not show that the broker still leads.
 pub(crate) const PING: u64 = u64::MAX;

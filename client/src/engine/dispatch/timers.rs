@@ -1,12 +1,13 @@
 //! Timers: end of linger, delivery deadlines, retries, overdue answers.
 
+use std::collections::VecDeque;
+
 use crate::engine::cluster::context::Retry;
 use crate::engine::producer::deadlines::Due;
 use crate::engine::producer::objective::Objective;
 use crate::engine::producer::produce::Producer;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{Context, Effects, Engine};
-use std::collections::VecDeque;
 
 impl<T> Engine<T> {
     /// Time at which to report [`Event::Timer`](crate::engine::Event::Timer), unless another event comes first. May be earlier

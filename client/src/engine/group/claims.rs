@@ -7,12 +7,13 @@
 //! - The previous claim was aborted. A later position would cover records whose results are gone.
 //! - The outcome of the previous claim is unknown.
 
+use corelog_protocol::ids::{Epoch, Offset};
+use corelog_protocol::message::TransactionOffset;
+
 use super::Commits;
 use super::member::{InProgress, Member, Owned};
 use crate::Error;
 use crate::engine::{AssignmentId, Position, TopicPartition};
-use corelog_protocol::ids::{Epoch, Offset};
-use corelog_protocol::message::TransactionOffset;
 
 const AUTOMATIC: Error = Error::InvalidArgument(
     "a transaction can commit offsets only for a consumer with `Commits::Manual`",

@@ -1,5 +1,10 @@
 //! Commits of a member. Each partition has at most one offset that waits, so a later commit replaces an earlier one.
 
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{CommittedOffset, GroupCommit};
+
 use super::Commits;
 use super::member::{InProgress, Member};
 use super::session::nanos;
@@ -7,9 +12,6 @@ use crate::Error;
 use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
 };
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::{CommittedOffset, GroupCommit};
-use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes of offsets in one request, which must fit the smallest frame limit of a broker. And of one offset, without text.
 const COMMIT_BYTES_MAX: usize = 48 << 10;

@@ -1,8 +1,10 @@
 //! Settings of a group's member.
 
-use crate::engine::{ConsumerConfig, OutOfRange, Position};
-use corelog_protocol::message::Subscription;
 use std::time::Duration;
+
+use corelog_protocol::message::Subscription;
+
+use crate::engine::{ConsumerConfig, OutOfRange, Position};
 
 /// Settings of one member of a consumer group.
 ///

@@ -1,5 +1,10 @@
 //! The state of a member, and the calls of the application.
 
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition};
+
 use super::claims::{Claims, Delivered};
 use super::commits::{Committer, Wanted};
 use super::missing_topics::MissingTopics;
@@ -14,9 +19,6 @@ use crate::engine::{
     AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
 };
 use crate::{Error, ErrorCode, Refusal};
-use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{GROUPS_TOPIC, GroupPartition};
-use std::collections::{BTreeMap, VecDeque};
 
 const FENCED: &str =
     "a newer member has taken over this instance id: stop this one, or give each its own id";

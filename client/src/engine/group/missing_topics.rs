@@ -2,10 +2,11 @@
 //!
 //! The coordinator's metadata may be behind. So the member waits for a second heartbeat, and then describes the topic itself.
 
+use std::collections::BTreeMap;
+
 use super::member::Member;
 use crate::Error;
 use crate::engine::{AdminReply, AdminRequest, RequestId};
-use std::collections::BTreeMap;
 
 /// The topics that the last heartbeat's answer has named as missing.
 #[derive(Debug, Default)]

@@ -12,16 +12,17 @@ mod missing_topics;
 mod positions;
 mod session;
 
-pub(crate) use claims::{Claim, ClaimEnd};
-pub use config::{Commits, GroupConfig};
-pub use member::Member;
-
-use super::{ConsumedRecord, ConsumerId, FetchedBatch};
-use crate::Error;
-pub(super) use member::MemberState;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+
+pub(crate) use claims::{Claim, ClaimEnd};
+pub use config::{Commits, GroupConfig};
+pub use member::Member;
+pub(super) use member::MemberState;
+
+use super::{ConsumedRecord, ConsumerId, FetchedBatch};
+use crate::Error;
 
 /// A partition, by the name of its topic and its number there.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

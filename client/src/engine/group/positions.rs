@@ -1,11 +1,12 @@
 //! Where a member begins in a partition without a committed offset, and where it continues if its position is out of range.
 
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{CommittedOffset, GroupHeartbeatReply};
+
 use super::TopicPartition;
 use super::member::Member;
 use crate::Error;
 use crate::engine::{AssignmentId, OutOfRange, Position};
-use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{CommittedOffset, GroupHeartbeatReply};
 
 /// When the group began, as its coordinator has stored it.
 #[derive(Clone, Copy, Debug)]

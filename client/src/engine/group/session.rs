@@ -1,6 +1,13 @@
 //! A member's conversation with its coordinator. One request is in flight at a time, so a commit carries the epoch of the
 //! latest heartbeat, and a partition is released only after its last commit.
 
+use std::time::Duration;
+
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    CommittedOffset, GroupHeartbeat, GroupHeartbeatReply, GroupReply, GroupRequest,
+};
+
 use super::commits::SentCommit;
 use super::member::{InProgress, Member, MemberState, Stage};
 use super::positions::Beginning;
@@ -8,11 +15,6 @@ use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::{Error, ErrorCode};
-use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{
-    CommittedOffset, GroupHeartbeat, GroupHeartbeatReply, GroupReply, GroupRequest,
-};
-use std::time::Duration;
 
 /// Maximum time for one request, ns. The next attempt goes to the coordinator that is known then.
 const ATTEMPT_NANOS_MAX: u64 = 3_500 * MILLIS;

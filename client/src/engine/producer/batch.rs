@@ -1,10 +1,11 @@
 //! A batch of records on its way to the broker.
 
+use std::sync::Arc;
+
 use super::pool::Builder;
 use super::sequencer::{BatchSequence, EarlierSequences};
 use crate::engine::step::time::Monotonic;
 use crate::{Durability, Error};
-use std::sync::Arc;
 
 /// A batch of this size is worth a request of its own, so it does not wait for the answers to earlier batches.
 const GATHER_BYTES_MAX: usize = 64 << 10;

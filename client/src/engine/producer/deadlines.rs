@@ -3,9 +3,10 @@
 //!
 //! So a batch costs one push and two lookups. The list has at most twice the entries of the records in flight, plus 64.
 
-use crate::engine::step::time::Monotonic;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+
+use crate::engine::step::time::Monotonic;
 
 /// Number of new entries that are always allowed before pruning.
 const OBSOLETE_MIN: usize = 64;

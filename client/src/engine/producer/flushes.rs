@@ -1,7 +1,8 @@
 //! Flushes: each one waits for the records that were accepted before it.
 
-use crate::engine::FlushId;
 use std::collections::VecDeque;
+
+use crate::engine::FlushId;
 
 #[derive(Debug)]
 pub(crate) struct Flushes {

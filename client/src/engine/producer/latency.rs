@@ -1,11 +1,12 @@
 //! Connects the producer with its latency objective: feeds it measurements, and reports when its state changes.
 
+use std::collections::VecDeque;
+
 use super::deadlines::Due;
 use super::produce::Producer;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{Effect, Effects, ObjectiveReport, ObjectiveState};
-use std::collections::VecDeque;
 
 impl<T> Producer<T> {
     /// Records the latency of a delivered batch.

@@ -1,6 +1,12 @@
 //! Outcomes of sent batches: acknowledged, refused, connection lost, deadline passed. Each record ends in exactly one
 //! effect, `Delivered` or `Failed`.
 
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
+use corelog_protocol::produce::ProduceAck;
+
 use super::batch::{Batch, BatchState};
 use super::produce::Producer;
 use crate::engine::cluster::context::{Context, RETRY_NANOS};
@@ -8,10 +14,6 @@ use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::request_table::ProduceRequest;
 use crate::engine::{Delivered, Effect, Effects, Failed};
 use crate::{Error, Leader, Refusal};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::access::Operation;
-use corelog_protocol::produce::ProduceAck;
-use std::sync::Arc;
 
 /// An acknowledgment, and the connection on which it arrived.
 #[derive(Clone, Copy)]

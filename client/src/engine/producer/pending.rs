@@ -1,5 +1,10 @@
 //! Records that wait for the metadata of their topic.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corelog_protocol::batch::{Header, NewRecord, record_bytes_max};
+
 use super::batch::BatchKind;
 use super::deadlines::Due;
 use super::produce::Producer;
@@ -7,9 +12,6 @@ use crate::engine::cluster::context::Context;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{Effect, Effects, Failed};
 use crate::{Error, Record};
-use corelog_protocol::batch::{Header, NewRecord, record_bytes_max};
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 type Bytes = Option<Box<[u8]>>;
 

@@ -1,10 +1,12 @@
 //! Reuse of batch builders, buffers and token vectors, which saves allocations per batch.
 
-use super::batch::Body;
-use super::sequencer::ProducerSequence;
+use std::sync::Arc;
+
 use corelog_protocol::batch::{BatchBuilder, set_producer};
 use corelog_protocol::produce::Produce;
-use std::sync::Arc;
+
+use super::batch::Body;
+use super::sequencer::ProducerSequence;
 
 /// Maximum size of each pool.
 const POOL_MAX: usize = 256;

@@ -1,6 +1,16 @@
 //! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the answers to
 //! sent batches, `pending.rs` the records of topics without metadata.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{
+    BATCH_HEADER_BYTES, Delays, Header, NewRecord, PushError, record_bytes_max,
+};
+use corelog_protocol::compression::Codec;
+use corelog_protocol::produce::Produce;
+
 use super::batch::{Batch, BatchKind, BatchState, Body};
 use super::deadlines::{Deadlines, Due};
 use super::flushes::Flushes;
@@ -15,14 +25,6 @@ use crate::engine::connection::request_table::{ProduceRequest, Request};
 use crate::engine::step::time::{MILLIS, Monotonic, Wall};
 use crate::engine::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
-use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{
-    BATCH_HEADER_BYTES, Delays, Header, NewRecord, PushError, record_bytes_max,
-};
-use corelog_protocol::compression::Codec;
-use corelog_protocol::produce::Produce;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 pub(crate) const INVALID_DELAY: &str =
     "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";

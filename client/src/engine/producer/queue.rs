@@ -12,13 +12,14 @@
 //!  - A batch of level `none` is sent only when no earlier batch awaits an answer, because it could not be reordered
 //!    later.
 
+use std::collections::VecDeque;
+
 use super::batch::{Batch, BatchState};
 use super::sequencer::Sequencer;
 use crate::Error;
 use crate::engine::cluster::redirects::Redirects;
 use crate::engine::cluster::topics::Partition;
 use crate::engine::step::time::Monotonic;
-use std::collections::VecDeque;
 
 #[derive(Debug)]
 pub(crate) struct Queue<T> {

@@ -14,12 +14,13 @@
 //! After the last epoch (32,767) the partition continues with a new producer id, for which the previous sequences mean
 //! nothing.
 
-use super::batch::Batch;
-use crate::engine::step::time::Wall;
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, advance_sequence};
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::produce::PreviousSequence;
 use corelog_protocol::random::Random;
+
+use super::batch::Batch;
+use crate::engine::step::time::Wall;
 
 /// Maximum batches in flight per partition. Brokers remember as many per producer: they could not
 /// recognize a retry of an older one.

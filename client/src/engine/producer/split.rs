@@ -3,6 +3,8 @@
 //! A batch may be too large for its leader: it was filled before the client knew the limit of that broker or of its topic.
 //! Or its topic is compacted, and some of its records have no key.
 
+use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
+
 use super::batch::{Batch, BatchState, Body};
 use super::deadlines::Due;
 use super::pool::{Builder, RECORDS_PER_BATCH};
@@ -11,7 +13,6 @@ use super::sequencer::EarlierSequences;
 use crate::Error;
 use crate::engine::Effects;
 use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD};
-use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
 
 impl<T> Producer<T> {
     /// Puts the parts of a batch at the front of its queue. Fails a single record, and a batch that may be stored

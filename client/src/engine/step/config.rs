@@ -1,11 +1,13 @@
 //! Settings of the engine, each with unit, bound and default.
 
+use std::net::{IpAddr, SocketAddr};
+
+use corelog_protocol::batch::Compression;
+use corelog_protocol::ids::{Offset, ShardId};
+
 use super::time::MILLIS;
 use crate::engine::Credentials;
 use crate::{Durability, Partitioner};
-use corelog_protocol::batch::Compression;
-use corelog_protocol::ids::{Offset, ShardId};
-use std::net::{IpAddr, SocketAddr};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
 #[derive(Clone, Debug)]

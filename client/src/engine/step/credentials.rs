@@ -1,10 +1,11 @@
 //! The credentials with which an engine logs in, and the result of a login.
 
+use std::fmt;
+use std::sync::Arc;
+
 use corelog_protocol::message::CREDENTIALS_BYTES_MAX;
 use corelog_protocol::sasl::Bearer;
 use corelog_protocol::secret::{ExposeSecret, Secret, SecretString};
-use std::fmt;
-use std::sync::Arc;
 
 /// The credentials of an engine. `Builder::profile` sets them for a [`Client`](crate::Client).
 #[derive(Clone, Debug)]

@@ -1,12 +1,14 @@
 //! Events that the driver reports to the engine, and effects that the engine orders. `mod.rs` has the rules of both.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use corelog_protocol::ids::{Offset, ShardId};
+use corelog_protocol::produce::Produce;
+
 use crate::engine::step::ids::ConsumerId;
 use crate::engine::{AdminReply, FlushId, LinkId, ObjectiveReport, RequestId};
 use crate::{Durability, Error, Leader, StageTimes};
-use corelog_protocol::ids::{Offset, ShardId};
-use corelog_protocol::produce::Produce;
-use std::net::SocketAddr;
-use std::sync::Arc;
 
 /// An event of a connection, or the timer.
 ///

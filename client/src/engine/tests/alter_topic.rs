@@ -1,14 +1,16 @@
 //! Altering a topic, and finding its new partitions.
 
-use super::peer::*;
-use crate::Durability::QuorumDurable;
-use crate::engine::*;
-use crate::{Error, Partitioner};
+use std::collections::BTreeSet;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::*;
-use std::collections::BTreeSet;
+
+use super::peer::*;
+use crate::Durability::QuorumDurable;
+use crate::engine::*;
+use crate::{Error, Partitioner};
 
 fn alter(scene: &mut Scene, partitions: u32) -> Vec<ClientRequest> {
     let changes = TopicChanges { partitions: Some(partitions), ..TopicChanges::default() };

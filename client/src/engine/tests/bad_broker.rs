@@ -1,14 +1,15 @@
 //! Protocol violations, case by case. The client closes the connection, counts one protocol error, uses nothing from
 //! the answer, and still reports every record.
 
-use super::hostile::assert_resent;
-use super::peer::*;
-use crate::engine::Event;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::*;
+
+use super::hostile::assert_resent;
+use super::peer::*;
+use crate::engine::Event;
 
 fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) -> Vec<u8> {
     let header = FrameHeader::new(kind, correlation, control, payload.len());

@@ -1,10 +1,11 @@
 //! Consuming batches from which compaction has removed records.
 
+use corelog_protocol::compression::Codec;
+
 use super::consuming::{reading, take, values};
 use super::peer::*;
 use crate::engine::*;
 use crate::{Compression, Offset, pack_batch};
-use corelog_protocol::compression::Codec;
 
 /// Reads from `start` in a batch with the offsets 10 to 15, of which `kept` have records. Checks that the consumer
 /// continues after that batch, and returns it.

@@ -1,11 +1,12 @@
 //! Batches that one engine compresses and another decompresses.
 
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
+use corelog_protocol::ids::{Offset, PartitionId};
+
 use super::consuming::{error, reading, take, values};
 use super::peer::*;
 use crate::engine::*;
 use crate::{Compression, Error, PackFault, pack_batch};
-use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
-use corelog_protocol::ids::{Offset, PartitionId};
 
 #[test]
 fn compressed_batch_is_delivered_and_retried_unchanged() {

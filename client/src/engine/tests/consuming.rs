@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::peer::*;
-use crate::Error;
-use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;
+
+use super::peer::*;
+use crate::Error;
+use crate::engine::*;
 
 /// Creates a consumer of partition 0 of `t` at `position`. Returns the requests that it causes.
 pub fn reading(

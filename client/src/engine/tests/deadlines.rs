@@ -1,11 +1,12 @@
 //! Delivery deadlines: late records fail on time, and finished ones leave no entries behind.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::TopicDescribeReply;
+
 use super::peer::*;
 use crate::Durability::QuorumDurable;
 use crate::Error;
 use crate::engine::*;
-use corelog_protocol::ErrorCode;
-use corelog_protocol::message::TopicDescribeReply;
 
 fn patient(seconds: u64) -> Config {
     let mut config = config();

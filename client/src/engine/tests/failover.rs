@@ -1,14 +1,15 @@
 //! Failover: leaders change, brokers stop and return, and a client of three brokers continues.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::random::Random;
+
 use super::consuming::{take, values};
 use super::peer::*;
 use super::three_brokers::*;
 use crate::Durability::{LeaderMemory, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::random::Random;
 
 fn send(cluster: &mut ThreeBrokers, token: u64) {
     cluster.scene.send("t", Some(0), &format!("r{token}"), QuorumDurable, token).unwrap();

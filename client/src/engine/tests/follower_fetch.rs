@@ -1,15 +1,16 @@
 //! Fetching from the closest follower, and falling back to the leader. Each record is read once and in order.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::{BrokerId, Offset};
+use corelog_protocol::message::*;
+
 use super::consuming::{error, take, values};
 use super::peer::*;
 use super::three_brokers::*;
 use crate::Durability::QuorumDurable;
 use crate::Error;
 use crate::engine::*;
-use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Offset};
-use corelog_protocol::message::*;
 
 /// Three brokers in racks "a", "b" and "c". Broker 1 leads, and broker 3 is a caught-up follower.
 fn racks() -> ThreeBrokers {

@@ -1,17 +1,18 @@
 //! A broker that sends invalid bytes. The engine must not panic or accept unchecked data, and must still report every
 //! record exactly once.
 
-use super::peer::*;
-use crate::Durability::{
-    LeaderDurable, {self},
-};
-use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;
 use corelog_protocol::random::Random;
+
+use super::peer::*;
+use crate::Durability::{
+    LeaderDurable, {self},
+};
+use crate::engine::*;
 
 #[test]
 fn answer_without_a_request_closes_the_connection() {

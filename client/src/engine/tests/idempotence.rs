@@ -1,12 +1,13 @@
 //! Idempotent producers: a lost answer neither loses nor duplicates a record.
 
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
+use corelog_protocol::ids::ProducerId;
+
 use super::peer::*;
 use crate::Durability::{LeaderDurable, None as Unanswered, QuorumDurable};
 use crate::Error;
 use crate::engine::*;
-use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
-use corelog_protocol::ids::ProducerId;
 
 fn three_in_flight() -> Config {
     let mut config = config();

@@ -1,8 +1,7 @@
 //! Logins with passwords and tokens, and the failures that end all retries.
 
-use super::peer::*;
-use crate::engine::*;
-use crate::{Durability, Error};
+use std::sync::{Arc, LazyLock, Mutex};
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
@@ -10,7 +9,10 @@ use corelog_protocol::message::*;
 use corelog_protocol::sasl::Bearer;
 use corelog_protocol::scram::{ClientFirst, ITERATIONS_MIN, Mechanism, ServerExchange, Verifier};
 use corelog_protocol::secret::Secret;
-use std::sync::{Arc, LazyLock, Mutex};
+
+use super::peer::*;
+use crate::engine::*;
+use crate::{Durability, Error};
 
 const PASSWORD: &str = "correct horse";
 

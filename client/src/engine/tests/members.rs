@@ -1,15 +1,16 @@
 //! A member of a group whose coordinator refuses it, or cannot be reached.
 
-use super::peer::{ClientRequest, Scene, config, topic};
-use crate::engine::ConsumerId;
-use crate::engine::group::{GroupConfig, GroupEvent, Member};
-use crate::{Error, ErrorCode};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     GROUP_HOMES, GROUPS_TOPIC, GroupHeartbeatReply, GroupPartition, TopicDescribe,
     TopicDescribeReply,
 };
+
+use super::peer::{ClientRequest, Scene, config, topic};
+use crate::engine::ConsumerId;
+use crate::engine::group::{GroupConfig, GroupEvent, Member};
+use crate::{Error, ErrorCode};
 
 /// Returns a static member, and its request to join.
 fn joining() -> (Scene, ConsumerId, ClientRequest) {

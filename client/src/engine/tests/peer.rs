@@ -1,7 +1,8 @@
 //! One scripted broker: decodes the engine's requests, and sends the answers that a test chooses.
 
-use crate::engine::*;
-use crate::{Durability, Error, Position, Record};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -10,8 +11,9 @@ use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_protocol::produce::{Produce, ProduceAck};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+
+use crate::engine::*;
+use crate::{Durability, Error, Position, Record};
 
 /// An engine, its effects, and the broker's ends of its connections.
 pub struct Scene {

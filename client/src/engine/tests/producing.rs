@@ -1,14 +1,16 @@
 //! Producing: routing, batching, retries, deadlines and the memory budget.
 
-use super::peer::*;
-use crate::Durability::{LeaderDurable, LeaderMemory, None as Unanswered, QuorumDurable};
-use crate::Error;
-use crate::engine::*;
+use std::collections::BTreeMap;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::*;
-use std::collections::BTreeMap;
+
+use super::peer::*;
+use crate::Durability::{LeaderDurable, LeaderMemory, None as Unanswered, QuorumDurable};
+use crate::Error;
+use crate::engine::*;
 
 fn delivered(base: u64, tokens: &[u64]) -> Report {
     Report::Delivered { partition: 0, base: Some(base), tokens: tokens.to_vec() }

@@ -1,12 +1,13 @@
 //! Consuming partitions with transactions: markers, aborted batches, and the last stable offset.
 
+use corelog_protocol::batch::{BatchBuilder, NewRecord, TransactionOutcome};
+use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::message::{AbortedRange, Encoder, FetchReply, FetchedPartition};
+
 use super::consuming::{error, offsets, reading, take, values};
 use super::peer::*;
 use crate::engine::*;
 use crate::{Error, Offset};
-use corelog_protocol::batch::{BatchBuilder, NewRecord, TransactionOutcome};
-use corelog_protocol::ids::{PartitionId, ProducerId};
-use corelog_protocol::message::{AbortedRange, Encoder, FetchReply, FetchedPartition};
 
 fn transactional(base: u64, producer: u64, value: &str) -> Vec<u8> {
     let mut builder = BatchBuilder::new(1_000, 1);

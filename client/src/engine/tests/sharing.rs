@@ -1,14 +1,15 @@
 //! Partitions and consumers that share a fetch budget and a connection: each gets its turn, and ended consumers leave
 //! nothing behind.
 
-use super::consuming::{error, take, values};
-use super::peer::*;
-use crate::Error;
-use crate::engine::*;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::TopicDescribeReply;
+
+use super::consuming::{error, take, values};
+use super::peer::*;
+use crate::Error;
+use crate::engine::*;
 
 fn assign(scene: &mut Scene, consumer: ConsumerId, partition: u32, from: u64) -> AssignmentId {
     scene.assign(consumer, partition, Position::Offset(Offset(from)))

@@ -1,12 +1,13 @@
 //! Connections that die without an error, and brokers that move.
 
-use super::peer::*;
-use crate::engine::*;
-use crate::{Durability, Error, Offset};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::HelloReply;
+
+use super::peer::*;
+use crate::engine::*;
+use crate::{Durability, Error, Offset};
 
 fn scene() -> Scene {
     let mut config = Config::new(config().addresses);

@@ -1,15 +1,16 @@
 //! Stale metadata: brokers that do not know new partitions or a recreated topic yet.
 
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::{BrokerId, PartitionId, TopicId};
+use corelog_protocol::message::*;
+
 use super::consuming::{error, offsets, take};
 use super::peer::*;
 use super::three_brokers::{address, broker_place};
 use crate::Durability::QuorumDurable;
 use crate::Error;
 use crate::engine::*;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, PartitionId, TopicId};
-use corelog_protocol::message::*;
 
 /// Broker 1 leads all partitions. Broker 2 is the bootstrap address.
 struct Pair {

@@ -5,16 +5,18 @@
 //! acknowledges. A broker that only believes it leads appends nothing, and holds its requests until its view is
 //! updated.
 
-use super::consuming::offsets;
-use super::peer::*;
-use crate::engine::*;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+
+use super::consuming::offsets;
+use super::peer::*;
+use crate::engine::*;
 
 pub struct ThreeBrokers {
     pub scene: Scene,

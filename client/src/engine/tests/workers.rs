@@ -1,9 +1,10 @@
 //! A worker whose process is stopped while a reply waits in its socket.
 
-use super::peer::{Scene, config};
-use crate::queue::{QueueConfig, QueueRecord, QueueSettings, QueueStatus};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{QueueDescribeReply, QueueFetchReply};
+
+use super::peer::{Scene, config};
+use crate::queue::{QueueConfig, QueueRecord, QueueSettings, QueueStatus};
 
 /// Returns whether the application gets a job with a lease of 2 s, whose reply the client reads after this pause.
 fn gets_job_after(pause_ms: u64) -> bool {

@@ -1,13 +1,15 @@
 //! The answers of a worker, from the application's call to their outcome.
 
-use super::{Ack, Receipt, millis};
-use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
-use crate::{Error, Offset};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
 use corelog_protocol::message::{
     AckAction, LeaseEnd, QUEUE_RECORDS_MAX, QueueAck, REASON_BYTES_MAX,
 };
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+
+use super::{Ack, Receipt, millis};
+use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
+use crate::{Error, Offset};
 
 /// The answers in one request have about this size at most, which every broker takes.
 const REQUEST_BYTES_MAX: usize = 12 << 10;

@@ -2,10 +2,11 @@
 //!
 //! All times are lower bounds by the client's clock: a lease is counted from the moment at which its request was made.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Receipt;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Monotonic, RequestId};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Longest time between two renewals. They also tell a broker that the worker has reconnected, well within its grace.
 const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;

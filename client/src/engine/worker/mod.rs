@@ -12,18 +12,19 @@ mod held;
 mod requests;
 mod state;
 
-pub use state::Worker;
-
-use super::ConsumerId;
-use crate::{Error, Offset};
-use corelog_protocol::message::{
-    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
-};
-pub(super) use state::WorkerState;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+
+use corelog_protocol::message::{
+    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
+};
+pub use state::Worker;
+pub(super) use state::WorkerState;
+
+use super::ConsumerId;
+use crate::{Error, Offset};
 
 /// Names a queue, and has the settings with which it is created.
 #[derive(Clone, PartialEq, Eq, Debug)]

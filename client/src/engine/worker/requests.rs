@@ -1,5 +1,10 @@
 //! The requests of a worker. They travel as admin requests about a partition, which find its leader.
 
+use corelog_protocol::message::{
+    AckAction, LEASE_MS_MAX, LeaseEnd, QueueConfigure, QueueDescribe, QueueDescribeReply,
+    QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueWatch, WORKER_GRACE_MS,
+};
+
 use super::acks::PendingAck;
 use super::fetch_numbers::FetchNumbers;
 use super::held::Terms;
@@ -9,10 +14,6 @@ use crate::engine::cluster::context::Retry;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::{Error, ErrorCode, Refusal};
-use corelog_protocol::message::{
-    AckAction, LEASE_MS_MAX, LeaseEnd, QueueConfigure, QueueDescribe, QueueDescribeReply,
-    QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueWatch, WORKER_GRACE_MS,
-};
 
 /// A leader answers within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;

@@ -1,5 +1,10 @@
 //! The state of a worker, and the calls of its application.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use corelog_protocol::message::QUEUE_RECORDS_MAX;
+
 use super::acks::Acks;
 use super::held::{Held, Terms};
 use super::requests::{InFlight, Sent, Source};
@@ -8,9 +13,6 @@ use crate::Error;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
-use corelog_protocol::message::QUEUE_RECORDS_MAX;
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 /// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
 /// time would cost two system calls for the timer for every record.

@@ -1,17 +1,18 @@
 //! Admin requests about transactions.
 
-use super::producer::check_id;
-use super::requests::{Requests, Route};
-use crate::engine::AdminReply;
-use crate::thread::AsyncAdmin;
-use crate::thread::async_admin::WRONG_KIND;
-use crate::{Error, ErrorCode, Refusal};
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::message::{
     PartitionProducer, TRANSACTION_HOMES, TRANSACTIONS_TOPIC, TransactionAbort, TransactionList,
     TransactionListReply, TransactionMessage, TransactionProducers, TransactionReply,
     TransactionStatus, transaction_home,
 };
+
+use super::producer::check_id;
+use super::requests::{Requests, Route};
+use crate::engine::AdminReply;
+use crate::thread::AsyncAdmin;
+use crate::thread::async_admin::WRONG_KIND;
+use crate::{Error, ErrorCode, Refusal};
 
 impl AsyncAdmin {
     /// Lists the transactional ids that this client may describe, sorted. `unfinished_only`: only those whose transaction

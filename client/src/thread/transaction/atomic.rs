@@ -1,5 +1,11 @@
 //! A whole transaction in one request to one lane, without a coordinator.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::TransactionMessage;
+
 use super::frames::{Framer, Limits};
 use super::outcome::{Commit, block_on_commit};
 use super::parts::{Keyless, Parts};
@@ -9,10 +15,6 @@ use super::{Identity, TransactionError};
 use crate::engine::Wall;
 use crate::thread::{AsyncClient, Client, Inner, Job};
 use crate::{Error, ErrorCode, Record, Refusal, seed};
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::message::TransactionMessage;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Brokers forget idle producers first, so a producer id is not used again after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);

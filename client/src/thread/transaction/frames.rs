@@ -1,16 +1,18 @@
 //! Cuts the parts of one lane into write requests that fit the brokers' frame limit.
 
-use super::Identity;
-use super::parts::{LaneParts, OwnedRecord};
-use crate::thread::Inner;
-use crate::{Compression, Error};
+use std::collections::{BTreeMap, VecDeque};
+
 use corelog_protocol::batch::{BatchBuilder, PushError, RECORDS_PER_BATCH_MAX, SEQUENCE_MAX};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     GROUP_PAGE_MAX, QUEUE_RECORDS_MAX, TRANSACTION_PAGE_MAX, TransactionBatch, TransactionWrite,
 };
-use std::collections::{BTreeMap, VecDeque};
+
+use super::Identity;
+use super::parts::{LaneParts, OwnedRecord};
+use crate::thread::Inner;
+use crate::{Compression, Error};
 
 /// Upper bound of a write without parts: the frame's header, its table, and the names of group and member.
 const WRITE_BYTES: usize = 1_024;
@@ -154,12 +156,13 @@ fn begin_batch(record: &OwnedRecord, bytes_max: usize) -> Result<BatchBuilder, E
 
 #[cfg(test)]
 mod tests {
-    use super::super::parts::Lanes;
-    use super::*;
-    use crate::{LaneId, Offset, Record};
     use corelog_protocol::batch::BatchView;
     use corelog_protocol::ids::{Epoch, ProducerId};
     use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
+
+    use super::super::parts::Lanes;
+    use super::*;
+    use crate::{LaneId, Offset, Record};
 
     const FRAME_BYTES: usize = 64 << 10;
 

@@ -16,11 +16,10 @@ mod requests;
 
 pub(super) use atomic::AtomicIds;
 pub use atomic::AtomicWrite;
+use corelog_protocol::ids::ProducerId;
 pub use open::Transaction;
 pub use outcome::{PendingCommit, TransactionError};
 pub use producer::{TransactionalConfig, TransactionalProducer};
-
-use corelog_protocol::ids::ProducerId;
 
 /// The producer id and epoch of one transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

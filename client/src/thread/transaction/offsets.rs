@@ -1,11 +1,12 @@
 //! The offsets of a group in a transaction. `engine/group/claims.rs` has the member's rules.
 
+use corelog_protocol::message::{GROUPS_TOPIC, TransactionWrite, group_home};
+
 use super::parts::Lanes;
 use super::requests::Requests;
 use crate::Error;
 use crate::engine::{Claim, ClaimEnd};
 use crate::thread::Membership;
-use corelog_protocol::message::{GROUPS_TOPIC, TransactionWrite, group_home};
 
 const LEFT: Error = Error::InvalidArgument("the consumer has left its group");
 

@@ -1,5 +1,9 @@
 //! One transaction of a transactional id, from its first part to its commit.
 
+use std::sync::Arc;
+
+use corelog_protocol::message::{TransactionMessage, TransactionWrite};
+
 use super::frames::{Framer, Limits};
 use super::offsets::GroupOffsets;
 use super::outcome::{Commit, block_on_commit};
@@ -10,8 +14,6 @@ use super::{Identity, TransactionError, TransactionalProducer};
 use crate::engine::ClaimEnd;
 use crate::thread::{Inner, Job, Membership};
 use crate::{Error, ErrorCode, Record};
-use corelog_protocol::message::{TransactionMessage, TransactionWrite};
-use std::sync::Arc;
 
 const CANCELED: Error = Error::InvalidArgument("a flush of the transaction was canceled");
 

@@ -1,10 +1,11 @@
 //! The outcomes of a commit.
 
+use std::sync::Arc;
+
 use super::atomic::AtomicCommit;
 use super::open::CoordinatedCommit;
 use crate::Error;
 use crate::thread::Inner;
-use std::sync::Arc;
 
 /// The reason for which a commit has not succeeded. Each variant says whether the transaction took effect.
 #[derive(Debug, thiserror::Error)]

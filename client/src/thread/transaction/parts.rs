@@ -1,14 +1,16 @@
 //! The parts of a transaction that are not sent yet, and their lanes.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
+
 use super::requests::{Requests, Route};
 use crate::engine::INVALID_DELAY;
 use crate::thread::Job;
 use crate::{Error, Header, Record, partition_of_key};
-use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
-use corelog_protocol::ids::{LaneId, PartitionId};
-use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
-use std::collections::{BTreeMap, VecDeque};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The unsent records of a transaction, by topic, and the jobs that it accepts.
 #[derive(Debug, Default)]

@@ -1,16 +1,18 @@
 //! The holder of a transactional id. Every transaction has its own epoch, which the end of the previous one returns.
 
-use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of};
-use super::{Identity, Transaction};
-use crate::thread::{AsyncClient, Client, Inner};
-use crate::{Error, ErrorCode, Refusal};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::message::{
     TRANSACTION_TIMEOUT_MS_MAX, TransactionEnd, TransactionInit, TransactionMessage,
     is_transactional_id,
 };
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+
+use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of};
+use super::{Identity, Transaction};
+use crate::thread::{AsyncClient, Client, Inner};
+use crate::{Error, ErrorCode, Refusal};
 
 /// A transactional id, and the timeout of its transactions.
 ///

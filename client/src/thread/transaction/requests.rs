@@ -1,19 +1,21 @@
 //! Sends the requests of transactions, and repeats them. A repetition takes effect at most once.
 
-use super::Identity;
-use crate::engine::{AdminReply, AdminRequest};
-use crate::thread::async_admin::WRONG_KIND;
-use crate::thread::{AsyncAdmin, Inner};
-use crate::{Error, ErrorCode, Refusal};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant, SystemTime};
+
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TransactionMessage, TransactionReply, transaction_home,
 };
-use std::future::poll_fn;
-use std::sync::Arc;
-use std::task::Poll;
-use std::time::{Duration, Instant, SystemTime};
+
+use super::Identity;
+use crate::engine::{AdminReply, AdminRequest};
+use crate::thread::async_admin::WRONG_KIND;
+use crate::thread::{AsyncAdmin, Inner};
+use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);

@@ -7,11 +7,12 @@ mod setting;
 
 use std::path::PathBuf;
 
+pub use changes::Changes;
+pub use journal::Journal;
+
 use crate::error::{Error, Result};
 use crate::layout::{self, Layout};
 use crate::text::{plural, say, say_wrapped};
-pub use changes::Changes;
-pub use journal::Journal;
 
 #[derive(clap::Args)]
 pub struct Arguments {

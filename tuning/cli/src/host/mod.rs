@@ -10,13 +10,13 @@ mod tree;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use procfs_core::process::MountInfo;
-
-use crate::error::{Error, Result};
 pub use corelog_tuning::{Cgroup, IoBackend, MEMLOCK_BYTES_MIN, parse_cores};
 pub use devices::{Device, Interrupt, Volume};
+use procfs_core::process::MountInfo;
 pub use topology::{CPU, Core, CoreKind, NODE, Topology};
 pub use tree::{Tree, active_choice};
+
+use crate::error::{Error, Result};
 
 /// Cores that an affinity mask of the broker can name.
 const PINNABLE_CORES: usize = 1024;

@@ -9,15 +9,15 @@ mod system;
 use std::process::ExitCode;
 
 use console::{Color, style};
+pub use fact::{Fact, Grade};
+pub use processor::IDLE_EXIT_US_MAX;
+pub use storage::flush_doubt;
+pub use system::{HUGE_PAGES, OPEN_FILES_MIN};
 
 use crate::capacity::{Capacity, CapacityFile};
 use crate::error::Result;
 use crate::host::{Host, Source};
 use crate::text::{self, say, say_wrapped};
-pub use fact::{Fact, Grade};
-pub use processor::IDLE_EXIT_US_MAX;
-pub use storage::flush_doubt;
-pub use system::{HUGE_PAGES, OPEN_FILES_MIN};
 
 /// Lines for explained findings. The summary around them fills the rest of a screen of 30 lines.
 const FINDING_LINES_MAX: usize = 21;

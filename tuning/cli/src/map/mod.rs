@@ -6,12 +6,13 @@ mod terminal;
 
 use std::path::{Path, PathBuf};
 
+pub use terminal::terminal;
+
 use crate::capacity::CapacityFile;
 use crate::error::Result;
 use crate::host::{Core, CoreKind, Device, Host, Interrupt, NODE, Source, distinct, ids};
 use crate::layout::{self, Layout};
 use crate::{files, text};
-pub use terminal::terminal;
 
 #[derive(clap::Args)]
 pub struct Arguments {

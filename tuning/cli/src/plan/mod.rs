@@ -9,8 +9,9 @@ mod sizing;
 use std::path::PathBuf;
 
 use clap::value_parser;
-
 use corelog_tuning::SHARD_BYTES_MIN;
+use document::Document;
+use placement::Placement;
 
 use crate::capacity::{Capacity, CapacityFile};
 use crate::error::{Error, Result};
@@ -18,8 +19,6 @@ use crate::host::{Host, Source, parse_cores};
 use crate::inspect::{self, Grade};
 use crate::layout::{self, Layout};
 use crate::{files, map, text};
-use document::Document;
-use placement::Placement;
 
 /// The broker's defaults for `memory.shard_bytes` and `memory.io_bytes`.
 pub const SHARD_BYTES: u64 = corelog_tuning::SHARD_BYTES_DEFAULT;

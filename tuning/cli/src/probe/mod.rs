@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use corelog_tuning::pin_thread;
+use disturbance::ProcessorTimes;
 use indicatif::ProgressBar;
+pub use report::{Section, sections};
 
 use crate::bench::{Bench, BenchProgram};
 use crate::capacity::{self, Capacity, Latency};
 use crate::error::{Error, Result};
 use crate::host::{Core, Host, ids};
 use crate::{files, plan, text};
-use disturbance::ProcessorTimes;
-pub use report::{Section, sections};
 
 /// Sleep before a measurement of an idle core or disk.
 const PAUSE: Duration = Duration::from_millis(1);

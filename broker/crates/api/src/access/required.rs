@@ -6,9 +6,9 @@ use corelog_controller::{GroupConfigEdit, State};
 use corelog_protocol::access::Operation::{
     Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
-use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic};
+use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic, TransactionalId};
 use corelog_protocol::access::{CLUSTER_NAME, Operation};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::message::{
     AccessEdit, AccessSubject, GroupRequest, HIDDEN_TOPIC, QueueConfigure, QueueRequest,
     TopicAlter, TopicChanges,
@@ -19,8 +19,6 @@ use crate::kafka_group::classic::ClassicRequest;
 use crate::kafka_group::{ConsumerRequest, KafkaGroupRequest, OffsetChange, ShareRequest};
 use crate::transaction::{Action, Coordination, TransactionRequest};
 use crate::{AdminRequest, Request, TopicCheck};
-use corelog_protocol::access::ResourceKind::TransactionalId;
-use corelog_protocol::ids::ProducerId;
 
 type Verdict = Result<(), DenyReason>;
 

@@ -8,8 +8,7 @@ use corelog_protocol::ids::PartitionId;
 
 use super::Subject;
 use crate::Refusal;
-use crate::refusal::TRANSACTIONAL_ID_DENIED;
-use crate::refusal::{CLUSTER_DENIED, GROUP_DENIED, TOPIC_DENIED};
+use crate::refusal::{CLUSTER_DENIED, GROUP_DENIED, TOPIC_DENIED, TRANSACTIONAL_ID_DENIED};
 
 /// The rights of one subject under one version of the metadata.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::Offset;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{Offset, ProducerId};
 use corelog_protocol::message::{
     Cleanup, CleanupChanges, CleanupPolicy, Operation, QueueSettings, SlowOutcome, SlowRequest,
     TopicChanges,
@@ -13,8 +14,6 @@ use corelog_protocol::message::{
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
 use crate::io::disk::DirectoryId;
 use crate::io::time::Wall;
-use corelog_protocol::batch::TransactionOutcome;
-use corelog_protocol::ids::ProducerId;
 
 /// No log has higher offsets.
 pub const OFFSET_MAX: u64 = 1 << 62;

@@ -17,12 +17,11 @@ use std::sync::Arc;
 
 use corelog_protocol::access::{Membership, Principal, Quota, Rule};
 use corelog_protocol::ids::TopicId;
-use rpds::RedBlackTreeMapSync;
-
 pub use credentials::{Credential, CredentialId, Credentials};
 pub use decision::Decision;
 pub use edit::AccessError;
 use index::RuleIndex;
+use rpds::RedBlackTreeMapSync;
 
 /// All users, memberships, rules and quotas of a cluster. Only commands change it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

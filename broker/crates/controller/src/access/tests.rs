@@ -1,6 +1,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use AccessEdit::{AddMember, AddRule, RemoveMember, RemoveRule};
+use Operation::{AlterConfigs, Describe, DescribeConfigs, Read, Write};
+use ResourceKind::{Cluster, Group, Topic};
 use corelog_base::codec::DecodeError;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
@@ -13,9 +16,6 @@ use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
 
 use super::*;
 use crate::{Command, Outcome, State};
-use AccessEdit::{AddMember, AddRule, RemoveMember, RemoveRule};
-use Operation::{AlterConfigs, Describe, DescribeConfigs, Read, Write};
-use ResourceKind::{Cluster, Group, Topic};
 
 const NOW: Wall = Wall(1_000_000);
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));

@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
+use corelog_base::limits::TRANSACTIONS_VERSION;
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::FailedPrecondition;
+use corelog_protocol::message::{FailedPrecondition, TRANSACTIONS_TOPIC};
 
 use super::{Outcome, State};
 use crate::Command;
 use crate::broker::{BROKERS_MAX, BrokerRecord};
 use crate::lane::{LaneRecord, LaneReplica};
-use corelog_base::limits::TRANSACTIONS_VERSION;
-use corelog_protocol::message::TRANSACTIONS_TOPIC;
 
 impl State {
     pub(super) fn broker_at(&self, id: BrokerId) -> Result<usize, usize> {

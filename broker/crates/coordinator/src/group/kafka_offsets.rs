@@ -15,14 +15,13 @@ use corelog_api::kafka_group::{
     ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
 use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::record::Record;
 use super::state::{Group, Member};
 use super::{Context, GroupError, topics};
-use corelog_protocol::ids::Offset;
 
 /// A page of offsets ends when it has reached this size.
 const PAGE_BYTES: usize = 256 << 10;

@@ -27,12 +27,11 @@ use corelog_api::Subject;
 use corelog_api::kafka_group::Assignor;
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::time::Wall;
-use corelog_protocol::ids::{Epoch, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use super::classic::ClassicRecord;
 use crate::journal::JournalRecord;
-use corelog_protocol::ids::ProducerId;
 
 const FORMAT: u8 = 2;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::ids::{PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
 use super::ConnectionId;
@@ -15,7 +15,6 @@ use super::classic::Classic;
 use super::record::{Header, Ownership, Record, Registration};
 use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
-use corelog_protocol::ids::ProducerId;
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
 const GROUP_BYTES: usize = 1_024;

@@ -25,8 +25,9 @@ use corelog_protocol::message::{AckAction, LEASE_MS_MAX, LeaseEnd, QueueAck, Que
 
 use super::due::{precision_ms, round_down};
 use super::leases::Expiry;
-use super::record::{ATTEMPTS_MAX, Attempt, AttemptWord, Lease, Outcome, RANGES_MAX, Stage};
-use super::record::{Record, push_range};
+use super::record::{
+    ATTEMPTS_MAX, Attempt, AttemptWord, Lease, Outcome, RANGES_MAX, Record, Stage, push_range,
+};
 use super::{ATTEMPTS_MIN, Availability, Context, Journal, Queue};
 
 /// The worker that asks for records.

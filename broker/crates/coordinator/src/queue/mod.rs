@@ -52,6 +52,7 @@ mod status;
 mod tests;
 mod window;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -61,8 +62,7 @@ use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::GroupConfigs;
 use corelog_protocol::batch::{self, BatchView};
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{EditAction, QueueHeader, QueueRecord, QueueSettings};
 pub use dead_letter::DeadLetter;
@@ -75,7 +75,6 @@ pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{Attempt, Outcome, RANGES_MAX, Stage, push_range};
 pub use removal::Removal;
-use std::collections::BTreeSet;
 use window::Window;
 
 /// Each queue is charged at least this much state, and may use it even when the shard has no room for more.

@@ -8,11 +8,10 @@ use corelog_base::codec::{
 };
 use corelog_base::io::time::Wall;
 use corelog_base::removed_jobs::{FORMAT, RemovedJobs};
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{Offset, ProducerId};
 use corelog_protocol::message::{LeaseEnd, QUEUE_RECORDS_MAX, QueueSettings};
 
 use crate::journal::JournalRecord;
-use corelog_protocol::ids::ProducerId;
 
 /// Ranges or words in one record, and attempts in one record. Either list stays below 8 KiB.
 pub const RANGES_MAX: usize = 500;

@@ -6,7 +6,6 @@ use corelog_api::Subject;
 use corelog_base::io::random::Random;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::message::queue_headers::DELAY_MS;
-
 use corelog_protocol::message::{AckAction, LeaseEnd, QueueAck, QueueStatus};
 
 use super::*;

@@ -31,7 +31,6 @@ use corelog_protocol::message::{
     TransactionChanged, TransactionList, TransactionListReply, TransactionStatus,
 };
 use corelog_protocol::random::Random;
-
 use handler::{ABORTED, FENCED, Id, IdHandler, NOT_ADDED, TOO_MANY_LANES, UNKNOWN_ID};
 use state::IdState;
 pub use state::Record;

@@ -1,11 +1,7 @@
 //! The addresses that a client can derive from a configuration, without a running broker.
 
-use super::Advertised;
-use super::Config;
-use super::ConfigError;
-use super::Listen;
-use crate::net::kafka_ports::AUTO_PORT_DISTANCE;
-use crate::net::kafka_ports::default_host;
+use super::{Advertised, Config, ConfigError, Listen};
+use crate::net::kafka_ports::{AUTO_PORT_DISTANCE, default_host};
 
 /// Whether `text` is a `host:port` to which a client could connect. Does not resolve the name.
 pub fn is_reachable_address(text: &str) -> bool {

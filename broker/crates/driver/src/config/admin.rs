@@ -1,7 +1,6 @@
 //! Settings of the admin port: probes, metrics and the web console.
 
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Listen;
 

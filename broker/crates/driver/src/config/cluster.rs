@@ -1,13 +1,9 @@
 //! The settings of `[cluster]`: the members of the cluster, and this broker's role in it.
 
-use corelog_base::limits::BROKERS_MAX;
-use corelog_base::limits::DETECT_MS_DEFAULT;
-use corelog_base::limits::REPLICAS_DEFAULT;
-use corelog_base::limits::REPLICAS_MAX;
+use corelog_base::limits::{BROKERS_MAX, DETECT_MS_DEFAULT, REPLICAS_DEFAULT, REPLICAS_MAX};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::RACK_BYTES_MAX;
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
 

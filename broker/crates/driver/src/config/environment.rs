@@ -7,14 +7,10 @@
 //! `CORELOG_SERVICE_HOST`) from the name of a service.
 
 use strsim::levenshtein;
-use toml::Table;
-use toml::Value;
+use toml::{Table, Value};
 
-use super::Config;
-use super::ConfigError;
-use super::security;
-use super::sizes;
 use super::suggest::is_near;
+use super::{Config, ConfigError, security, sizes};
 
 /// Prefix of all variables.
 pub const PREFIX: &str = "CORELOG_";

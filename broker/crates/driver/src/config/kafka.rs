@@ -1,17 +1,11 @@
 //! The settings of `[kafka]`: the port for Kafka's clients, and how they see the cluster.
 
-use std::net::IpAddr;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
-use corelog_controller::nodes::HOST_BYTES_MAX;
-use corelog_controller::nodes::NODE_IDS_PER_BROKER;
-use corelog_controller::nodes::NodeLayout;
-use serde::Deserialize;
-use serde::Serialize;
+use corelog_controller::nodes::{HOST_BYTES_MAX, NODE_IDS_PER_BROKER, NodeLayout};
+use serde::{Deserialize, Serialize};
 
-use super::ClusterSettings;
-use super::ConfigError;
-use super::Listen;
+use super::{ClusterSettings, ConfigError, Listen};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -1,11 +1,9 @@
 //! A layout is a second settings file, usually written by `corelog-tune plan`. It overrides the configuration file.
 //! Its tables `[host]` and `[sizing]` belong to `corelog-tune`, and the broker skips them.
 
-use toml::Table;
-use toml::Value;
+use toml::{Table, Value};
 
-use super::ConfigError;
-use super::suggest;
+use super::{ConfigError, suggest};
 
 /// Writes the settings of a layout into the table of a configuration file.
 pub fn overlay(table: &mut Table, known: &Table, text: &str) -> Result<(), ConfigError> {
@@ -35,8 +33,7 @@ pub fn overlay(table: &mut Table, known: &Table, text: &str) -> Result<(), Confi
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
-    use crate::config::FlushMethod;
+    use crate::config::{Config, FlushMethod};
 
     #[test]
     fn layout_overrides_the_file_and_variables_override_the_layout() {

@@ -16,39 +16,25 @@ mod security;
 mod sizes;
 mod suggest;
 
-use std::net::Ipv4Addr;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 pub use addresses::is_reachable_address;
 pub use admin::AdminSettings;
-pub use cluster::ClusterSettings;
-pub use cluster::NamedBroker;
-use corelog_base::limits::COMMITS_IN_FLIGHT_MAX;
-use corelog_base::limits::CONNECTIONS_DEFAULT;
-use corelog_base::limits::CONNECTIONS_PER_ADDRESS_DEFAULT;
-use corelog_base::limits::FRAME_BYTES_DEFAULT;
-use corelog_base::limits::FRAME_BYTES_HARD;
-use corelog_base::limits::LANES_PER_SHARD_DEFAULT;
-use corelog_base::limits::LANES_PER_SHARD_MAX;
-use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
-use corelog_base::limits::PORT_DEFAULT;
-use corelog_base::limits::SCRUB_BYTES_DEFAULT;
-use corelog_base::limits::SEGMENT_BYTES_DEFAULT;
-use corelog_base::limits::SEGMENT_BYTES_MAX;
-use corelog_base::limits::SEGMENT_BYTES_MIN;
-use corelog_base::limits::SHARD_MEMORY_BYTES_MIN;
-use corelog_base::limits::SHARDS_MAX;
+pub use cluster::{ClusterSettings, NamedBroker};
+use corelog_base::limits::{
+    COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
+    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX,
+    PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+};
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
-pub use security::OauthSettings;
-pub use security::SecuritySettings;
-pub use security::TlsSettings;
-use serde::Deserialize;
-use serde::Serialize;
+pub use security::{OauthSettings, SecuritySettings, TlsSettings};
+use serde::{Deserialize, Serialize};
 
 /// The commented configuration file with the default of every key. It is shipped with the broker.
 pub const DOCUMENTED: &str = include_str!("../../../../corelogd.toml");

@@ -3,20 +3,14 @@
 //! The cluster key is the only switch. The other settings need it, and a broker without it listens on loopback only.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use corelog_keys::ClientAuthority;
-use corelog_keys::KeySetLocation;
-use corelog_keys::OwnCertificate;
-use corelog_keys::PrincipalSource;
-use corelog_keys::TokenSettings;
-use serde::Deserialize;
-use serde::Serialize;
+use corelog_keys::{
+    ClientAuthority, KeySetLocation, OwnCertificate, PrincipalSource, TokenSettings,
+};
+use serde::{Deserialize, Serialize};
 
-use super::Config;
-use super::ConfigError;
-use super::Listen;
+use super::{Config, ConfigError, Listen};
 
 /// The tables of this module.
 pub(super) const SECTIONS: [&str; 3] = ["security", "tls", "oauth"];

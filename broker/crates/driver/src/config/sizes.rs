@@ -1,8 +1,7 @@
 //! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name takes one in place of a number.
 
 use bytesize::ByteSize;
-use toml::Table;
-use toml::Value;
+use toml::{Table, Value};
 
 use super::ConfigError;
 

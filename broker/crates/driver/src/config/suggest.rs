@@ -1,8 +1,7 @@
 //! Suggests the nearest valid key for a misspelled one.
 
 use strsim::levenshtein;
-use toml::Table;
-use toml::Value;
+use toml::{Table, Value};
 
 /// Returns an error message for the first key of `given` that is not in `known`, or `None` if all keys are valid.
 pub fn unknown_key(given: &Table, known: &Table) -> Option<String> {

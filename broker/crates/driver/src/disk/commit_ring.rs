@@ -20,24 +20,14 @@
 use std::cell::Cell;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::AsFd;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::rc::Rc;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use corelog_runtime::DirectFile;
-use corelog_runtime::SideRing;
-use corelog_runtime::WriteBytes;
-use corelog_runtime::yield_to_io;
-use io_uring::opcode;
-use io_uring::squeue;
-use io_uring::types::Fd;
-use io_uring::types::FsyncFlags;
-use rustix::event::PollFd;
-use rustix::event::PollFlags;
-use rustix::event::Timespec;
-use rustix::event::poll;
+use corelog_runtime::{DirectFile, SideRing, WriteBytes, yield_to_io};
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{opcode, squeue};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::net::readiness::Readiness;
 
@@ -217,12 +207,10 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use std::cell::OnceCell;
-    use std::io::PipeWriter;
-    use std::io::Write;
+    use std::io::{PipeWriter, Write};
 
     use corelog_base::io::connection::Conn;
-    use corelog_runtime::sleep;
-    use corelog_runtime::spawn;
+    use corelog_runtime::{sleep, spawn};
 
     use super::*;
     use crate::tests::on_io_uring;

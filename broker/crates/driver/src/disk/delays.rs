@@ -4,8 +4,7 @@
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
 
 use std::cell::Cell;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog_base::io::disk::DiskOrder;
 use corelog_runtime::sleep;

@@ -6,25 +6,21 @@
 //! A directory without an identity is accepted only if it holds no lanes, and gets a new number. So data without an identity
 //! is never used, and a disk that lost all files is never mistaken for an empty log.
 
-use std::fs::File;
-use std::fs::{self};
+use std::fs::{
+    File, {self},
+};
 use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_log::format::manifest::Manifest;
-use corelog_protocol::ids::ClusterId;
-use corelog_protocol::ids::Incarnation;
-use corelog_protocol::ids::LaneId;
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 use corelog_protocol::message::DISKS_MAX;
 
-use super::identity::DirectorySet;
-use super::identity::Identity;
-use super::identity::MANIFESTS;
-use super::identity::STANDALONE;
-use super::identity::{self};
+use super::identity::{
+    DirectorySet, Identity, MANIFESTS, STANDALONE, {self},
+};
 use super::recover;
 use crate::config::ConfigError;
 use crate::net::kafka_ports::CLAIM_FILE;
@@ -425,8 +421,7 @@ fn foreign(path: &Path, found: &str, expected: &str) -> StartError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::identity::FILE;
-    use crate::disk::identity::increase_age;
+    use crate::disk::identity::{FILE, increase_age};
     use crate::process::fatal::FatalReason;
 
     fn identity_of(

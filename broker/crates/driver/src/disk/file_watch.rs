@@ -3,22 +3,20 @@
 //! Linux lets a process write to a file that has no name any more. Every flush succeeds, and the data is gone at the next
 //! start. So a thread checks that the names still lead to the open files. If one does not, its data directory has failed.
 
-use std::fs::Metadata;
-use std::fs::{self};
+use std::fs::{
+    Metadata, {self},
+};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::disk::FileId;
+use corelog_base::io::disk::{DirectoryId, FileId};
 
 use super::directories::Directories;
 use super::identity;
-use crate::executor::command::Command;
-use crate::executor::command::ShardHandle;
+use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(3);

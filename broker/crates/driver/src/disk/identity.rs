@@ -16,18 +16,17 @@
 //!
 //! `directories.rs` compares the identities of a broker's directories at a start.
 
-use std::fs::File;
-use std::fs::{self};
-use std::io::Write;
-use std::io::{self};
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::fs::FileExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{
+    File, {self},
+};
+use std::io::{
+    Write, {self},
+};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use corelog_base::io::disk::DirectoryId;
-use corelog_protocol::ids::ClusterId;
-use corelog_protocol::ids::Incarnation;
+use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
 
 use super::directories::Directories;

@@ -1,23 +1,13 @@
 //! The disk orders of one shard that are not complete yet, and its open files.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
-use std::path::Path;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::task::Context;
-use std::task::Poll;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker};
 
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::disk::DiskError;
-use corelog_base::io::disk::DiskOrder;
-use corelog_base::io::disk::DiskPath;
-use corelog_base::io::disk::FileId;
-use corelog_base::io::disk::OpId;
-use corelog_runtime::Buffer;
-use corelog_runtime::DirectFile;
+use corelog_base::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
+use corelog_runtime::{Buffer, DirectFile};
 
 use super::commit_ring::CommitRing;
 use super::directories::Directories;

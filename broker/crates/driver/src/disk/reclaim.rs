@@ -4,14 +4,11 @@
 //! for the device: 0.8 ms per MiB on a virtual disk, or 200 ms for one segment.
 
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::path::PathBuf;
-use std::sync::mpsc::SyncSender;
-use std::sync::mpsc::sync_channel;
-use std::thread;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Instant;
+use std::{io, thread};
 
 /// Bytes that one step frees.
 const STEP_BYTES: u64 = 1 << 20;

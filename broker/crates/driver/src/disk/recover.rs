@@ -11,26 +11,24 @@
 //! | 3. The image is renamed to `recovery.metadata`. | begins its log with it, then deletes it | repeats all steps |
 
 use std::fmt;
-use std::fs::File;
-use std::fs::{self};
-use std::io::Write;
-use std::io::{self};
+use std::fs::{
+    File, {self},
+};
+use std::io::{
+    Write, {self},
+};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use corelog_controller::LaneRecord;
-use corelog_controller::State;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ClusterId;
-use corelog_protocol::ids::LaneId;
+use corelog_controller::{LaneRecord, State};
+use corelog_protocol::ids::{BrokerId, ClusterId, LaneId};
 
-use super::directories::Listed;
-use super::directories::{self};
-use super::identity::DirectorySet;
-use super::identity::Identity;
-use super::identity::STANDALONE;
-use super::identity::{self};
+use super::directories::{
+    Listed, {self},
+};
+use super::identity::{
+    DirectorySet, Identity, STANDALONE, {self},
+};
 use super::inspect::Inspection;
 use crate::broker::random_u128;
 use crate::config::ConfigError;

@@ -1,17 +1,14 @@
 //! Measures the data directories for the shards: free space every few seconds, and the size of all files as often as that
 //! is cheap.
 
-use std::fs;
-use std::io;
 use std::path::Path;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use corelog_shard::event::DirectoryMeasure;
 
 use super::directories::Directories;
-use crate::executor::command::Command;
-use crate::executor::command::ShardHandle;
+use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(5);

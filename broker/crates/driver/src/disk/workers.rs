@@ -6,36 +6,24 @@
 
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_base::io::disk::DiskDone;
-use corelog_base::io::disk::DiskError;
-use corelog_base::io::disk::DiskOrder;
-use corelog_base::io::disk::FileId;
-use corelog_base::io::disk::ListedFile;
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Slot;
+use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile};
+use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_runtime::Buffer;
-use corelog_runtime::DISK_CALLS_MAX;
-use corelog_runtime::DirectFile;
-use corelog_runtime::OpenMode;
-use corelog_runtime::SHORTAGE_PAUSE;
-use corelog_runtime::WriteBytes;
-use corelog_runtime::sleep;
-use corelog_runtime::spawn;
-use corelog_runtime::spawn_blocking;
+use corelog_runtime::{
+    Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, WriteBytes, sleep, spawn,
+    spawn_blocking,
+};
 
-use super::commit_ring::CommitRing;
-use super::commit_ring::{self};
+use super::commit_ring::{
+    CommitRing, {self},
+};
 use super::identity;
 use super::orders::OpenFile;
 use crate::config::FlushMethod;
-use crate::executor::core::Core;
-use crate::executor::core::Inner;
-use crate::executor::core::Life;
+use crate::executor::core::{Core, Inner, Life};
 
 /// Largest single read or write. Longer orders are split.
 const IO_BYTES_MAX: usize = 1 << 20;

@@ -1,13 +1,9 @@
 //! The clock that gives a shard the time of each step.
 
 use std::sync::OnceLock;
-use std::time::Duration;
-use std::time::Instant;
-use std::time::SystemTime;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_base::io::time::Monotonic;
-use corelog_base::io::time::Now;
+use corelog_base::io::time::{Monotonic, Now};
 use corelog_protocol::time::WallCache;
 
 /// All shards of a process count from the same instant.

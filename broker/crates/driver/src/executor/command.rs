@@ -1,26 +1,19 @@
 //! Commands from the thread that owns the broker to the shards' executors, and their reports.
 
 use std::collections::VecDeque;
-use std::io::Write;
-use std::io::{self};
-use std::net::SocketAddr;
-use std::net::TcpListener;
+use std::io::{
+    Write, {self},
+};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
-use corelog_base::io::connection::Conn;
-use corelog_base::io::connection::DialId;
-use corelog_base::io::connection::Transport;
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::disk::FileId;
+use corelog_base::io::connection::{Conn, DialId, Transport};
+use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::verify::Verdict;
 use corelog_controller::View;
-use corelog_health::observation::Depth;
-use corelog_health::observation::Observation;
+use corelog_health::observation::{Depth, Observation};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;

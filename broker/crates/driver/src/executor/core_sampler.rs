@@ -4,16 +4,14 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog_base::io::time::Nanos;
 use corelog_runtime::sleep;
 use corelog_shard::CoreSample;
 use corelog_shard::event::Event;
 
-use super::core::Core;
-use super::core::Life;
+use super::core::{Core, Life};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

@@ -3,12 +3,10 @@
 use std::sync::Once;
 
 use corelog_runtime::IoBackend;
-use corelog_tuning::Finding;
-use corelog_tuning::check_io_uring;
+use corelog_tuning::{Finding, check_io_uring};
 
 use super::shard_thread::IdleExecutor;
-use crate::config::Config;
-use crate::config::IoChoice;
+use crate::config::{Config, IoChoice};
 use crate::process::start_error::StartError;
 
 /// The backend that `runtime.io` leads to on this host.

@@ -3,11 +3,9 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::task::Context;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
-use corelog_runtime::IoBackend;
-use corelog_runtime::channel;
+use corelog_runtime::{IoBackend, channel};
 use corelog_shard::message::ShardMessage;
 
 use super::waiting::WaitingTask;

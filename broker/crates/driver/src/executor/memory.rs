@@ -6,14 +6,9 @@
 //! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
 
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Piece;
-use corelog_base::io::memory::Slot;
-use corelog_base::io::memory::slot_bytes;
+use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
-use corelog_runtime::Buffer;
-use corelog_runtime::ReadBytes;
-use corelog_runtime::WriteBytes;
+use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
 /// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
 const IDLE_BYTES_MAX: usize = 32 << 20;
@@ -259,8 +254,7 @@ impl Memory for DmaMemory {
 
 #[cfg(test)]
 mod tests {
-    use corelog_runtime::DirectFile;
-    use corelog_runtime::OpenMode;
+    use corelog_runtime::{DirectFile, OpenMode};
 
     use super::*;
     use crate::tests::on_both_executors;

@@ -1,11 +1,9 @@
 //! When a shard wants to run next: at its next turn, or at a deadline.
 
-use std::task::Context;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use corelog_base::io::time::Monotonic;
-use corelog_base::io::time::Now;
+use corelog_base::io::time::{Monotonic, Now};
 
 use super::clock::Clock;
 use super::waiting::WaitingTask;

@@ -4,18 +4,14 @@ use std::io;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use corelog_runtime::Executor;
-use corelog_runtime::ExecutorConfig;
-use corelog_runtime::IoBackend;
-use corelog_runtime::ReadableWatch;
+use corelog_runtime::{Executor, ExecutorConfig, IoBackend, ReadableWatch};
 
-use super::command::ShardHandle;
-use super::command::ShardReport;
-use super::tasks::Setup;
-use super::tasks::{self};
+use super::command::{ShardHandle, ShardReport};
+use super::tasks::{
+    Setup, {self},
+};
 use crate::config::Config;
 use crate::net::readiness::Readiness;
 use crate::process::periodic_thread::wait_finished;

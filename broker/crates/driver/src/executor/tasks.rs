@@ -4,53 +4,38 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc;
-use std::task::Context;
-use std::task::Poll;
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use corelog_protocol::ids::ShardId;
-use corelog_runtime::IoBackend;
-use corelog_runtime::ReadableWatch;
-use corelog_runtime::Socket;
-use corelog_runtime::backend;
-use corelog_runtime::channel;
-use corelog_runtime::sleep;
-use corelog_runtime::spawn;
-use corelog_runtime::yield_now;
-use corelog_runtime::yield_to_io;
+use corelog_runtime::{
+    IoBackend, ReadableWatch, Socket, backend, channel, sleep, spawn, yield_now, yield_to_io,
+};
 use corelog_shard::event::Event;
 
-use super::command::Command;
-use super::command::CommandReceiver;
-use super::command::ShardReport;
-use super::core::Core;
-use super::core::Inner;
-use super::core::Life;
+use super::command::{Command, CommandReceiver, ShardReport};
+use super::core::{Core, Inner, Life};
 use super::core_sampler::sample_loop;
 use super::counters::ShardCounters;
 use super::machine::Machine;
-use super::mail::Mail;
-use super::mail::ShardChannels;
+use super::mail::{Mail, ShardChannels};
 use crate::config::FlushMethod;
 use crate::disk::commit_ring::CommitRing;
 use crate::disk::directories::Directories;
 use crate::disk::orders::Disks;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::workers;
-use crate::net::accept::AcceptConfig;
-use crate::net::accept::Protocol;
-use crate::net::accept::{self};
+use crate::net::accept::{
+    AcceptConfig, Protocol, {self},
+};
 use crate::net::dial::dial_loop;
 use crate::net::gate::GateHandle;
-use crate::net::readiness::Readiness;
-use crate::net::readiness::{self};
-use crate::net::serve::close_distrusted;
-use crate::net::serve::close_stalled_loop;
+use crate::net::readiness::{
+    Readiness, {self},
+};
+use crate::net::serve::{close_distrusted, close_stalled_loop};
 use crate::process::audit::AuditLog;
 
 /// After a turn of this length, sockets and timers are served before the next. Such a turn has opened a large batch.

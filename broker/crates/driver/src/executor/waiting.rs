@@ -1,8 +1,6 @@
 //! How the tasks of an executor wait for each other.
 
-use std::task::Context;
-use std::task::Poll;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker};
 
 /// The waker of a task that waits for a change of its shard's state.
 #[derive(Debug, Default)]

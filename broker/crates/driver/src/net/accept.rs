@@ -5,34 +5,20 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use corelog_protocol::preamble::PREAMBLE_BYTES;
-use corelog_protocol::preamble::PREAMBLE_MAGIC;
-use corelog_protocol::preamble::Preamble;
-use corelog_protocol::preamble::PreambleError;
-use corelog_runtime::Listener;
-use corelog_runtime::SHORTAGE_PAUSE;
-use corelog_runtime::Socket;
-use corelog_runtime::sleep;
-use corelog_runtime::spawn;
-use corelog_runtime::yield_now;
-use corelog_runtime::yield_to_io;
-use socket2::SockRef;
-use socket2::TcpKeepalive;
+use corelog_protocol::preamble::{PREAMBLE_BYTES, PREAMBLE_MAGIC, Preamble, PreambleError};
+use corelog_runtime::{Listener, SHORTAGE_PAUSE, Socket, sleep, spawn, yield_now, yield_to_io};
+use socket2::{SockRef, TcpKeepalive};
 
-use super::gate::Arrival;
-use super::gate::GateHandle;
+use super::gate::{Arrival, GateHandle};
 use super::open_files::ConnectionLimits;
 use crate::config::Config;
-use crate::executor::core::Core;
-use crate::executor::core::Inner;
-use crate::executor::core::Life;
+use crate::executor::core::{Core, Inner, Life};
 use crate::executor::mail::Mail;
 
 /// Connections accepted in a row. An accept does not yield while more connections are pending, so other tasks

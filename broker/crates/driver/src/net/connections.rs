@@ -1,20 +1,16 @@
 //! The connections of one shard: where their next bytes are read to, and which bytes are still to be sent.
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
-use std::io::Write;
-use std::io::{self};
+use std::io::{
+    IoSlice, Write, {self},
+};
 use std::os::fd::OwnedFd;
 
 use corelog_base::io::connection::Conn;
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Piece;
-use rustix::net::RecvFlags;
-use rustix::net::recv;
+use corelog_base::io::memory::{Memory, Piece};
+use rustix::net::{RecvFlags, recv};
 
-use super::tls::CIPHERTEXT_BYTES;
-use super::tls::SocketWriter;
-use super::tls::Tls;
+use super::tls::{CIPHERTEXT_BYTES, SocketWriter, Tls};
 use crate::executor::memory::DmaMemory;
 use crate::executor::waiting::WaitingTask;
 

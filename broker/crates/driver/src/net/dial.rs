@@ -4,26 +4,23 @@
 //! If the shard no longer wants a connection when it is established, the shard closes it.
 
 use std::future::poll_fn;
-use std::io::Write;
-use std::io::{self};
-use std::os::fd::AsFd;
-use std::os::fd::OwnedFd;
+use std::io::{
+    Write, {self},
+};
+use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use corelog_protocol::preamble::PREAMBLE_BYTES;
-use corelog_protocol::preamble::Preamble;
-use corelog_runtime::Socket;
-use corelog_runtime::spawn;
+use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
+use corelog_runtime::{Socket, spawn};
 use corelog_shard::event::Event;
 use socket2::SockRef;
 
 use super::connections::Stream;
 use super::dial_queue::Dial;
 use super::tls::SocketWriter;
-use crate::executor::core::Core;
-use crate::executor::core::Life;
+use crate::executor::core::{Core, Life};
 
 /// A connection ends when the other host has not acknowledged sent data for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(2);

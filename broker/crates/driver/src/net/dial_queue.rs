@@ -2,12 +2,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::task::Context;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use corelog_base::io::connection::DialId;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::executor::waiting::WaitingTask;
 

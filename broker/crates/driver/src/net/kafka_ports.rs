@@ -6,27 +6,22 @@
 //! The automatic port gives way to another program, but only until the broker has served on it once. From then on clients
 //! rely on it, and a file in the data directory says so.
 
-use std::fs::File;
-use std::fs::{self};
-use std::io::Write;
-use std::io::{self};
-use std::net::IpAddr;
-use std::net::SocketAddr;
-use std::net::TcpListener;
+use std::fs::{
+    File, {self},
+};
+use std::io::{
+    Write, {self},
+};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use corelog_base::limits::PORT_DEFAULT;
-use corelog_controller::nodes::KafkaEndpoint;
-use corelog_controller::nodes::NodeLayout;
+use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use socket2::Socket;
 
 use super::port;
-use crate::config::Advertised;
-use crate::config::Config;
-use crate::config::ConfigError;
-use crate::config::Listen;
+use crate::config::{Advertised, Config, ConfigError, Listen};
 use crate::disk::identity::FILE_MODE;
 use crate::process::fatal::FatalReason;
 use crate::process::start_error::StartError;

@@ -1,7 +1,6 @@
 //! Limits log lines that clients can cause to one per second.
 
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 #[derive(Debug, Default)]
 pub struct LogLimit {

@@ -5,16 +5,12 @@
 //! container changes with each start. This happens on a separate thread, since a name server may be slow. Literal
 //! addresses are not resolved again.
 
-use std::net::SocketAddr;
-use std::net::ToSocketAddrs;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use corelog_protocol::ids::BrokerId;
 
-use crate::config::ClusterSettings;
-use crate::config::Config;
-use crate::config::ConfigError;
+use crate::config::{ClusterSettings, Config, ConfigError};
 use crate::process::periodic_thread::PeriodicThread;
 
 /// Interval of name resolution.

@@ -1,17 +1,11 @@
 //! Binds a port of the broker, once per shard. The kernel distributes new connections between the sockets
 //! (`SO_REUSEPORT`).
 
-use std::io;
-use std::net::SocketAddr;
-use std::net::TcpListener;
-use std::thread;
-use std::time::Duration;
-use std::time::Instant;
+use std::net::{SocketAddr, TcpListener};
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use socket2::Domain;
-use socket2::Protocol;
-use socket2::Socket;
-use socket2::Type;
+use socket2::{Domain, Protocol, Socket, Type};
 
 /// How long binding is retried while the port is in use.
 const PORT_RETRY_TIME: Duration = Duration::from_secs(2);

@@ -7,26 +7,17 @@
 use std::cell::Cell;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::AsFd;
-use std::os::fd::AsRawFd;
-use std::os::fd::BorrowedFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
 
 use corelog_base::io::connection::Conn;
-use corelog_runtime::ReadableWatch;
-use corelog_runtime::SHORTAGE_PAUSE;
-use corelog_runtime::sleep;
-use corelog_runtime::yield_now;
-use corelog_runtime::yield_to_io;
-use rustix::event::epoll::CreateFlags;
-use rustix::event::epoll::EventData;
-use rustix::event::epoll::EventFlags;
-use rustix::event::epoll::{self};
+use corelog_runtime::{ReadableWatch, SHORTAGE_PAUSE, sleep, yield_now, yield_to_io};
+use rustix::event::epoll::{
+    CreateFlags, EventData, EventFlags, {self},
+};
 
 use super::connections::Input;
-use crate::executor::core::Core;
-use crate::executor::core::Inner;
+use crate::executor::core::{Core, Inner};
 
 /// Connections that one round wakes. Further ones stay in the epoll instance for the next round.
 pub const EVENTS_MAX: usize = 256;
@@ -123,14 +114,10 @@ pub async fn poll_loop(core: Rc<Core>, watch: ReadableWatch<Rc<Readiness>>) {
 mod tests {
     use std::io::Write;
 
-    use rustix::event::PollFd;
-    use rustix::event::PollFlags;
-    use rustix::event::poll;
+    use rustix::event::{PollFd, PollFlags, poll};
 
     use super::*;
-    use crate::net::connections::Connection;
-    use crate::net::connections::Received;
-    use crate::net::connections::Stream;
+    use crate::net::connections::{Connection, Received, Stream};
     use crate::net::tls::CIPHERTEXT_BYTES;
 
     /// Lets a client send, and then close if `closes`. Returns the results of two reads after a single event.

@@ -1,45 +1,25 @@
 //! The task of one connection: what it does at each poll, and how the connection ends.
 
 use std::future::poll_fn;
-use std::net::IpAddr;
-use std::net::Shutdown;
-use std::net::SocketAddr;
-use std::os::fd::AsFd;
-use std::os::fd::OwnedFd;
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Context;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use corelog_base::io::connection::Conn;
-use corelog_base::io::connection::DialId;
-use corelog_base::io::connection::RemoteAddr;
-use corelog_base::io::connection::Transport;
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Piece;
-use corelog_base::limits::FRAME_TICKS_MAX;
-use corelog_base::limits::RECEIVE_BYTES;
-use corelog_base::limits::TICK_MS;
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::limits::{FRAME_TICKS_MAX, RECEIVE_BYTES, TICK_MS};
 use corelog_keys::Keyring;
-use corelog_runtime::Socket;
-use corelog_runtime::sleep;
-use corelog_runtime::spawn;
-use corelog_runtime::yield_to_io;
+use corelog_runtime::{Socket, sleep, spawn, yield_to_io};
 use corelog_shard::event::Event;
 
 use super::accept::Protocol;
-use super::connections::Closing;
-use super::connections::Connection;
-use super::connections::Flushed;
-use super::connections::Reading;
-use super::connections::Received;
-use super::connections::Stream;
+use super::connections::{Closing, Connection, Flushed, Reading, Received, Stream};
 use super::tls::is_still_trusted;
-use crate::executor::core::Core;
-use crate::executor::core::Inner;
-use crate::executor::core::Life;
+use crate::executor::core::{Core, Inner, Life};
 
 /// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
 /// connections.

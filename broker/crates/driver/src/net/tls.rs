@@ -4,10 +4,9 @@
 //! [`Tls::unread`]. So this module always knows how many bytes a connection holds, and whether it has input that no epoll
 //! event will announce.
 
-use std::io::IoSlice;
-use std::io::Read;
-use std::io::Write;
-use std::io::{self};
+use std::io::{
+    IoSlice, Read, Write, {self},
+};
 use std::os::fd::OwnedFd;
 
 use corelog_keys::Keyring;

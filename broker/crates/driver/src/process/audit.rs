@@ -6,19 +6,12 @@
 //! The first event of its kind becomes a line at once. Its repeats become one more line when the *window* of 10 s ends.
 //! Recording never waits for the writer's I/O: the writer holds the lock only to swap two collections.
 
-use std::collections::HashMap;
-use std::collections::VecDeque;
-use std::sync::Mutex;
-use std::sync::MutexGuard;
-use std::sync::PoisonError;
-use std::time::Duration;
-use std::time::Instant;
-use std::time::SystemTime;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog_health::report::Fault;
-pub use corelog_shard::audit::Actor;
-pub use corelog_shard::audit::AuditEvent;
-pub use corelog_shard::audit::AuditResult;
+pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult};
 
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);

@@ -1,7 +1,6 @@
 //! Keeps the broker's other threads off the cores of the shards.
 
-use corelog_tuning::allowed_cores;
-use corelog_tuning::pin_thread;
+use corelog_tuning::{allowed_cores, pin_thread};
 
 use super::fatal::FatalReason;
 use super::start_error::StartError;

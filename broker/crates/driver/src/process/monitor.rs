@@ -1,39 +1,25 @@
 //! The thread that runs the health evaluation: it observes the shards, logs changes, and keeps the result for the admin port.
 
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::MutexGuard;
-use std::sync::PoisonError;
-use std::sync::mpsc;
-use std::time::Duration;
-use std::time::Instant;
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog_base::io::time::Nanos;
 use corelog_controller::view::View;
-use corelog_health::Change;
-use corelog_health::Condition;
-use corelog_health::Evaluator;
-use corelog_health::Reporter;
 use corelog_health::observation::Depth;
-use corelog_health::report::Fault;
-use corelog_health::report::Membership;
+use corelog_health::report::{Fault, Membership};
+use corelog_health::{Change, Condition, Evaluator, Reporter};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
-use corelog_protocol::message::Finding;
-use corelog_protocol::message::HealthReply;
-use corelog_protocol::message::Severity;
+use corelog_protocol::message::{Finding, HealthReply, Severity};
 use corelog_runtime::IoBackend;
 
 use super::audit::AuditLog;
 use super::periodic_thread::PeriodicThread;
 use super::security;
 use crate::config::Config;
-use crate::executor::command::Command;
-use crate::executor::command::ShardHandle;
+use crate::executor::command::{Command, ShardHandle};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Replaces the interval until the broker has caught up, so that its readiness shows soon.

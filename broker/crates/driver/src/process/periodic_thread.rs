@@ -1,11 +1,10 @@
 //! A thread that repeats a task, for work that would block an executor.
 
-use std::sync::mpsc::RecvTimeoutError;
-use std::sync::mpsc::Sender;
-use std::sync::mpsc::{self};
+use std::sync::mpsc::{
+    RecvTimeoutError, Sender, {self},
+};
 use std::thread::JoinHandle;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Dropping it ends the thread after its current run, without waiting for it.
 #[derive(Debug)]

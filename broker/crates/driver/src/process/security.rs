@@ -4,24 +4,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
-use std::time::Instant;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog_health::report::Fault;
-use corelog_keys::AdminVerifiers;
-use corelog_keys::Keyring;
-use corelog_keys::KeyringSettings;
-use corelog_keys::random_bytes;
+use corelog_keys::{AdminVerifiers, Keyring, KeyringSettings, random_bytes};
 use corelog_protocol::secret::Secret;
-use corelog_shard::FirstAdmin;
-use corelog_shard::SecurityConfig;
+use corelog_shard::{FirstAdmin, SecurityConfig};
 
 use super::periodic_thread::PeriodicThread;
 use super::start_error::StartError;
-use crate::config::Advertised;
-use crate::config::Config;
-use crate::config::Listen;
+use crate::config::{Advertised, Config, Listen};
 use crate::net::kafka_ports;
 
 /// Interval at which the files of keys and certificates are compared with those in use.

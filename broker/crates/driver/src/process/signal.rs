@@ -3,10 +3,10 @@
 use std::mem::MaybeUninit;
 use std::process::exit;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::Receiver;
-use std::sync::mpsc::{self};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{
+    Receiver, {self},
+};
 use std::thread;
 
 const RELOAD: &str = "SIGHUP";

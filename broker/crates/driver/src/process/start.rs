@@ -2,15 +2,14 @@
 //! determines the broker's identity and the addresses of its cluster.
 
 use std::ffi::CString;
-use std::fs::File;
-use std::fs::TryLockError;
-use std::fs::{self};
+use std::fs::{
+    File, TryLockError, {self},
+};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corelog_base::limits::SHARD_MEMORY_BYTES_DEFAULT;
@@ -18,31 +17,26 @@ use corelog_controller::State;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
 use corelog_runtime::IoBackend;
-use corelog_tuning::Cgroup;
-use corelog_tuning::Finding;
-use corelog_tuning::HostFacts;
-use corelog_tuning::Sizing;
-use corelog_tuning::Topic;
-use corelog_tuning::Wanted;
+use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, Wanted};
 use socket2::Socket;
 
 use super::fatal::FatalReason;
 use super::security;
 use super::start_error::StartError;
 use crate::broker::random_u128;
-use crate::config::Config;
-use crate::config::ConfigError;
-use crate::disk::directories::Directories;
-use crate::disk::directories::Expected;
-use crate::disk::directories::{self};
-use crate::disk::file_watch;
-use crate::disk::identity::Identity;
-use crate::disk::identity::{self};
-use crate::disk::recover;
+use crate::config::{Config, ConfigError};
+use crate::disk::directories::{
+    Directories, Expected, {self},
+};
+use crate::disk::identity::{
+    Identity, {self},
+};
+use crate::disk::{file_watch, recover};
 use crate::executor::io_backend::ChosenIo;
 use crate::net::kafka_ports::KafkaPorts;
-use crate::net::name_resolution::BrokerAddresses;
-use crate::net::name_resolution::{self};
+use crate::net::name_resolution::{
+    BrokerAddresses, {self},
+};
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 

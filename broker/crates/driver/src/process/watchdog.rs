@@ -5,10 +5,8 @@
 //! hanging shard is detected. The gap is logged, since it explains lost leaderships and closed connections.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use super::periodic_thread::PeriodicThread;
 

@@ -1,5 +1,6 @@
 //! [`OpenProduce`]: collects the results of a request's batches into its response.
 
+use corelog_api::refusal::TRANSACTIONAL_ID_DENIED;
 use corelog_api::{Refusal, Reply};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
@@ -14,7 +15,6 @@ use crate::message::{
     ProduceResponseTopic, RequestHeader, encode_response,
 };
 use crate::{KafkaError, ids};
-use corelog_api::refusal::TRANSACTIONAL_ID_DENIED;
 
 /// Clients send timeouts that are meant for the wait for followers alone, down to 0. Ours covers the append too.
 const TIMEOUT_MS_MIN: i32 = 1_000;

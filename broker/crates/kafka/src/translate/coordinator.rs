@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
 };
+use corelog_api::refusal::UPGRADE_REQUIRED;
 use corelog_api::{AdminRequest, Denial, LiveView, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::Node;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{
-    GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupDelete, GroupRequest, TopicDescribe, group_home,
+    GROUP_NAME_BYTES_MAX, GROUPS_TOPIC, GroupDelete, GroupRequest, TRANSACTIONS_TOPIC,
+    TopicDescribe, group_home, transaction_home,
 };
 
 use super::placement::NO_NODE;
@@ -20,8 +22,6 @@ use crate::message::{
     FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
 };
 use crate::{Broker, KafkaError};
-use corelog_api::refusal::UPGRADE_REQUIRED;
-use corelog_protocol::message::{TRANSACTIONS_TOPIC, transaction_home};
 
 /// The types of FindCoordinator's keys.
 const KEY_GROUP: i8 = 0;

@@ -16,10 +16,10 @@ use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use super::placement::NO_NODE;
 use crate::codec::Records;
-use crate::message::FetchResponseAbortedTransaction;
 use crate::message::{
-    FetchRequest, FetchRequestPartition, FetchResponse, FetchResponseLeaderIdAndEpoch,
-    FetchResponseNodeEndpoint, FetchResponsePartition, FetchResponseTopic,
+    FetchRequest, FetchRequestPartition, FetchResponse, FetchResponseAbortedTransaction,
+    FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, FetchResponsePartition,
+    FetchResponseTopic,
 };
 use crate::{Broker, KafkaError, ids};
 

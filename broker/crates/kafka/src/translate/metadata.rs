@@ -6,7 +6,7 @@ use corelog_api::AdminRequest;
 use corelog_controller::Topic;
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::message::GROUPS_TOPIC;
+use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
 use super::placement::{Cluster, NO_NODE, Placement};
 use super::topics::creation_with_defaults;
@@ -19,7 +19,6 @@ use crate::message::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use crate::{Broker, KafkaError};
-use corelog_protocol::message::TRANSACTIONS_TOPIC;
 
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;

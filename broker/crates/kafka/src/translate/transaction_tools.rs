@@ -17,9 +17,7 @@ use corelog_protocol::message::{
 
 use super::coordinator::{WRONG_REPLY, confirmed_live_view, coordinator_error};
 use super::transactions::{call, topic_result, view_that};
-use crate::KafkaError;
 use crate::exchange::Broker;
-use crate::ids;
 use crate::message::{
     DescribeProducersRequest, DescribeProducersResponse, DescribeProducersResponsePartition,
     DescribeProducersResponseProducer, DescribeProducersResponseTopic, DescribeTransactionsRequest,
@@ -28,6 +26,7 @@ use crate::message::{
     WriteTxnMarkersRequest, WriteTxnMarkersRequestMarker, WriteTxnMarkersResponse,
     WriteTxnMarkersResponseMarker,
 };
+use crate::{KafkaError, ids};
 
 /// Kafka's names of the states, in the order of [`TransactionState::ALL`], and then those that no transaction has here.
 const STATE_NAMES: [&str; 8] = [

@@ -23,15 +23,14 @@ use super::coordinator::{
     WRONG_REPLY, confirmed_live_view, coordinator_error, is_group_name, view_with_homes,
 };
 use super::group_offsets::offset_change;
-use crate::KafkaError;
 use crate::exchange::Broker;
-use crate::ids;
 use crate::message::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
     InitProducerIdResponse, OffsetCommitRequestPartition, TransactionPartitionResult,
     TransactionTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
+use crate::{KafkaError, ids};
 
 /// The first version of EndTxn and of TxnOffsetCommit that means version 2 of the protocol.
 const PROTOCOL_2_FROM: i16 = 5;

@@ -18,7 +18,7 @@
 
 mod scan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -34,7 +34,6 @@ use super::segment::SealedSegment;
 use super::{Compaction, LogConfig, ReadId, Thinning};
 use crate::format::checkpoint::CheckpointImage;
 use crate::transactions::Transactions;
-use std::collections::BTreeSet;
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
 const COOLDOWN_TICKS: u64 = 10;

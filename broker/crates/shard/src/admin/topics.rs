@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
 use corelog_api::{Refusal, Reply, Rights, Subject, TopicCheck, config_edits, new_topic_configs};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
@@ -14,18 +14,15 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TopicAlter, TopicCreate, TopicDelete,
-    TopicList, TopicListReply, TopicSummary,
+    BESIDE_CONFIG, GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES,
+    TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicList, TopicListReply,
+    TopicSummary, is_state_topic,
 };
 
 use crate::Cx;
 use crate::cluster::refusal_of_outcome;
 use crate::cluster::topic_info::{TOPIC_BYTES, describe_topic, replicas_of, topic_info_bytes_max};
 use crate::lanes::Lanes;
-use corelog_api::refusal::UPGRADE_REQUIRED;
-use corelog_protocol::message::{
-    BESIDE_CONFIG, TRANSACTION_HOMES, TRANSACTIONS_TOPIC, is_state_topic,
-};
 
 const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 

@@ -9,17 +9,21 @@
 //!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
 
 use corelog_api::refusal::{
-    INTERNAL_TOPIC, KEY_REQUIRED, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION,
+    INTERNAL_TOPIC, KEY_REQUIRED, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION, UPGRADE_REQUIRED,
 };
-use corelog_api::{Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Reply, Request};
+use corelog_api::{
+    Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Reply, Request, Subject,
+};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
-use corelog_log::{AppendError, Body, DedupResult, NewEntry, ProducerInfo};
-use corelog_protocol::ErrorCode;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_log::{AppendError, Body, DedupResult, Log, NewEntry, ProducerInfo, TransactionNumber};
 use corelog_protocol::batch::{BatchError, set_max_timestamp};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::produce::Produce;
+use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
 
 use super::fetch::Fetches;
@@ -36,12 +40,6 @@ use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
-use corelog_api::Subject;
-use corelog_api::refusal::UPGRADE_REQUIRED;
-use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
-use corelog_log::{Log, TransactionNumber};
-use corelog_protocol::Durability;
 
 /// Why a batch was not appended.
 pub(super) enum NotAppended {

@@ -9,10 +9,10 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Log, LostFile, ReadId};
-use corelog_protocol::ErrorCode;
+use corelog_log::{Appended, Log, LostFile, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
+use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::{Leader, Meter, Replica, Traffic};
 
 use super::disk_move::RunningMove;
@@ -23,8 +23,6 @@ use super::stage_clock::StageClock;
 use super::waiting::WaitingBatches;
 use crate::Cx;
 use crate::lanes::leaderless::Leaderless;
-use corelog_log::Appended;
-use corelog_protocol::Durability;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LaneState {

@@ -4,8 +4,9 @@ use corelog_api::Refusal;
 use corelog_api::refusal::{OVERLOADED, RECOVERING, STOPPING, UNKNOWN_PARTITION};
 use corelog_base::lane_log::DiskState;
 use corelog_base::limits::RETRY_AFTER_MS;
-use corelog_log::{AppendError, Appended, Body, NewEntry};
+use corelog_log::{AppendError, Appended, Body, Log, NewEntry};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::MARKER_BYTES;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_replica::Leader;
@@ -13,8 +14,6 @@ use corelog_replica::Leader;
 use super::inspection::BATCH_TOO_LARGE;
 use super::lane::Lane;
 use crate::Cx;
-use corelog_log::Log;
-use corelog_protocol::batch::MARKER_BYTES;
 
 /// Whether the lane takes no batches for the moment.
 pub(crate) fn must_wait(lane: &Lane) -> bool {

@@ -13,6 +13,7 @@
 //! That costs one round trip and no flush. Without a confirmation the request is refused with a retriable error.
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER, OVERLOADED, STOPPING};
+use corelog_api::transaction::TransactionRequest;
 use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::PartitionId;
@@ -23,7 +24,6 @@ use super::Parts;
 use crate::admin::freshness;
 use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
 use crate::{Cx, LaneIndex};
-use corelog_api::transaction::TransactionRequest;
 
 /// Waiting requests that one step looks at.
 const REQUESTS_PER_STEP: usize = 256;

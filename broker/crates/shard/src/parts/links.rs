@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use corelog_api::transaction::CommitMessage;
 use corelog_base::io::connection::DialId;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -11,7 +12,6 @@ use corelog_protocol::peer::PeerRelation;
 use super::Parts;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};
 use crate::{Cx, cluster};
-use corelog_api::transaction::CommitMessage;
 
 impl Parts {
     /// Computes the links again if the view has changed, and dials those that are due. A single broker has none.

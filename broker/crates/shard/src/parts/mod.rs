@@ -32,6 +32,7 @@ mod replication;
 pub mod test_access;
 mod transactions;
 
+use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Callers, Request};
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_coordinator::group::ConnectionId;
@@ -66,7 +67,6 @@ use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
-use corelog_api::transaction::CommitMessage;
 
 /// The owners of a shard's state. Passes each event to its handler.
 #[derive(Default)]

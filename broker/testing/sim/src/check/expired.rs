@@ -1,18 +1,15 @@
 //! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
 //! topics, committed removed jobs, and in compacted topics tombstones and records with a later committed one of the same key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::offset_set::OffsetSet;
 use corelog_base::removed_jobs::RemovedJobs;
 use corelog_controller::State;
 use corelog_log::format::log_start;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::batch::{BatchView, TransactionOutcome};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
-use corelog_protocol::ids::ProducerId;
-use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
-use std::collections::BTreeSet;
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId, ProducerId};
 
 #[derive(Debug, Default)]
 pub struct Expired {

@@ -1,9 +1,7 @@
 //! The kinds of admin requests, their replies, and the decoding of a reply.
 
-use crate::engine::connection::wire;
-use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::{Isolation, Position};
-use crate::{Error, Refusal};
+use std::time::Duration;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
@@ -15,7 +13,11 @@ use corelog_protocol::message::{
     StatusReply, TopicAlterReply, TopicChanges, TopicConfig, TopicCreateReply, TopicDeleteReply,
     TopicInfo, TopicListReply, TopicSettings, TopicSummary, TransactionMessage, TransactionReply,
 };
-use std::time::Duration;
+
+use crate::engine::connection::wire;
+use crate::engine::connection::wire::ProtocolViolation;
+use crate::engine::{Isolation, Position};
+use crate::{Error, Refusal};
 
 /// A request to the cluster, not to a partition's data.
 #[derive(Clone, PartialEq, Eq, Debug)]

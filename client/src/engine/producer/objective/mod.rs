@@ -14,11 +14,13 @@ mod latencies;
 #[cfg(test)]
 mod tests;
 
-use crate::engine::step::time::{MILLIS, Monotonic};
-use crate::engine::{ObjectiveReport, ObjectiveState};
+use std::time::Duration;
+
 use budget::ErrorBudget;
 use latencies::Latencies;
-use std::time::Duration;
+
+use crate::engine::step::time::{MILLIS, Monotonic};
+use crate::engine::{ObjectiveReport, ObjectiveState};
 
 /// An interval with fewer batches is extended while nothing is late, up to this multiple of its usual length.
 const BATCHES_MIN: u64 = 10;

@@ -1,10 +1,11 @@
 //! The objective against a simulated broker on a virtual clock: an engine, arrivals at a steady rate, and a broker
 //! that processes one batch after the other.
 
+use std::collections::VecDeque;
+
 use super::*;
 use crate::Record;
 use crate::engine::tests::peer::*;
-use std::collections::VecDeque;
 
 const MICROS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MILLIS;

@@ -1,6 +1,5 @@
 //! The rules of classic groups, with a journal that the tests can cut and replay.
 
-use corelog_api::Subject;
 use corelog_api::kafka_group::classic::{
     Join, JoinKind, Joined, MemberData, Membership, Protocol, SyncAssignments,
 };
@@ -8,7 +7,7 @@ use corelog_api::kafka_group::{
     ConsumerHeartbeat, ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
     MemberClaim, OffsetCommit,
 };
-use corelog_api::{Request, Ticket};
+use corelog_api::{Request, Subject, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Now, Wall};
 use corelog_controller::State;

@@ -7,12 +7,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use corelog_log::Item;
-use corelog_protocol::batch::BatchView;
-use corelog_protocol::batch::Record;
+use corelog_protocol::batch::{BatchView, Record};
 use corelog_protocol::compression::Codec;
-use corelog_protocol::entry::ENTRY_HEADER_BYTES;
-use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::entry::EntryKind;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Offset;
 
 use super::Inspection;

@@ -2,33 +2,24 @@
 //! entries are superseded, durable or expired.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::fs::{self};
+use std::fs::{
+    File, {self},
+};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use corelog_controller::State;
-use corelog_log::Item;
-use corelog_log::LossKind;
-use corelog_log::WalkedCommit;
-use corelog_log::Walker;
-use corelog_log::format::COMMITS_START;
-use corelog_log::format::checkpoint;
-use corelog_log::format::log_start;
 use corelog_log::format::manifest::Manifest;
-use corelog_log::format::name::Name;
-use corelog_log::format::name::{self};
+use corelog_log::format::name::{
+    Name, {self},
+};
 use corelog_log::format::segment_header::SegmentHeader;
+use corelog_log::format::{COMMITS_START, checkpoint, log_start};
+use corelog_log::{Item, LossKind, WalkedCommit, Walker};
 use corelog_protocol::batch::BatchHeader;
-use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::entry::EntryKind;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::LaneId;
-use corelog_protocol::ids::Lsn;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 
 use crate::disk::identity::Identity;
 

@@ -3,37 +3,22 @@
 mod export;
 mod lane;
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::fmt;
-use std::fs;
-use std::path::Path;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 use corelog_base::io::disk::DirectoryId;
-use corelog_controller::LaneRecord;
-use corelog_controller::Placement;
-use corelog_controller::State;
 use corelog_controller::metadata::Metadata;
 use corelog_controller::raft::LogReplay;
+use corelog_controller::{LaneRecord, Placement, State};
 use corelog_log::LossKind;
 use corelog_log::format::manifest::Manifest;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::Epoch;
-use corelog_protocol::ids::LaneId;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId};
 use corelog_replica::VoteRecord;
-pub use export::ExportedRecord;
-pub use export::export;
-use lane::Condition;
-use lane::Lane;
-use lane::LaneFiles;
-use lane::Segment;
-use lane::Usage;
+pub use export::{ExportedRecord, export};
+use lane::{Condition, Lane, LaneFiles, Segment, Usage};
 
-use super::identity;
-use super::recover;
+use super::{identity, recover};
 use crate::StartError;
 use crate::process::start;
 

@@ -1,28 +1,20 @@
 //! The fuzz target of the gate: an input is all that a stranger sends on one connection. `broker/testing/fuzz` runs it.
 
-use std::io::Read;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use corelog_base::io::connection::Transport;
-use corelog_keys::ClusterKey;
-use corelog_keys::Keyring;
-use corelog_keys::KeyringSettings;
-use corelog_keys::random_bytes;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ShardId;
+use corelog_keys::{ClusterKey, Keyring, KeyringSettings, random_bytes};
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
 use rustls::ClientConnection;
 
-use super::handshake::Inbound;
-use super::handshake::Progress;
+use super::handshake::{Inbound, Progress};
 use crate::net::accept::Protocol;
-use crate::net::connections::Connection;
-use crate::net::connections::Received;
-use crate::net::connections::Stream;
+use crate::net::connections::{Connection, Received, Stream};
 use crate::net::tls::CIPHERTEXT_BYTES;
 
 // The bits of an input's first byte. Its second byte is the size of the pieces in which the rest is sent.

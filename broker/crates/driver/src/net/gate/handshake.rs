@@ -6,41 +6,32 @@
 //! any failure ──▶ Failed: the peer has been told, and the gate waits for its close
 //! ```
 
-use std::io::Read;
-use std::io::Write;
-use std::io::{self};
+use std::io::{
+    Read, Write, {self},
+};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 
 use corelog_base::io::connection::Transport;
-use corelog_keys::Keyring;
-use corelog_keys::Port;
-use corelog_keys::TrustVersions;
+use corelog_keys::{Keyring, Port, TrustVersions};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::preamble::PREAMBLE_BYTES;
-use corelog_protocol::preamble::PREAMBLE_MAGIC;
-use corelog_protocol::preamble::Preamble;
-use corelog_protocol::preamble::PreambleError;
-use corelog_protocol::preamble::TLS_HANDSHAKE;
-use rustix::net::RecvFlags;
-use rustix::net::recv;
-use rustls::ClientConnection;
-use rustls::Connection as Session;
+use corelog_protocol::preamble::{
+    PREAMBLE_BYTES, PREAMBLE_MAGIC, Preamble, PreambleError, TLS_HANDSHAKE,
+};
+use rustix::net::{RecvFlags, recv};
 use rustls::server::Acceptor;
+use rustls::{ClientConnection, Connection as Session};
 use socket2::SockRef;
 
 use crate::net::accept::Protocol;
 use crate::net::connections::Stream;
 use crate::net::dial_queue::Dial;
-use crate::net::tls::SocketWriter;
-use crate::net::tls::Tls;
-use crate::net::tls::first_record;
-use crate::net::tls::is_still_trusted;
-use crate::net::tls::process_record;
-use crate::net::tls::send_records;
+use crate::net::tls::{
+    SocketWriter, Tls, first_record, is_still_trusted, process_record, send_records,
+};
 
 /// Most bytes that the gate reads from one connection.
 pub const INPUT_BYTES_MAX: usize = 32 << 10;

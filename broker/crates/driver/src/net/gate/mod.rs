@@ -25,21 +25,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
-use std::sync::mpsc::Sender;
-use std::sync::mpsc::SyncSender;
-use std::sync::mpsc::TrySendError;
-use std::sync::mpsc::{self};
+use std::sync::mpsc::{
+    Receiver, Sender, SyncSender, TrySendError, {self},
+};
 use std::thread::JoinHandle;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::verify::Credential;
 use corelog_keys::Keyring;
 use corelog_runtime::SHORTAGE_PAUSE;
-use rustix::event::EventfdFlags;
-use rustix::event::eventfd;
+use rustix::event::{EventfdFlags, eventfd};
 
 use self::jobs::Jobs;
 pub use self::pace::Pace;

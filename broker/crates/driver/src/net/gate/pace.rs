@@ -1,9 +1,7 @@
 //! Limits the processor time that strangers can take from a core that has a shard.
 
-use std::sync::Mutex;
-use std::sync::PoisonError;
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::executor::core_sampler::cpu_time_ns;
 

@@ -1,14 +1,11 @@
 //! Remembers the passwords of PLAIN that were right, so that a client's further connections cost no PBKDF2.
 
-use std::collections::HashSet;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
-use corelog_base::io::verify::PasswordCheck;
-use corelog_base::io::verify::Verdict;
+use corelog_base::io::verify::{PasswordCheck, Verdict};
 use corelog_keys::random_bytes;
 use corelog_protocol::scram::Verifier;
-use corelog_protocol::secret::ExposeSecret;
-use corelog_protocol::secret::Secret;
+use corelog_protocol::secret::{ExposeSecret, Secret};
 
 /// Passwords that are remembered. A further one replaces the oldest.
 const PASSWORDS_MAX: usize = 4_096;
@@ -76,8 +73,7 @@ impl KnownPasswords {
 
 #[cfg(test)]
 mod tests {
-    use corelog_protocol::scram::ITERATIONS_MIN;
-    use corelog_protocol::scram::Mechanism;
+    use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism};
 
     use super::*;
 

@@ -1,51 +1,27 @@
 //! Tests of the gate's thread with real sockets, and of the connections that it passes on. The tests stand in for the shards.
 
-use std::io::Read;
-use std::io::Write;
-use std::net::Shutdown;
-use std::net::TcpListener;
-use std::net::TcpStream;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::SystemTime;
 
-use corelog_base::io::connection::DialId;
-use corelog_base::io::connection::KeyHolder;
-use corelog_base::io::connection::Transport;
-use corelog_base::io::memory::Memory;
-use corelog_base::io::memory::Piece;
+use corelog_base::io::connection::{DialId, KeyHolder, Transport};
+use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
-use corelog_base::io::verify::PasswordCheck;
-use corelog_base::io::verify::Verdict;
-use corelog_keys::ClusterKey;
-use corelog_keys::KeyringSettings;
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::ids::ShardId;
+use corelog_base::io::verify::{PasswordCheck, Verdict};
+use corelog_keys::{ClusterKey, KeyringSettings};
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
-use corelog_protocol::scram::ITERATIONS_MIN;
-use corelog_protocol::scram::Mechanism;
-use corelog_protocol::scram::Verifier;
-use corelog_runtime::Executor;
-use corelog_runtime::IoBackend;
-use rustix::event::PollFd;
-use rustix::event::PollFlags;
-use rustix::event::poll;
-use rustls::ClientConfig;
-use rustls::ClientConnection;
-use rustls::RootCertStore;
-use rustls::StreamOwned;
+use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
+use corelog_runtime::{Executor, IoBackend};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::*;
-use crate::executor::command::Command;
-use crate::executor::command::CommandReceiver;
+use crate::executor::command::{Command, CommandReceiver};
 use crate::executor::memory::DmaMemory;
-use crate::net::connections::Closing;
-use crate::net::connections::Connection;
-use crate::net::connections::Connections;
-use crate::net::connections::Flushed;
-use crate::net::connections::Input;
-use crate::net::connections::Received;
-use crate::net::connections::Stream;
+use crate::net::connections::{Closing, Connection, Connections, Flushed, Input, Received, Stream};
 use crate::net::tls::CIPHERTEXT_BYTES;
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,9 +1,7 @@
 //! The order in which the gate works: addresses take turns, so a flood from one address delays mostly itself.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
 use corelog_api::address::Network;

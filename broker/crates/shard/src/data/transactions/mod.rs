@@ -27,6 +27,8 @@ use corelog_health::report::Fault;
 use corelog_log::{AppendError, LaneTransaction, Log, TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ProducerId};
+use ending::Decision;
+use joining::WriteQueue;
 
 use super::fetch::Fetches;
 use super::produce::ProduceHandler;
@@ -40,8 +42,6 @@ use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
-use ending::Decision;
-use joining::WriteQueue;
 
 /// Interval at which questions are repeated, and waiting writes time out.
 const TICK: Nanos = Nanos::from_millis(50);

@@ -7,21 +7,24 @@
 mod home;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use corelog_api::kafka_group::KafkaGroupRequest;
-use corelog_api::refusal::{CANCELED, NOT_LEADER};
+use corelog_api::refusal::{CANCELED, NOT_LEADER, RECOVERING};
 use corelog_api::{Caller, Callers, Refusal, Reply, Subject};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
 use corelog_coordinator::group::{
-    ConnectionId, Context, Coordinator, Problem, Room, Usage, WallWatch,
+    ConnectionId, Context, Coordinator, GroupError, Journal, Problem, Room, Usage, WallWatch,
 };
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
-use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary, TRANSACTIONS_TOPIC,
+};
 use home::{Home, Parked};
 
 use super::connection_of;
@@ -31,11 +34,6 @@ use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
-use corelog_api::refusal::RECOVERING;
-use corelog_coordinator::group::{GroupError, Journal};
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::TRANSACTIONS_TOPIC;
-use std::ops::RangeInclusive;
 
 /// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);

@@ -30,10 +30,10 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;
 use corelog_controller::Change;
 use corelog_coordinator::group::ConnectionId;
-use corelog_coordinator::queue::Context;
+use corelog_coordinator::queue::{Context, Queue};
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId, Retention};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::QueueRequest;
 use partition::{PartitionQueues, PartitionQueuesHandler};
 use usage::Usage;
@@ -46,8 +46,6 @@ use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
-use corelog_coordinator::queue::Queue;
-use corelog_protocol::ids::Offset;
 
 /// A partition runs at least this often: for retention, sweeps, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);

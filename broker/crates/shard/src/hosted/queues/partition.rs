@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use corelog_api::{Refusal, Reply, Rights, Subject, queue_reply_bytes};
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
-use corelog_base::planted::Bug;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
     Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
     Removal, Replay, WantedRead,
 };
 use corelog_health::report::Fault;
-use corelog_protocol::batch::{BatchView, Compression};
+use corelog_log::Transactions;
+use corelog_protocol::batch::{BatchFlags, BatchView, Compression};
 use corelog_protocol::compression::unpack_batch;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -37,9 +38,6 @@ use crate::hosted::reader::{Found, Reader};
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
-use corelog_base::planted::is_planted;
-use corelog_log::Transactions;
-use corelog_protocol::batch::BatchFlags;
 
 /// Bounds of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;

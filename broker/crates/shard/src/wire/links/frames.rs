@@ -1,5 +1,6 @@
 //! Decodes the frames that other brokers send, and encodes the frames for them.
 
+use corelog_api::transaction::CommitMessage;
 use corelog_api::{Refusal, Relay, Reply, Ticket};
 use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_base::io::memory::Piece;
@@ -14,7 +15,6 @@ use crate::Cx;
 use crate::wire::native::ticket_of;
 use crate::wire::session::Phase;
 use crate::wire::{Connections, Frame, Input};
-use corelog_api::transaction::CommitMessage;
 
 const NOT_CERTIFIED: Refusal = Refusal::new(
     ErrorCode::AuthFailed,

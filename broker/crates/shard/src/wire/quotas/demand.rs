@@ -1,6 +1,7 @@
 //! [`Demand`]: the quotas that a request needs. Heartbeats, commits and acknowledgments need none, so a principal in debt
 //! keeps its members and its leases.
 
+use corelog_api::transaction::TransactionRequest;
 use corelog_api::{Batch, Dialect, ProduceRequest, Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_kafka::message::{self, Api};
@@ -10,7 +11,6 @@ use corelog_protocol::message::{GroupRequest, QueueRecord, QueueReply, QueueRequ
 use super::accounts::{Account, BURST, Rate};
 use super::last_producer::{LastProducer, ProducerPair};
 use crate::Cx;
-use corelog_api::transaction::TransactionRequest;
 
 /// Kafka's requests that keep a member in its group, end its membership, or answer its jobs.
 const KAFKA_MEMBER_KEYS: [i16; 8] = [

@@ -9,6 +9,7 @@ pub mod table;
 
 use corelog_api::{Grants, RequestClass};
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::CLIENT_LABEL_BYTES_MAX;
 use incoming::Incoming;
@@ -18,7 +19,6 @@ use super::kafka::KafkaSession;
 use super::login::SessionLogin;
 use super::quotas::Meter;
 use crate::LaneIndex;
-use corelog_base::io::time::Monotonic;
 
 /// Phase of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

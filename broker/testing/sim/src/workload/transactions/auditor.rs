@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::trace::{Checked, Violation};
 use corelog::Error;
 use corelog::engine::{AdminReply, AdminRequest};
 use corelog_kafka::KafkaError;
@@ -23,6 +22,7 @@ use super::{GROUPS, KEYED, MILLIS, PARTITIONS, PLAIN, QUEUE, judge, leader_of, p
 use crate::check::transactions::TransactionCheck;
 use crate::kafka::batches_of;
 use crate::scene::kafka_fetch;
+use crate::trace::{Checked, Violation};
 use crate::workload::kafka::StreamEvent;
 use crate::world::Cx;
 

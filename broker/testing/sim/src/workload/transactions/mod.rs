@@ -14,9 +14,11 @@ mod wire;
 
 use std::collections::BTreeMap;
 
+use auditor::Auditor;
 use corelog::Error;
 use corelog::engine::AdminReply;
 use corelog_protocol::ids::PartitionId;
+use producer::{Dialect, Producer};
 
 use super::Role;
 use super::kafka::StreamEvent;
@@ -24,8 +26,6 @@ use crate::check::transactions::TransactionCheck;
 use crate::trace::Checked;
 use crate::world::Cx;
 use crate::world::plan::Theme;
-use auditor::Auditor;
-use producer::{Dialect, Producer};
 
 const MILLIS: u64 = 1_000_000;
 /// This topic keeps everything, and its records are the jobs of `QUEUE`.

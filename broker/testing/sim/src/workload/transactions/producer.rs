@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::trace::Violation;
 use corelog::Error;
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog_base::io::time::Wall;
@@ -19,6 +18,7 @@ use super::calls::{Answer, Call, Sender, native_answer};
 use super::wire::Wire;
 use super::{GROUPS, KEYED, MILLIS, PARTITIONS, PLAIN, QUEUE, judge, partition_id};
 use crate::check::transactions::{Fate, Input, TransactionCheck};
+use crate::trace::Violation;
 use crate::workload::kafka::StreamEvent;
 use crate::world::Cx;
 

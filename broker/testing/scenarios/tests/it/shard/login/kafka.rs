@@ -2,12 +2,11 @@
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
-use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, ApiVersionsRequest, DescribeAclsRequest, MetadataRequest, SaslAuthenticateRequest,
     SaslHandshakeRequest, encode_request,
 };
-use corelog_kafka::translations;
+use corelog_kafka::{KafkaError, translations};
 use corelog_protocol::sasl::Plain;
 use corelog_protocol::scram::{ClientExchange, Mechanism};
 use corelog_sim::scene::{ADMIN, Client, PASSWORD, World, respond, security};

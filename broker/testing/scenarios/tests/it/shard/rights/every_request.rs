@@ -14,8 +14,7 @@ use corelog_protocol::access::{CLUSTER_NAME, Operation, ResourceKind};
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
-use corelog_protocol::message as native;
-use corelog_protocol::{Durability, ErrorCode};
+use corelog_protocol::{Durability, ErrorCode, message as native};
 use corelog_sim::scene::{Client, batch, frame, kafka_fetch, kafka_produce, produce, topic_create};
 
 use super::{MOMENT, Right, Scene, allowing, fetch, join, with};

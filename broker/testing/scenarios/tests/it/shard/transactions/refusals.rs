@@ -3,8 +3,6 @@
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_controller::{Command, LaneReplica, State};
-use corelog_protocol::Durability;
-use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, SEQUENCE_MAX, TransactionOutcome, set_producer};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
@@ -13,6 +11,7 @@ use corelog_protocol::message::{
     TransactionAcceptance, TransactionBatch, TransactionEnd, TransactionInit, TransactionProducers,
     TransactionState, TransactionWrite,
 };
+use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::{World, produce, topic_create};
 
 use super::producer::{Producer, builder_of};
