@@ -1,17 +1,9 @@
 //! `check queues`: work queues on real brokers. `faults` kills workers and leaders, `rate` measures leasing and accepting, and
 //! `delays` the order and lateness of delayed records.
 
-#[cfg(any(feature = "nats", feature = "rabbitmq"))]
-mod async_driver;
 mod delays;
 pub mod faults;
-#[cfg(feature = "nats")]
-mod nats;
-#[cfg(feature = "rabbitmq")]
-mod rabbitmq;
 mod rate;
-#[cfg(feature = "redis")]
-mod redis;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,19 +36,7 @@ pub struct Arguments {
     /// Measurements of each rate; their median counts
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Also measure the rate of this Redis server, in turns. It needs `appendonly yes` and `appendfsync always`
-    #[cfg(feature = "redis")]
-    #[arg(long, value_name = "IP:PORT")]
-    redis: Option<std::net::SocketAddr>,
-    /// Also measure the rate of this NATS server, in turns. It needs JetStream with `sync_interval: always`
-    #[cfg(feature = "nats")]
-    #[arg(long, value_name = "IP:PORT")]
-    nats: Option<std::net::SocketAddr>,
-    /// Also measure the rate of this RabbitMQ server, in turns, as the user `guest`
-    #[cfg(feature = "rabbitmq")]
-    #[arg(long, value_name = "IP:PORT")]
-    rabbitmq: Option<std::net::SocketAddr>,
-    /// Jobs that wait in Corelog and Redis at the start of each measurement of the rate
+    /// Jobs that wait at the start of each measurement of the rate
     #[arg(long, default_value_t = 1_000_000)]
     backlog: u64,
     /// Brokers for the rate
