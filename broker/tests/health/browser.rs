@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::http::{self, Answer};
-use crate::{Process, free_address, run, until};
+use crate::{TestProcess, free_address, run, until};
 
 /// WebDriver's codes of keys.
 pub const TAB: char = '\u{e004}';
@@ -32,14 +32,14 @@ static AXE_CORE: LazyLock<String> = LazyLock::new(|| {
 pub struct Browser {
     address: SocketAddr,
     session: String,
-    _driver: Process,
+    _driver: TestProcess,
 }
 
 impl Browser {
     pub fn start() -> Self {
         let address = free_address();
         let port = format!("--port={}", address.port());
-        let driver = Process::start(
+        let driver = TestProcess::start(
             Command::new("chromedriver")
                 .arg(port)
                 .env("TZ", "UTC")

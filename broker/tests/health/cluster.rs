@@ -10,7 +10,7 @@ use corelog::{Client, Record};
 use tempfile::TempDir;
 
 use crate::http::{self, Answer};
-use crate::{Process, free_address, until};
+use crate::{TestProcess, free_address, until};
 
 pub struct Broker {
     pub address: SocketAddr,
@@ -18,7 +18,7 @@ pub struct Broker {
     pub data: PathBuf,
     /// Settings, as environment variables.
     pub command: Command,
-    process: Option<Process>,
+    process: Option<TestProcess>,
     log: Arc<Mutex<String>>,
     pub folder: TempDir,
 }
@@ -103,9 +103,9 @@ impl Broker {
     }
 
     pub fn start(&mut self) {
-        let mut process = Process::start(&mut self.command);
+        let mut process = TestProcess::start(&mut self.command);
         let (lines, log) =
-            (BufReader::new(process.0.stderr.take().unwrap()).lines(), Arc::clone(&self.log));
+            (BufReader::new(process.stderr.take().unwrap()).lines(), Arc::clone(&self.log));
         std::thread::spawn(move || {
             lines.map_while(Result::ok).for_each(|line| *log.lock().unwrap() += &(line + "\n"))
         });
@@ -117,7 +117,7 @@ impl Broker {
     }
 
     pub fn pid(&self) -> u32 {
-        self.process.as_ref().unwrap().0.id()
+        self.process.as_ref().unwrap().id()
     }
 
     pub fn log(&self) -> String {

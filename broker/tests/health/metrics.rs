@@ -10,7 +10,7 @@ use corelog_health::Condition;
 use serde_json::{Value, json};
 
 use crate::cluster::{Broker, prepared, start};
-use crate::{Process, free_address, http, load, run, until};
+use crate::{TestProcess, free_address, http, load, run, until};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 
@@ -58,7 +58,7 @@ fn prometheus_scrapes_three_brokers_and_answers_every_query_of_the_dashboard() {
         "--storage.tsdb.path=data",
         &format!("--web.listen-address={address}"),
     ];
-    let _prometheus = Process::start(
+    let _prometheus = TestProcess::start(
         Command::new("prometheus").args(options).current_dir(&folder).stderr(Stdio::null()),
     );
     let has_result = |query: &str| {

@@ -2,6 +2,8 @@
 //!
 //! A test that starts a real broker begins with [`real_directory`]. A test that cannot run on the host calls [`skip`].
 
+mod process;
+
 use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,6 +11,7 @@ use std::sync::{Condvar, Mutex};
 use std::{env, io, thread};
 
 use corelog_tuning::DirectoryFacts;
+pub use process::TestProcess;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 

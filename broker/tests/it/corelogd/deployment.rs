@@ -3,11 +3,11 @@
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use corelog::{Client, Position, Record};
 use corelog_broker::fatal::FatalReason;
-use corelog_testhost::skip;
+use corelog_testhost::{TestProcess, skip};
 use seccompiler::BpfProgram;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ const WITH_AND_WITHOUT_IO_URING: [&[&str]; 2] = [&[], &["io_uring_setup"]];
 
 /// A broker with JSON logs under the seccomp profile. Killed when dropped.
 struct Service {
-    child: Child,
+    child: TestProcess,
     notifications: UnixDatagram,
     _socket_folder: tempfile::TempDir,
 }
@@ -39,7 +39,11 @@ impl Service {
             move || seccompiler::apply_filter(&filter).map_err(|_| std::io::Error::last_os_error());
         // SAFETY: the closure makes two system calls, and allocates nothing.
         unsafe { command.pre_exec(confine) };
-        Self { child: command.spawn().unwrap(), notifications, _socket_folder: socket_folder }
+        Self {
+            child: TestProcess::start(&mut command),
+            notifications,
+            _socket_folder: socket_folder,
+        }
     }
 
     fn notification(&self) -> String {
@@ -54,12 +58,6 @@ impl Service {
         text += &std::io::read_to_string(self.child.stdout.take().unwrap()).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
         (self.child.wait().unwrap().code(), lines)
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 

@@ -1,24 +1,24 @@
 //! A running `corelogd` under signals, limits and wrong permissions, and the lines that it logs about them.
 
 use std::fs::{self, File, Permissions};
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use corelog::{Client, Position, Record};
 use corelog_broker::fatal::FatalReason;
-use corelog_testhost::skip;
+use corelog_testhost::{TestProcess, skip};
 
 use super::{corelogd, refusal, write_config};
 use crate::support::{PATIENCE, eventually, real_directory};
 
 /// A broker that is killed when dropped.
 pub struct Process {
-    child: Child,
+    child: TestProcess,
     pub address: String,
     log: PathBuf,
 }
@@ -29,14 +29,13 @@ impl Process {
         let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
         command.arg("--config").arg(config).env("CORELOG_LOG_SEGMENT_BYTES", "2097152");
         command.stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
-        let mut process =
-            Self { child: adjust(&mut command).spawn().unwrap(), address: String::new(), log };
-        let mut line = String::new();
-        BufReader::new(process.child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        let address = line.split(' ').nth(3);
-        process.address =
-            address.unwrap_or_else(|| panic!("{:?}", fs::read_to_string(&process.log))).into();
-        process
+        let mut child = TestProcess::start(adjust(&mut command));
+
+        let line = child.first_line();
+        let Some(address) = line.split(' ').nth(3) else {
+            panic!("{:?}", fs::read_to_string(&log))
+        };
+        Self { child, address: address.into(), log }
     }
 
     pub fn client(&self) -> Client {
@@ -58,13 +57,6 @@ impl Process {
             let log = fs::read_to_string(&self.log).unwrap();
             Some(log.matches(text).count()).filter(|count| *count > 0).ok_or(log)
         })
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
     }
 }
 
