@@ -83,23 +83,30 @@ pub fn check_io_uring() -> Result<(), Finding> {
     Ok(())
 }
 
+/// Returns the cure for an error of [`try_io_uring`], if the host allows io_uring but lacks something for it.
+pub fn cure_of_shortage(error: &io::Error) -> Option<&'static str> {
+    match error.raw_os_error()? {
+        libc::ENOMEM => Some(MEMLOCK_CURE),
+        libc::EMFILE | libc::ENFILE => Some("raise the limit of open files"),
+        libc::EAGAIN => Some("raise the limit of threads"),
+        libc::ENOENT => Some("check that /sys is mounted"),
+        _ => None,
+    }
+}
+
 impl Finding {
     /// Explains an error from the creation of a ring.
     pub fn of_io_uring_error(error: &io::Error) -> Self {
-        let cure = match error.raw_os_error() {
-            Some(libc::ENOMEM) => {
-                return Topic::Memlock.advice(format!(
-                    "This user has too little locked memory left for io_uring: {MEMLOCK_CURE}."
-                ));
-            }
-            Some(libc::EMFILE | libc::ENFILE) => "raise the limit of open files",
-            Some(libc::EAGAIN) => "raise the limit of threads",
-            Some(libc::ENOENT) => "check that /sys is mounted",
-            _ => {
-                "give a container Corelog's profile, with `--security-opt seccomp=broker/deploy/seccomp.json`; \
-                 elsewhere `corelog-tune inspect` names the cause: Linux before 5.15, `kernel.io_uring_disabled`, or a seccomp filter"
-            }
-        };
+        let cure = cure_of_shortage(error).unwrap_or(
+            "give a container Corelog's profile, with `--security-opt seccomp=broker/deploy/seccomp.json`; \
+             elsewhere `corelog-tune inspect` names the cause: Linux before 5.15, `kernel.io_uring_disabled`, \
+             or a seccomp filter",
+        );
+        if error.raw_os_error() == Some(libc::ENOMEM) {
+            let sentence =
+                format!("This user has too little locked memory left for io_uring: {cure}.");
+            return Topic::Memlock.advice(sentence);
+        }
         Topic::IoUring.advice(format!("io_uring is not available ({error}): {cure}."))
     }
 }

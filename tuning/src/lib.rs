@@ -17,7 +17,9 @@ pub use cgroup::Cgroup;
 pub use facts::{
     DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, parse_cores, pin_thread,
 };
-pub use io_backend::{IoBackend, MEMLOCK_BYTES_MIN, check_io_uring, try_io_uring};
+pub use io_backend::{
+    IoBackend, MEMLOCK_BYTES_MIN, check_io_uring, cure_of_shortage, try_io_uring,
+};
 pub use sizing::{SHARD_BYTES_DEFAULT, SHARD_BYTES_MIN, Sizing};
 
 /// Requirements of a broker.

@@ -10,12 +10,21 @@ use super::Tree;
 pub fn add(tree: &Tree, data: &[PathBuf]) {
     let outcome = |error: Option<String>| error.unwrap_or_else(|| "works".into());
     let facts = HostFacts::gather();
-    let refusal = corelog_tuning::try_io_uring().err().map(|error| error.to_string());
-    tree.insert("observed/io_uring", &outcome(refusal));
+
     // The brokers of the bench obey this variable, so the probe must too.
-    if let Ok(choice) = std::env::var("CORELOG_RUNTIME_IO") {
-        tree.insert("observed/runtime_io", &choice);
+    let choice = std::env::var("CORELOG_RUNTIME_IO").ok();
+    if let Some(choice) = &choice {
+        tree.insert("observed/runtime_io", choice);
     }
+    // A seccomp filter may kill the process for a call of io_uring.
+    if choice.as_deref() != Some("threads") {
+        let error = corelog_tuning::try_io_uring().err();
+        if let Some(cure) = error.as_ref().and_then(corelog_tuning::cure_of_shortage) {
+            tree.insert("observed/io_uring_cure", cure);
+        }
+        tree.insert("observed/io_uring", &outcome(error.map(|error| error.to_string())));
+    }
+
     tree.insert("observed/may_lock_any", &facts.may_lock_any.to_string());
     // Not read through the tree: a recording must not list the processes.
     let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();

@@ -39,10 +39,11 @@ fn kernel(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
         }
         _ => "# install a kernel with CONFIG_IO_URING",
     };
+    let shortage_cure = tree.text("observed/io_uring_cure").map(|cure| format!("# {cure}"));
     facts
         .add("io_uring.setup", tree.text("observed/io_uring"))
         .why("Without io_uring the broker uses threads, which is as durable but slower.")
-        .flag_unless(&["works"], Warning, cure);
+        .flag_unless(&["works"], Warning, shortage_cure.as_deref().unwrap_or(cure));
     facts
         .add("io_uring.disabled", disabled)
         .why("1 limits io_uring to root and `kernel.io_uring_group`, and 2 forbids it.")
