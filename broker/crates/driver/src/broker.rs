@@ -19,7 +19,6 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
-use corelog_runtime::IoBackend;
 use corelog_shard::{Shard, ShardConfig, Volume};
 use corelog_tuning::Sizing;
 use socket2::Socket;
@@ -68,7 +67,6 @@ pub struct Driver {
     address: SocketAddr,
     kafka_addresses: Vec<SocketAddr>,
     identity: Identity,
-    io_backend: IoBackend,
     shards: Vec<ShardThread>,
     reports: Mutex<Receiver<(usize, ShardReport)>>,
     stop_time_max: Duration,
@@ -135,7 +133,6 @@ impl Driver {
             address,
             kafka_addresses: kafka.iter().flat_map(KafkaPorts::addresses).copied().collect(),
             identity,
-            io_backend,
             shards: Vec::new(),
             reports: Mutex::new(reports),
             stop_time_max: Duration::from_millis(config.runtime.stop_ms_max),
@@ -296,11 +293,6 @@ impl Driver {
     /// The keys and certificates. `None` if the broker is not secured.
     pub fn keyring(&self) -> Option<Arc<Keyring>> {
         self.keyring.clone()
-    }
-
-    /// The backend on which the shards run.
-    pub fn io_backend(&self) -> IoBackend {
-        self.io_backend
     }
 
     /// Number of shards.
