@@ -303,6 +303,11 @@ pub(crate) fn check_end(
         }
     }
     world.pass(Nanos::from_secs(70));
+
+    // The health reports lost jobs for ten minutes. After that, their queue must free its memory like any other.
+    if world.nodes.iter().any(|node| node.shard.has_queue_problems()) {
+        world.pass(Nanos::from_secs(600));
+    }
     for node in &world.nodes {
         assert!(is_idle(&node.shard), "work is left of clients that are gone: {:?}", node.shard);
     }

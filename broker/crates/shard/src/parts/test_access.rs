@@ -110,6 +110,11 @@ impl Shard {
                 == self.parts.groups.held_bytes() + self.parts.coordinators.held_bytes()
     }
 
+    /// Whether a queue stays in memory so that the health can report its problem, such as lost jobs.
+    pub fn has_queue_problems(&self) -> bool {
+        self.parts.queues.has_problems()
+    }
+
     /// Whether a link to this broker is established.
     pub fn is_linked_to(&self, broker: BrokerId) -> bool {
         self.parts.connections.links().brokers_up().contains(&broker)

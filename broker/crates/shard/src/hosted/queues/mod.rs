@@ -153,6 +153,11 @@ impl Queues {
         faults.flatten().take(FAULTS_MAX).collect()
     }
 
+    /// Whether a queue has a problem that keeps it in memory.
+    pub fn has_problems(&self) -> bool {
+        self.hosted.values().any(|hosted| hosted.host.machine().has_problems())
+    }
+
     #[inline]
     pub fn next_run(&self) -> Option<Monotonic> {
         self.schedule.first().map(|run| run.at)

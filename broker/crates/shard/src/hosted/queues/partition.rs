@@ -215,6 +215,10 @@ impl PartitionQueues {
         })
     }
 
+    pub fn has_problems(&self) -> bool {
+        self.queues.values().any(|active| active.problems.has_any())
+    }
+
     /// The problems of the queues, for the health. `index` is the number of their partition in its topic.
     pub fn faults(&self, now: Monotonic, topic: &Topic, index: u32) -> Vec<Fault> {
         let mut faults = Vec::new();
