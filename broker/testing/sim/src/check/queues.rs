@@ -7,7 +7,7 @@
 //! - With order by key, the records of a key come in order, and one at a time.
 //!
 //! Replies on different connections overtake each other, so deliveries are ordered by their lease ids.
-//! `world/queues.rs` checks that every record is finished after the faults.
+//! `workload/queues.rs` checks that every record is finished after the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
