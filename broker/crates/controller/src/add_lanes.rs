@@ -64,6 +64,7 @@ pub(crate) fn new_replica_sets(
     for replica in state.lanes().iter().flat_map(|lane| lane.replicas.iter()) {
         *copies.entry(replica.broker).or_default() += 1;
     }
+
     let mut disks = BTreeMap::new();
     let first = state.lanes().len() as u32 + 1;
     (first..=up_to.0)
@@ -73,14 +74,18 @@ pub(crate) fn new_replica_sets(
                 let numbered = others.iter().enumerate();
                 let free = numbered.filter(|(_, it)| set.iter().all(|member| member.id != it.id));
                 let (_, next) = free.min_by_key(|(at, it)| {
-                    let shares_rack = !it.rack.is_empty() && set.iter().any(|m| m.rack == it.rack);
+                    let shares_rack =
+                        !it.rack.is_empty() && set.iter().any(|member| member.rack == it.rack);
                     // Ties rotate from lane to lane.
                     let turn = (at + lane as usize) % others.len();
                     let with_it = copies.get(&it.id).copied().unwrap_or_default() + 1;
+                    // Replicas per core, as a fixed-point number.
                     (shares_rack, (with_it << 40) / u64::from(it.shards.max(1)), turn)
                 })?;
                 set.push(*next);
             }
+
+            // The next lane must see these replicas, or all new lanes would choose the same brokers.
             for member in &set {
                 *copies.entry(member.id).or_default() += 1;
             }

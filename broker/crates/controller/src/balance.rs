@@ -113,11 +113,13 @@ impl<'a> LoadDistribution<'a> {
         if state.brokers().any(|broker| failover.brokers.should_not_lead(broker.id, now, state)) {
             return None;
         }
+
         let could_lead = |id: BrokerId| failover.brokers.could_lead(id, now);
         let able = state.brokers().filter(|broker| could_lead(broker.id));
         let bearer = |cores: u16| BrokerLoad { total: 0, cores: u64::from(cores.max(1)) };
         let mut bearers: BTreeMap<BrokerId, BrokerLoad> =
             able.map(|broker| (broker.id, bearer(broker.shards))).collect();
+
         let mut lanes = Vec::new();
         for lane in state.lanes().iter().filter(|lane| lane.is_replicated()) {
             let leader = lane.leader_id()?;
@@ -128,6 +130,7 @@ impl<'a> LoadDistribution<'a> {
             if is_moving || lane.previous_replicas.is_some() || goes_back {
                 return None;
             }
+
             let progress = failover.progress(lane, now)?;
             let load = failover.load(lane.id).filter(|load| load.epoch == lane.epoch)?;
             let load = load.rates.load(lane.replicas.len() - 1);

@@ -126,6 +126,8 @@ impl Failover {
                 self.lanes.entry(lane).or_default().reports.transfer_ready = Some((leader, number));
             }
         }
+
+        // The report may have made a command due.
         self.next_deadline = Some(now);
     }
 

@@ -142,11 +142,13 @@ impl Fence {
         if lane.epoch != self.epoch || lane.leader.is_some() {
             return None;
         }
+
         let candidate = |one: &LaneReplica| {
             let position = self.answers.get(&one.broker)?.newest.readable_end;
             let may_lead = could_lead(one.broker) && self.has_all_committed(lane, position);
             may_lead.then_some((one.broker, position))
         };
+
         // A failed leader appends an epoch start each time, so its log is always the longest. Hence it comes last.
         let failure =
             |id: BrokerId| failed_leaders.iter().position(|it| *it == id).map_or(0, |at| at + 1);
@@ -154,6 +156,7 @@ impl Fence {
         let candidates = lane.replicas.iter().rev().filter_map(candidate);
         let best = candidates
             .max_by_key(|(id, position)| (Reverse(failure(*id)), *position, !should_not_lead(*id)));
+
         let is_first = |id: BrokerId| failure(id) == 0 && !should_not_lead(id);
         let is_desired_first = lane.transfer.is_some() || is_first(lane.desired_leader());
         let desired =
@@ -165,6 +168,7 @@ impl Fence {
                 None
             }
             (None, Some(other)) => {
+                // Waiting pays only while a better candidate could still answer.
                 let found_at = *self.candidate_found_at.get_or_insert(now);
                 let is_over = now >= found_at + PREFERRED_WAIT;
                 let comes_first = |id: BrokerId| {
@@ -175,6 +179,7 @@ impl Fence {
                 (is_over || !able.any(|one| comes_first(one.broker))).then_some(other)
             }
         };
+
         let (broker, position) = chosen?;
         Some(Command::LaneLeader { lane: lane.id, epoch: self.epoch, broker, position })
     }

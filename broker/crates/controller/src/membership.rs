@@ -57,10 +57,13 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     if members.is_joint() || state.lanes().is_empty() {
         return None;
     }
+
     let all = members.all();
     if let Some(new) = state.brokers().map(|it| it.id).find(|id| !all.contains(&member_id(*id))) {
         return Some(MembershipStep::Change(vec![MemberChange::AddLearner(member_id(new))]));
     }
+
+    // Removed brokers leave first, so that the steps below count only members that stay.
     let (voters, leaving) = split_removed(&members.voters, state);
     let (learners, gone) = split_removed(&members.learners, state);
     let wanted = voters_wanted(voters.len() + learners.len());
@@ -70,6 +73,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     if let Some(gone) = gone.first() {
         return Some(MembershipStep::Change(vec![MemberChange::Remove(member_id(*gone))]));
     }
+
     if voters.len() < wanted {
         // Keeps the number of voters odd. With a second voter alone, the stop of either one would stop the cluster.
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2 };
@@ -78,6 +82,8 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
             next.iter().take(count).map(|id| MemberChange::AddVoter(member_id(*id))).collect();
         return (changes.len() == count).then_some(MembershipStep::Change(changes));
     }
+
+    // Fewer voters tolerate fewer failures, so none is demoted while one is unreachable.
     if voters.len() > wanted && voters.iter().all(|id| (facts.is_alive)(*id)) {
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2.min(voters.len() - wanted) };
         let others = voters.iter().rev().filter(|id| **id != facts.leader);
@@ -153,6 +159,7 @@ impl Facts<'_> {
                 .first()
                 .map(|id| MembershipStep::Change(vec![MemberChange::AddVoter(member_id(*id))]));
         };
+
         let takes_its_place = next.first().copied().filter(|_| is_short);
         // Waits for a successor: a reachable learner will catch up soon. While all learners are unreachable, a
         // reachable voter stays if the number of voters is odd with it: an even number survives one failure less.
@@ -162,6 +169,7 @@ impl Facts<'_> {
         if is_short && takes_its_place.is_none() && (is_soon || is_needed) {
             return None;
         }
+
         let stay = leaving.iter().chain(voters).copied().filter(|id| *id != goes);
         let left: Vec<BrokerId> = stay.chain(takes_its_place).collect();
         // The remaining voters could not even commit a correction.

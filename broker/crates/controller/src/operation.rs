@@ -147,10 +147,12 @@ fn move_replica(
         _ if to == from => return Err(FailedPrecondition::SameReplicas { lane }),
         _ => {}
     }
+
     let disks = observed.usage.disks(state, observed.reachable(state, broker)?);
     let working = |directory: DirectoryId| disks.0.iter().find(|disk| disk.number == directory.0);
     let target =
         working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
+
     let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|it| it.accepts_loss);
     // The replica starts empty, so another one must have the records. Only a serving leader proves that.
     let is_served =
@@ -163,6 +165,7 @@ fn move_replica(
             _ => FailedPrecondition::NoLeader { lane },
         });
     }
+
     match target.lacks(observed.usage.lane_bytes(record)) {
         0 => Ok(command),
         bytes => Err(FailedPrecondition::NoRoom { lane, broker, bytes }),
@@ -259,6 +262,7 @@ fn replace(
     if let Some(record) = changes.filter(is_as_now) {
         return Ok(Command::LaneSetTransfer { lane, epoch: record.epoch, to: None });
     }
+
     state.check_reassignment(lane, brokers)?;
     let not_led = FailedPrecondition::NoLeader { lane };
     let record = state.lane(lane).ok_or(not_led)?;
@@ -268,6 +272,7 @@ fn replace(
     {
         return Err(FailedPrecondition::BrokerUnreachable { broker: *broker });
     }
+
     if brokers.len() < record.replicas.len() {
         state.check_quorum(brokers.len(), |id| id == lane)?;
         // The replicas that leave may be the ones that can repair it.
@@ -277,6 +282,7 @@ fn replace(
             return Err(FailedPrecondition::ReplicaDamaged { lane, broker });
         }
     }
+
     for &broker in brokers.iter().filter(is_new) {
         let disks = state.broker(broker).map(|added| usage.disks(state, added)).unwrap_or_default();
         let needed = usage.lane_bytes(record);
@@ -285,6 +291,7 @@ fn replace(
             return Err(FailedPrecondition::NoRoom { lane, broker, bytes });
         }
     }
+
     let replicas = usage.replicas_on(state, lane, brokers).ok_or(not_led)?;
     let command = Command::LaneReassign { lane, epoch: record.epoch, replicas };
     if !record.is_replicated() {
@@ -297,12 +304,14 @@ fn replace(
             .then_some(command)
             .ok_or(FailedPrecondition::BrokerUnreachable { broker });
     }
+
     let quorum = brokers.len().min(record.replicas.len()) / 2 + 1;
     let stays: Vec<BrokerId> =
         brokers.iter().copied().filter(|id| record.replica(*id).is_some()).collect();
     if stays.len() < quorum {
         return Err(FailedPrecondition::TooFewReplicasRemain { lane });
     }
+
     let progress = failover.progress(record, now).ok_or(not_led)?;
     let failed_for = |broker: BrokerId| match progress.follower(broker) {
         _ if record.leader_id() == Some(broker) => None,

@@ -280,6 +280,7 @@ impl State {
         if self.lane(lane).is_none() {
             return Err(Outcome::Invalid);
         }
+
         let is_new = self.topic(name).is_none();
         let added = if is_new && !name.ends_with(DEAD_LETTER_SUFFIX) {
             self.lanes.iter().map(|lane| lane.id).collect()
@@ -287,6 +288,7 @@ impl State {
             vec![lane]
         };
         let count = added.len() as u32;
+
         let mut command = match self.topic(name) {
             None => self.topic_create(name, TopicSettings::unlimited(count))?,
             Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
@@ -297,6 +299,7 @@ impl State {
                 self.topic_alter(name, TopicChanges { partitions, ..TopicChanges::default() }, &[])?
             }
         };
+
         // The sender repeats its request, so a command that must fail would fill the log.
         let configs = TopicConfigs::of(TopicSettings::unlimited(count));
         if !self.has_room_for(count) || is_new && !self.has_room_for_topic(&configs) {
@@ -413,6 +416,7 @@ impl State {
         if !self.has_room_for_topic(configs) || !self.has_room_for(settings.partitions) {
             return Outcome::LimitReached;
         }
+
         // Id 0 is never assigned: zeroed bytes are no valid topic.
         let id = TopicId(self.next_topic.max(1));
         let (range, links) = self.allocate_partitions(id, lanes);
@@ -450,6 +454,7 @@ impl State {
         let Some((settings, configs)) = topic.altered(changes, edits) else {
             return Outcome::Invalid;
         };
+
         // The topic may have got partitions since the command was proposed. They are the first ones of the list,
         // because the partition count never decreases.
         let passed = had.saturating_sub(lanes_from) as usize;
@@ -458,6 +463,7 @@ impl State {
             return Outcome::Invalid;
         }
         let Some(lanes) = lanes.get(..added as usize) else { return Outcome::Invalid };
+
         // Checked only here: compaction or an ordered queue may have come since the command was proposed.
         if let Some(conflict) = topic.key_conflict(settings).filter(|_| !changes.force) {
             return Outcome::KeysWouldMove(conflict);
@@ -470,6 +476,8 @@ impl State {
         if !self.may_grow(id, lanes.len()) {
             return creators::OVER_QUOTA;
         }
+
+        // All checks are above this line, since a refused command must change nothing.
         let mut topic = Topic::clone(topic);
         // Leaders keep the digest up to date only under one policy.
         if topic.settings.cleanup.policy != settings.cleanup.policy {

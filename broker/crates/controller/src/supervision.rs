@@ -306,6 +306,7 @@ impl LaneSupervision {
             let finish = Command::LaneFinishTransfer { lane: id, epoch, number };
             return Check::propose(finish, round.now);
         }
+
         let cancel = Command::LaneSetTransfer { lane: id, epoch, to: None };
         if lane.target_replicas.is_some() {
             let added =
@@ -317,6 +318,7 @@ impl LaneSupervision {
                 round.now >= until || self.choose_transfer_target(leader, round).is_some();
             return Check { command: is_over.then_some(cancel), next: until };
         }
+
         let until = self.transferring_since(number, round.now) + TRANSFER_TIMEOUT;
         if round.now >= until || !round.could_lead(transfer.to) {
             self.failures.transfer_at = Some(round.now);
@@ -375,6 +377,7 @@ impl LaneSupervision {
                 round.now,
             );
         }
+
         // A fence of a later epoch belongs to a command that is not applied here yet.
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
@@ -390,11 +393,14 @@ impl LaneSupervision {
             }
             return Check::propose(command, round.now);
         }
+
         // The desired leader may become unreachable while the election waits for it.
         let desired = round.brokers.unreachable_at(lane.desired_leader());
         let wait_until = fence.preferred_wait_until().map_or(NEVER, |until| {
             desired.filter(|at| *at > round.now).map_or(until, |at| at.min(until))
         });
+
+        // Another epoch helps only if a quorum has answered, and still no replica may lead.
         if fence.epoch() != lane.epoch || !fence.has_quorum(lane) {
             return Check::wait(wait_until);
         }
@@ -402,6 +408,7 @@ impl LaneSupervision {
         if round.now < retry_at {
             return Check::wait(wait_until.min(retry_at));
         }
+
         if lane.is_leaving_one_copy() {
             // The only replica is damaged. It serves again as the only copy.
             let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };

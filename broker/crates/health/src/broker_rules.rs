@@ -47,6 +47,7 @@ fn check_disk(
         _ => None,
     });
     let failed: Vec<_> = failed.collect();
+
     let rebuild = format!(
         "move its replicas to the other disks with `corelog cluster drain {id} --disk {directory}`"
     );
@@ -62,9 +63,11 @@ fn check_disk(
         }
         return;
     }
+
     let repair = "check the disk and the broker's log, save the records that only this broker has, then restart or replace it";
     let repair =
         if report.disks.len() > 1 { format!("{repair}; or {rebuild}") } else { repair.into() };
+
     // Free space is low below a tenth of used plus free space, or below the size of the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
@@ -81,6 +84,8 @@ fn check_disk(
         FULL_SOON_SECONDS,
         GROWTH,
     );
+
+    // A disk gets one finding, the gravest.
     let (condition, state, advice) = if !failed.is_empty() {
         let state = format!("has failed, and takes no writes for {}", round.lanes(&failed));
         (Condition::DirectoryFailed, state, repair.as_str())
@@ -102,6 +107,7 @@ fn check_disk(
     } else {
         return;
     };
+
     let summary = format!("directory {} of {} {state}", disk.path.escape_debug(), round.broker(id));
     round.add(condition, format!("{id}/{directory}"), summary, advice);
 }
@@ -131,6 +137,8 @@ fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
             _ => {}
         }
     }
+
+    // Only a lane with other replicas has a source for the repair.
     let is_replicated =
         |lane: &LaneId| round.facts.view.lane(*lane).is_some_and(|it| it.is_replicated());
     let (repairable, lost): (Vec<_>, Vec<_>) = corrupt.into_iter().partition(is_replicated);

@@ -171,6 +171,7 @@ fn check_replicas(
         absent
             .extend(brokers.into_iter().filter(|it| unreachable.contains(it)).map(|it| (lane, it)));
     }
+
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
     for (id, report) in round.reports() {
         let mut unflushed = Vec::new();
@@ -197,6 +198,8 @@ fn check_replicas(
             round.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
         }
     }
+
+    // A replica is reported only after some time, so that a quick restart raises no finding.
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();
     for (lane, broker) in &absent | &silent {
         if round.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
@@ -204,6 +207,7 @@ fn check_replicas(
             absent.insert((lane, broker));
         }
     }
+
     for (id, lanes) in missing {
         let summary =
             format!("{} is missing as a replica of {}", round.broker(id), round.lanes(&lanes));
@@ -259,6 +263,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         Membership::Member | Membership::Removed => false,
     };
     served.extend((round.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
+
     let [mut metadata, mut lost, mut at_risk] = <[Affected; 3]>::default();
     // A broker whose metadata has failed knows no voters.
     for (lane, mut brokers) in replica_sets(round).into_iter().filter(|(_, it)| !it.is_empty()) {
@@ -275,6 +280,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         affected.lanes.push(lane);
         affected.lacking.extend(brokers);
     }
+
     let recover = "; if that is impossible for good, see `corelogd recover --help`";
     for (affected, subject, consequence, last_resort) in [
         (metadata, LaneId::METADATA.to_string(), "topics and leaders cannot change", recover),
@@ -291,6 +297,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         };
         round.add(Condition::QuorumLost, subject, summary, &advice);
     }
+
     if !at_risk.lanes.is_empty() {
         let summary = format!("one more failure stops {}", round.lanes(&at_risk.lanes));
         let advice = format!(

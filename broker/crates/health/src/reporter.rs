@@ -54,6 +54,7 @@ impl Reporter {
         if let Some(all) = shards.iter_mut().map(|it| it.inventory.take()).collect() {
             self.on_inventories(facts, all);
         }
+
         let totals = shards.iter().map(|it| it.totals.clone()).collect();
         let (then, before) = std::mem::replace(&mut self.previous, (now, totals));
         let mut report = BrokerReport {
@@ -71,6 +72,7 @@ impl Reporter {
         };
         self.followers = shards.iter().flat_map(|it| &it.followers).copied().collect();
         self.count_traffic(facts, &shards, now - then, &mut report);
+
         for (at, shard) in shards.into_iter().enumerate() {
             let (is, was) = (shard.totals, before.get(at).cloned().unwrap_or_default());
             let busy = (is.work.busy_us - was.work.busy_us) * 100
@@ -87,6 +89,7 @@ impl Reporter {
             report.served.extend(shard.served);
             report.faults.extend(shard.faults);
         }
+
         report.activity.slowest.sort_by_key(|request| Reverse(request.total_us));
         self.recent.retain(|_, until| now < *until);
         report.faults.extend(self.recent.keys().cloned());

@@ -140,6 +140,7 @@ impl Exchange {
         // A translation makes its own copy of a request's lists, and a response of about that size.
         let heap_bytes_max = (shard.room_bytes / 4).max(SMALL_REQUEST_BYTES);
         let (header, mut reader) = RequestHeader::read(bytes, heap_bytes_max)?;
+
         let mailbox = RefCell::new(Mailbox {
             view: Arc::clone(shard.view),
             now: shard.now,
@@ -162,6 +163,7 @@ impl Exchange {
         let shared =
             Shared { identity, settings, header, client_address, connected_at, subject, mailbox };
         let broker = Broker(Rc::new(shared));
+
         let translating = translate::start(&broker, &mut reader)?;
         let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
         broker.mailbox().held_bytes = EXCHANGE_BYTES + 3 * decoded_bytes;

@@ -64,18 +64,22 @@ impl Log {
         if entry.record_count > records_max {
             return Err(AppendError::TooManyRecords { records_max });
         }
+
         let Some(kind) = EntryKind::from_wire(entry.kind) else {
             unreachable!("the shard writes kinds that it can read");
         };
         let is_batch = kind == EntryKind::Batch;
         assert_eq!(is_batch, entry.record_count > 0, "records come in batches");
         assert_ne!(entry.partition, LOCAL_PARTITION);
+
         let NewEntry { partition, partition_at, record_count, body, crc_checked, .. } = entry;
         let access = ReserveAccess::None;
         let entry_spec =
             EntrySpec { kind, partition, partition_at, record_count, body, crc_checked, access };
+        // A jump of the clock is an entry of its own, and must precede the first entry with the new time.
         self.follow_clock(io);
         let appended = self.append_entry(io, entry_spec)?;
+
         if let Some(commit) = &mut self.writer.open {
             commit.set_linger(entry.awaited, io.now.monotonic + self.common.config.linger);
         }
@@ -163,6 +167,7 @@ impl Log {
         if body_len < ENTRY_BODY_BYTES_MIN {
             return Err(AppendError::CorruptBody);
         }
+
         let bytes = entry_bytes(body_len);
         let mut access = entry.access;
         let at = match kind {
@@ -180,6 +185,7 @@ impl Log {
             }
             _ => None,
         };
+
         let with =
             if access == ReserveAccess::State { bytes + self.state_segment_bytes() } else { bytes };
         self.make_room(io, bytes, with, access)?;
@@ -187,8 +193,12 @@ impl Log {
         if commit.make_room(io.memory, bytes) {
             self.common.counters.commits_regrown += 1;
         }
+
+        // The copy checks the body, and is the last step that can refuse it. A refused entry takes no LSN and no
+        // offset.
         let mut body_crc =
             commit.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
+
         // Local entries have the time of the entry before them: a follower's clock does not count.
         if kind != EntryKind::Padding && partition != LOCAL_PARTITION {
             self.tail.advance_time(io.now);
@@ -196,6 +206,7 @@ impl Log {
         if let Body::Stamped(_) = body {
             body_crc = commit.stamp_body(io.memory, body_len, self.tail.append_time);
         }
+
         let base_offset = at.map_or(Offset(0), |at| self.partitions.list[at as usize].next_offset);
         let header = EntryHeader {
             kind,
@@ -209,12 +220,14 @@ impl Log {
             append_time: self.tail.append_time,
             lane: self.common.config.lane,
         };
+
         let start = commit.push(io.memory, &header);
         self.tail.next_lsn = header.next_lsn();
         self.common.counters.entries_appended += 1;
         let needs_attestation = kind != EntryKind::Padding;
         self.writer.on_appended(&self.common, io.now.monotonic, needs_attestation);
         self.register_entry(io.memory, &header, at, start);
+
         let EntryHeader { lsn, epoch, append_time, .. } = header;
         let partition_at = at.unwrap_or_default();
         Ok(Appended { lsn, partition_at, base_offset, epoch, append_time })
@@ -233,6 +246,7 @@ impl Log {
         else {
             unreachable!("an entry is in a commit, and that in a segment");
         };
+
         active.note(header);
         let body = commit.body(memory, header, start);
         self.tail.transactions.on_entry(header, body);
@@ -242,6 +256,7 @@ impl Log {
             }
             return;
         };
+
         let partition = &mut self.partitions.list[at as usize];
         let bytes = header.entry_bytes();
         active.index(at, partition, Indexed::of(header, body, commit.position + start as u64));
@@ -258,6 +273,7 @@ impl Log {
         });
         self.partitions.add_bytes(at, bytes as u64);
         commit.partition_ends.push(PartitionEnd { at, next });
+
         if self.common.config.replicated {
             // A marker makes a whole transaction readable, so it ends every long poll.
             let bytes = if BatchFlags::of(body).is_control() { u32::MAX } else { bytes as u32 };
@@ -285,6 +301,7 @@ impl Log {
             if is_closed && !has_next {
                 break;
             }
+
             let begun = self.writer.begun();
             if begun.is_some_and(|commit| !commit.has_room_for(bytes)) {
                 if !self.writer.has_room(&self.common.config) {
@@ -293,6 +310,9 @@ impl Log {
                 self.write_commit(io);
                 continue;
             }
+
+            // The segment must keep room for its footer. While no next segment is ready, it also keeps room for the log
+            // starts that free a full disk.
             let len = begun.map_or(COMMIT_HEADER_BYTES, |commit| commit.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
             let reserve = if takes_all { 0 } else { self.log_start_reserve_bytes() };
@@ -302,6 +322,7 @@ impl Log {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());
             }
+
             if begun.is_some() {
                 if !self.writer.has_room(&self.common.config) {
                     break;
@@ -311,6 +332,7 @@ impl Log {
                 break;
             }
         }
+
         let has_room = self.is_writer_ready();
         Err(self.refused.refuse(&mut self.common, &self.segments, has_room, access))
     }
@@ -372,12 +394,14 @@ impl Log {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             return false;
         }
+
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
         let (size, preferred) = (sizes.with_entry(bytes), sizes.with_entry(with));
         // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
         let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
         self.segments.preparer.demand(size, reserved);
+
         let Some(prepared) = self.segments.preparer.take_ready() else {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             if may_use_reserve {
@@ -391,6 +415,8 @@ impl Log {
             self.advance_preparer(io);
             return false;
         };
+
+        // An empty open commit still has its position in the old segment.
         self.writer.drop_open(io.memory);
         self.segments.seal_active(&self.partitions, &self.tail);
         self.common.counters.rolls += 1;

@@ -126,6 +126,8 @@ impl OpenCommit {
                 (target, source.len())
             }
         };
+
+        // A body begins with the CRC of its other bytes.
         let crc = u32::from_be_bytes(*target[..len].first_chunk()?);
         if !crc_checked
             && crc != crc32c(&target[4..len])
@@ -133,6 +135,8 @@ impl OpenCommit {
         {
             return None;
         }
+
+        // The slot is reused memory, and its old bytes must not reach the disk as padding.
         target[len..len.next_multiple_of(8)].fill(0);
         Some(crc)
     }

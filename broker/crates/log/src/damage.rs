@@ -116,6 +116,7 @@ impl Damage {
         is_dormant: bool,
     ) {
         self.has_cleaner = !is_dormant;
+
         // A repair may wait long for a replica that is down. Damage in an older segment goes first.
         let first = self.next_repairable().filter(|_| !is_dormant);
         let yields = |it: &mut Box<Repair>| {
@@ -127,6 +128,7 @@ impl Damage {
         if self.repair.is_some() || self.needs_rewrite.is_some() {
             return;
         }
+
         let corrupt = self.next_repairable().and_then(|lsn| self.segment_with(segments, tail, lsn));
         let target = corrupt.or_else(|| match self.gap {
             GapState::Missing(gap) if is_dormant => {
@@ -187,6 +189,7 @@ impl Damage {
             self.repair = Some(repair);
             return;
         };
+
         repair.release(cx.io.memory);
         let Target { sequence, is_gap, ref corrupt, .. } = *repair.target();
         match outcome {
@@ -197,7 +200,8 @@ impl Damage {
             Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
                 self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
                 self.corrupt.insert(from, true);
-                return self.needs_rewrite = Some((from, cx.io.now.monotonic));
+                self.needs_rewrite = Some((from, cx.io.now.monotonic));
+                return;
             }
             Outcome::GivenUp(from) => {
                 cx.common.counters.repairs_given_up += 1;
@@ -215,6 +219,7 @@ impl Damage {
                 }
             }
         }
+
         if repair.counts().rewritten > 0 || repair.is_gap_filled() {
             if is_gap {
                 self.gap = GapState::Repaired;

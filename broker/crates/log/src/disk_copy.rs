@@ -169,6 +169,7 @@ impl DiskCopy {
     /// The order in flight is complete. A read is followed by its write at once, which takes the slot.
     fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
         let Some(order) = self.order.take() else { return };
+
         let has_room = |free_bytes: u64| {
             free_bytes >= common.config.reserve_bytes.saturating_add(self.needed_bytes)
         };
@@ -188,6 +189,7 @@ impl DiskCopy {
             );
             self.end(CopyState::Failed);
         }
+
         match (order, self.open) {
             (DiskOrder::Close { .. }, _) => self.open = None,
             (DiskOrder::Read { position, slot, len, .. }, Some((file, _)))
@@ -225,6 +227,7 @@ impl DiskCopy {
 
     /// Plans the next step towards a copy of `sources`. False if they are copied as far as they go.
     fn plan_segments(&mut self, common: &Common, io: &mut Io<'_>, sources: &[Source]) -> bool {
+        // A rewritten segment keeps its sequence. Only the nonce tells whether a copy is still that of its source.
         let is_current = |sequence: u64, target: &Target| {
             let at = sources.binary_search_by_key(&sequence, |source| source.sequence);
             at.is_ok_and(|at| sources[at].nonce == target.nonce)
@@ -236,6 +239,8 @@ impl DiskCopy {
         };
         self.left_bytes =
             sources.iter().map(|source| source.end.saturating_sub(copied_end(source))).sum();
+
+        // Outdated copies go first: a new copy may need the name and the space.
         let outdated =
             self.targets.iter().find(|(sequence, target)| !is_current(**sequence, target));
         let outdated = outdated.map(|(sequence, _)| *sequence);
@@ -243,6 +248,8 @@ impl DiskCopy {
             .iter()
             .find(|source| copied_end(source) < source.end)
             .filter(|_| outdated.is_none());
+
+        // One target file is open at a time, and it is flushed before it is closed.
         match (self.open, outdated, next) {
             (Some((_, open)), _, Some(source)) if open == Some(source.sequence) => {
                 self.plan_piece(io, source)
@@ -432,6 +439,7 @@ impl Log {
                 (sealed.sequence, sealed.nonce, sealed.file, sealed.file_bytes);
             sources.push(Source { sequence, nonce, file, file_bytes, end, unused });
         }
+
         if let Some(active) = &self.segments.active {
             let (sequence, nonce, file, file_bytes) =
                 (active.sequence, active.nonce, active.file, active.file_bytes);
@@ -442,6 +450,7 @@ impl Log {
             };
             sources.push(Source { sequence, nonce, file, file_bytes, end, unused: (0, 0) });
         }
+
         sources.sort_by_key(|source| source.sequence);
         sources
     }

@@ -265,12 +265,14 @@ impl Log {
             transactions: recovered.transactions,
             ..Tail::new()
         };
+
         (self.segments.sealed, self.segments.may_lack_footers) = (recovered.sealed.into(), true);
         self.segments.next_sequence = recovered.next_sequence;
         self.segments.is_from_snapshot = recovered.is_from_snapshot;
         self.replica.accepted = recovered.accepted;
         self.replica.unreplaced = recovered.unreplaced;
         self.damage.gap = recovered.gap.map_or(GapState::None, GapState::Missing);
+
         let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
         self.report = Some(recovered.report);
         self.upkeep.on_recovered(&self.common.config, now);
@@ -299,11 +301,14 @@ impl Log {
     pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
         let purpose = common.on_order_done(op);
+
+        // A copy asks about its target disk, which says nothing about this one.
         if let DiskDone::Space { free_bytes } = done
             && purpose != Purpose::Copy
         {
             common.free_bytes = Some(free_bytes);
         }
+
         let has_failed = matches!(done, DiskDone::Failed(_)) && !is_planted(Bug::WriteErrorIgnored);
         match purpose {
             Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
@@ -362,6 +367,7 @@ impl Log {
             Purpose::Repair => self.on_repair_done(io, &done),
             Purpose::Copy | Purpose::CopyRead(_) => self.on_copy_done(io, &done),
         }
+
         self.advance(io);
     }
 

@@ -8,6 +8,14 @@
 //! | at a stop | the end of the stop |
 //!
 //! So no acknowledgment waits for the manifest. A manifest that is missing or damaged is simply written again.
+//!
+//! The file has one block, and one disk order is in flight at a time:
+//!
+//! ```text
+//! load          Opening ─ Reading, or ClosingShort
+//! first write   MakingFolder ─ RemovingShort ─ Creating ─ Writing ─ Flushing ─ SyncingFolder
+//! later writes  Writing ─ Flushing
+//! ```
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Slot;
@@ -37,8 +45,10 @@ enum Step {
     /// The file is shorter than a block, and will be replaced.
     ClosingShort,
     MakingFolder,
+    /// Frees the name, in case the load has found a short file.
     RemovingShort,
     Creating,
+    /// `is_new`: the file was just created, so its name is not durable yet.
     Writing {
         is_new: bool,
     },
@@ -162,6 +172,7 @@ impl ManifestFile {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
         let step = std::mem::replace(&mut self.step, Step::Idle);
         match (step, self.file, done) {
+            // The load. A missing file is no failure: a new log has none.
             (Step::Opening, _, DiskDone::Failed(error)) => {
                 self.file = None;
                 if *error != DiskError::Missing {
@@ -177,6 +188,7 @@ impl ManifestFile {
                     self.order(common, io, Step::ClosingShort, DiskOrder::Close { file });
                 }
             }
+            // A block that stays unreadable counts as a missing manifest.
             (Step::Reading { slot, attempt }, Some(file), DiskDone::Failed(_)) => {
                 io.memory.release(slot);
                 if attempt == READ_ATTEMPTS {
@@ -192,6 +204,8 @@ impl ManifestFile {
                 return true;
             }
             (Step::ClosingShort, ..) => return true,
+
+            // A write has failed. A log must start even on a full disk, since only a running log frees space.
             (
                 Step::MakingFolder | Step::Creating,
                 _,
@@ -201,10 +215,15 @@ impl ManifestFile {
                 self.due_at = io.now.monotonic + common.config.ticks(REFRESH_TICKS);
             }
             (.., DiskDone::Failed(_)) => {
-                self.file.take_if(|_| step == Step::Creating);
+                if step == Step::Creating {
+                    // No file was opened, so none has to be closed.
+                    self.file = None;
+                }
                 common.fail(LogFailure::Write);
             }
             _ if common.failure.is_some() => {}
+
+            // A write goes on with its next order.
             (Step::MakingFolder, ..) => {
                 let place = name::manifest(directory, lane);
                 self.order(common, io, Step::RemovingShort, DiskOrder::Remove { place });
@@ -257,6 +276,7 @@ impl Log {
     pub(super) fn current_manifest(&self) -> Manifest {
         let Self { manifest, segments, tail, .. } = self;
         let (mut content, active) = (manifest.content.clone(), segments.active.as_ref());
+
         // Lost files stay listed until the header of a new segment records how the log goes on without them.
         let keeps_lost_files = self.lost_file.is_some() && active.is_none();
         if manifest.are_segments_changed && !keeps_lost_files {
@@ -266,6 +286,8 @@ impl Log {
             let sealed = used.map(|sealed| sealed.sequence..=sealed.last_sequence());
             content.set_segments(sealed.chain(active.map(|it| it.sequence..=it.sequence)));
         }
+
+        // Without an active segment the log has accepted nothing new, so the stored values stay.
         if active.is_some() {
             content.durable_end = tail.durable_end;
             let is_replicated = self.common.config.replicated;
@@ -293,6 +315,7 @@ impl Log {
         {
             return;
         }
+
         let lost = LostFile { sequence: 0, kind: LossKind::Missing };
         self.lost_file = Some(lost);
         self.common.events.push_back(LogEvent::FileLost(lost));

@@ -71,8 +71,10 @@ impl PartReader {
         has_failed: bool,
     ) -> (PartStep, Option<u64>) {
         let Some(target) = self.slot else { return (PartStep::Complete, None) };
+
         let mut bad_block = None;
         let blocks = match &mut self.blocks {
+            // The usual case: the whole part was read at once.
             None if !has_failed => {
                 self.is_retried = false;
                 return (PartStep::Complete, None);
@@ -80,6 +82,7 @@ impl PartReader {
             None if !std::mem::replace(&mut self.is_retried, true) => {
                 return (PartStep::Retry, None);
             }
+            // The retry has failed too, so the part is read block by block.
             None => self.blocks.insert(Blocks { slot: memory.allocate(BLOCK_BYTES), next: 0 }),
             Some(blocks) => {
                 let at = blocks.next;
@@ -95,11 +98,13 @@ impl PartReader {
                 blocks
             }
         };
+
         if blocks.next < self.bytes {
             let (slot, position) = (blocks.slot, self.position + blocks.next);
             let order = DiskOrder::Read { file, position, slot, len: BLOCK_BYTES as u32 };
             return (PartStep::Block(order), bad_block);
         }
+
         memory.release(blocks.slot);
         self.blocks = None;
         self.is_retried = false;

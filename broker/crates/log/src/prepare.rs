@@ -309,12 +309,14 @@ impl Preparer {
     ) -> Option<DiskOrder> {
         let config = around.config;
         let (directory, lane) = (config.directory, config.lane);
+
         if let Stage::Begin(until) = self.stage {
             if around.now < until {
                 return None;
             }
             self.begin_now(around.counters);
         }
+
         if self.stage == Stage::Ready && self.next.is_reserved && around.now >= self.discard_at {
             // Another lane may need the room, or there is enough for a regular segment now.
             self.reserve_requested = false;
@@ -322,6 +324,7 @@ impl Preparer {
         }
         // A lane needs its first segment to lead, to follow, and to free disk space.
         self.reserve_requested |= around.is_start;
+
         // Read only here, since `begin_now` may have chosen a spare file.
         let file = self.next.file;
         Some(match self.stage {
@@ -408,6 +411,7 @@ impl Preparer {
     ) -> Result<(), LogFailure> {
         assert!(self.in_flight);
         self.in_flight = false;
+
         let error = match done {
             DiskDone::Failed(error) => Some(*error),
             _ => None,
@@ -422,6 +426,7 @@ impl Preparer {
                     false => Stage::Begin(self.on_full(counters, now)),
                 };
             }
+            // A lack of space or of file descriptors may pass. So the log does not fail, and tries again later.
             (Stage::Create, Some(DiskError::Full | DiskError::Resources | DiskError::Exists)) => {
                 self.stage = Stage::Begin(self.on_full(counters, now));
             }
@@ -455,6 +460,7 @@ impl Preparer {
             let wanted = bytes.saturating_add(reserve);
             matches!(done, DiskDone::Space { free_bytes } if *free_bytes < wanted)
         };
+
         // If a regular size has room, a regular segment is made. A smaller one counts as reserved, even if it alone would
         // leave enough free space.
         let share_bytes = match *done {
@@ -469,6 +475,7 @@ impl Preparer {
             self.next.file_bytes = regular_bytes;
             return true;
         }
+
         let (bytes, reserve) = (self.next.file_bytes, self.reserve);
         let kept_free = if is_start {
             // The first segment after a start may use whatever is free. Without it, no space is ever freed.

@@ -253,6 +253,7 @@ impl Producers {
     pub fn deduplicate(&self, batch: &ProducerInfo, sent_before: bool) -> DedupResult {
         let is_first = batch.sequence == 0;
         let Some(at) = self.find(batch) else {
+            // Without a record of the producer, only its first batch can be known to be new.
             let may_be_forgotten = sent_before
                 && self.forgotten.may_contain(batch.producer)
                 && !is_planted(Bug::ResentFirstBatchAccepted);
@@ -262,8 +263,10 @@ impl Producers {
                 DedupResult::Unknown
             };
         };
+
         let producer = &self.slots[at as usize].pair;
         if batch.epoch != producer.epoch {
+            // A new epoch begins with sequence 0, and fences all earlier ones.
             return match (batch.epoch > producer.epoch, is_first) {
                 (true, true) => DedupResult::New,
                 (true, false) => DedupResult::Gap,
@@ -271,10 +274,13 @@ impl Producers {
                 (false, _) => DedupResult::Fenced,
             };
         }
+
         let last = producer.latest();
         if batch.sequence == last.next() {
             return DedupResult::New;
         }
+
+        // An equal sequence does not prove a retry: the producer may have used it for other records.
         let same = producer.batches().find(|known| known.sequence == batch.sequence);
         if let Some(known) = same {
             let is_same = known.is_retried_by(batch);
@@ -283,6 +289,8 @@ impl Producers {
             }
             return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
         }
+
+        // The batch is neither the next one nor a remembered one. It lies ahead of those, before them, or inside one.
         if !is_behind(batch.sequence, last.next()) {
             return if is_planted(Bug::GapAccepted) { DedupResult::New } else { DedupResult::Gap };
         }

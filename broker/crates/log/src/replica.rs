@@ -367,11 +367,15 @@ impl Log {
         may_linger: bool,
     ) -> Result<u32, CopyError> {
         assert!(self.common.config.replicated);
+
+        // A log that takes appends leads. A follower's log runs without an epoch start of its own, which `check_open`
+        // reports as `Recovering`.
         match self.check_open() {
             Ok(()) => return Err(CopyError::Leading),
             Err(AppendError::Recovering) if self.state == State::Running => {}
             Err(error) => return Err(CopyError::Refused(error)),
         }
+
         let mut used = 0;
         while used < bytes.len {
             let rest = Piece { slot: bytes.slot, start: bytes.start + used, len: bytes.len - used };
@@ -387,6 +391,7 @@ impl Log {
                 open.set_linger(false, io.now.monotonic + self.common.config.linger);
             }
         }
+
         if used > 0 && !may_linger {
             self.writer.flush_now();
         }
@@ -410,9 +415,12 @@ impl Log {
             return Err(CopyError::Entry(EntryError::Incomplete { have, need: bytes }));
         }
         self.check_copy(&header)?;
+
+        // Local entries describe the leader's own files. This log writes its own.
         if header.is_local() {
             return Ok(bytes as u32);
         }
+
         let at = match header.kind {
             EntryKind::Batch => Some(self.place_of_copy(&header)?),
             _ => None,
@@ -430,6 +438,9 @@ impl Log {
         if commit.make_room(io.memory, bytes) {
             self.common.counters.commits_regrown += 1;
         }
+
+        // The body has crossed the network, so it is checked again. A body that is marked as lost is copied like any
+        // other.
         let (start, len) = (piece.start as usize + ENTRY_HEADER_BYTES, header.body_len as usize);
         let body = Body::Piece(Piece::new(piece.slot, start, len));
         let body_crc = commit.copy_body(io.memory, body, false);
@@ -440,6 +451,7 @@ impl Log {
             let (stored, computed) = (header.body_crc, body_crc.unwrap_or_default());
             return Err(CopyError::Entry(EntryError::BodyCrc { stored, computed }));
         }
+
         let start = commit.push(io.memory, &header);
         let body = commit.body(io.memory, &header, start);
         self.tail.next_lsn = header.next_lsn();
@@ -454,6 +466,7 @@ impl Log {
         if is_reserved && at.is_some() && !is_state {
             self.segments.reserved_bytes += bytes as u64;
         }
+
         self.writer.on_appended(&self.common, io.now.monotonic, true);
         self.register_entry(io.memory, &header, at, start);
         if let Some(at) = at.filter(|_| is_lost)
@@ -461,6 +474,8 @@ impl Log {
         {
             cached.is_lost = true;
         }
+
+        // A follower derives the same state from an entry as its leader did, since it may be the next leader.
         match header.kind {
             EntryKind::Batch => {
                 if let Some(info) = ProducerInfo::read(header.partition, body) {

@@ -146,6 +146,7 @@ impl Retainer {
             return;
         }
         let footer = std::mem::take(&mut self.footer);
+
         let mut needed = u64::MAX;
         for partition in &mut partitions.list {
             let has_records = !partition.deleted && partition.log_start < partition.committed_end;
@@ -158,6 +159,8 @@ impl Retainer {
                 needed = needed.min(sequence.unwrap_or(needed));
             }
         }
+
+        // One footer is read at a time: the oldest that any partition needs.
         if self.footers_read < FOOTERS_PER_ENTRY
             && let Some(sealed) = segments.find_sealed(needed)
             && let IndexLocation::Footer(trailer) = &sealed.index_location
@@ -220,6 +223,7 @@ impl Retainer {
         if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;
         }
+
         for (sealed, part) in segments.parts_from(partition) {
             if part.next <= self.start_of(partition).0 {
                 continue;
@@ -229,6 +233,8 @@ impl Retainer {
                 (None, Footer::Read { nonce, index }) if *nonce == sealed.nonce => index,
                 (None, _) => return Some(sealed.sequence),
             };
+
+            // Without points in the index, the partition's batches in this segment expire together.
             let (offset, lsn) = (part.first, sealed.first_lsn.0);
             let whole = [IndexPoint {
                 offset,
@@ -243,6 +249,7 @@ impl Retainer {
                 return None;
             }
         }
+
         let active = segments.active.as_ref()?;
         let part = active.active_part(partition)?;
         let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };

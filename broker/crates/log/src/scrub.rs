@@ -122,6 +122,7 @@ impl Scrub {
             }
             _ => (self.next, SCRUB_READ_BYTES),
         };
+
         if self.reading.take().is_some_and(|read| !read.is_superseded) {
             self.next = next;
         }
@@ -129,6 +130,7 @@ impl Scrub {
         if self.damage_search_end.is_some_and(|end| self.next >= end) {
             self.damage_search_end = None;
         }
+
         let rate = match self.damage_search_end {
             Some(_) => u64::MAX,
             None => common.config.scrub_bytes_per_second.max(1),

@@ -165,6 +165,8 @@ impl ActiveSegment {
             };
             self.touched.push(at);
         }
+
+        // Points by time let retention move a log start promptly. Points by distance bound the bytes that a read skips.
         let is_later = entry.time.abs_diff(state.point_time) >= point_every_ms(self.points.len());
         let distance = match self.points.len() < DENSE_POINTS_MAX {
             true => entry.position - state.point_position,
@@ -186,6 +188,7 @@ impl ActiveSegment {
             state.point_position = entry.position;
             self.points.push(ChainedPoint { point, previous });
         }
+
         state.bytes += entry.bytes;
         state.bytes_since_point += entry.bytes;
         state.next_offset = entry.next;
@@ -237,6 +240,7 @@ impl ActiveSegment {
             states: states(partitions),
             epochs: epochs.images(),
         };
+
         for at in &self.touched {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;

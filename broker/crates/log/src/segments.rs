@@ -173,6 +173,7 @@ impl Segments {
             epoch: if is_replicated { replica.accepted } else { tail.epoch },
             unreplaced: replica.unreplaced,
         };
+
         let mut around = PrepareContext {
             config: &common.config,
             counters: &mut common.counters,

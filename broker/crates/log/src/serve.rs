@@ -148,24 +148,32 @@ impl Log {
     pub(super) fn on_read_done(&mut self, io: &mut Io<'_>, read: ReadId, done: &DiskDone) {
         let (reads, compactor, mut cx) = self.reading(io);
         let outcome = reads.on_done(&mut cx, read, done);
-        // The answer to a read of the compactor is not for the shard.
-        let is_answer = |event: &mut LogEvent| matches!(event, LogEvent::ReadDone { read: of, .. } if *of == read);
+
+        let is_answer = |event: &mut LogEvent| {
+            // The answer to a read of the compactor is not for the shard.
+            matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read)
+        };
         if let Some(scan) = compactor.reader(read)
             && let Some(LogEvent::ReadDone { answer, pieces, .. }) =
                 cx.common.events.pop_back_if(is_answer)
         {
             scan.on_read(&mut cx, answer, pieces);
         }
+
         match outcome {
             None => {}
             Some(ReadOutcome::Damage { sequence }) => {
                 self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
             }
             Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
+                // The cleaner, the scrub and replication all read the lane. Only the last one is the shard's business.
                 let (cleaner, mut cx) = self.cleaning(io);
                 if let Some(rewrite) = cleaner.rewrite.as_mut().filter(|it| it.is_reading(read)) {
                     rewrite.on_read(&mut cx, answer, &pieces);
-                    return pieces.iter().for_each(|piece| io.memory.release(piece.slot));
+                    for piece in &pieces {
+                        io.memory.release(piece.slot);
+                    }
+                    return;
                 }
                 if let LaneRead::Unreadable { lsn } = answer {
                     self.damage.on_corrupt(&mut self.common, &self.segments, lsn);

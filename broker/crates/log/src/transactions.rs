@@ -170,6 +170,7 @@ impl Transactions {
         let Ok(batch) = BatchHeader::decode(head) else { return };
         let (partition, offset) = (header.partition, header.base_offset);
         let producer = ProducerEpoch { id: batch.producer_id, epoch: batch.producer_epoch };
+
         if batch.flags.is_control() {
             let Some(outcome) = TransactionOutcome::of_marker(head) else { return };
             let Some(transaction) = self.unfinished.get_mut(&producer.id) else { return };
@@ -186,8 +187,10 @@ impl Transactions {
             if is_planted(Bug::StableOffsetMovedAtAppend) {
                 self.unstable.remove(&(partition, first));
             }
+            // The last stable offset moves only when the marker is committed, since a new leader may not have it.
             return self.uncommitted_markers.push_back((header.lsn, partition, first));
         }
+
         if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
             self.finish_previous(producer.id);
         }
@@ -273,6 +276,7 @@ impl Transactions {
         else {
             return;
         };
+
         self.state_count -= states.len();
         // These partitions are deleted, or their marker is corrupt.
         for (partition, Range { start: first, end }) in spans {
@@ -286,6 +290,7 @@ impl Transactions {
                 });
             }
         }
+
         if let (TransactionNumber::Atomic(number), Some(outcome)) = (number, outcome) {
             self.atomic_count += 1;
             self.atomic_outcomes

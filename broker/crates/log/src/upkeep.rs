@@ -310,6 +310,8 @@ impl Log {
     fn decide(&mut self, io: &mut Io<'_>) {
         let (time, now) = (self.follow_clock(io), io.now.monotonic);
         let lane_time = LaneTime { now: time, steps: &self.tail.upkeep.clock_steps };
+
+        // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
         self.upkeep.retention.find_expired(
             &mut self.common,
             io,
@@ -324,6 +326,7 @@ impl Log {
             self.upkeep.retention.clear_wanted();
             self.upkeep.retention.on_appended(&mut self.partitions, appended.lsn, starts);
         }
+
         let is_urgent = self.is_state_checkpoint_due();
         if now < self.upkeep.checkpoint_at && !is_urgent {
             return;
@@ -334,6 +337,7 @@ impl Log {
         if is_crowded(&self.tail.transactions) {
             self.tail.transactions.drop_expired(&self.partitions);
         }
+
         let (image, transactions) = (&self.tail.upkeep, &self.tail.transactions);
         let at = RoundTime {
             round: self.tail.next_lsn.0 + 1,
@@ -344,6 +348,7 @@ impl Log {
         };
         let points =
             self.upkeep.compactor.next_points(&self.common.config, image, &self.partitions, at);
+
         // On a full disk the entry takes reserved space, so it has to free some.
         let is_full = self.segments.preparer.is_full();
         let mut uncovered =
@@ -355,6 +360,7 @@ impl Log {
             // Each replica seals its last tainted segment at a time of its own.
             || !is_full && self.upkeep.cleaner.erasure.is_some()
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
+
         if is_due && self.may_have_room_for_checkpoint(io) {
             self.tail.transactions.drop_expired(&self.partitions);
             let mut image = self.checkpoint_image();
@@ -400,6 +406,7 @@ impl Log {
     ) {
         image.upkeep.checkpoint_end = self.tail.next_lsn.0 + 1;
         let body = checkpoint::encode(&image);
+
         // A change of segments writes a local checkpoint, which must still have the old time.
         let bytes = entry_bytes(body.len());
         if body.len() > BODY_BYTES_HARD {
@@ -409,6 +416,7 @@ impl Log {
             self.upkeep.refused_checkpoint_bytes = Some(bytes);
             return;
         }
+
         if let Some(ClockStep { time, jump_ms, .. }) = step {
             let lane = self.common.config.lane.0;
             tracing::warn!(
@@ -421,11 +429,13 @@ impl Log {
             self.producers.load(&image.producers);
             self.partitions.forget_ages();
         }
+
         let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
         let appended = self.append_entry(io, entry).expect("room was made for the entry");
         self.on_lane_checkpoint(appended.lsn);
         self.tail.transactions.load(&image.transactions);
         self.tail.upkeep = image.upkeep;
+
         // Large checkpoints are rarer: 64 KiB per tick, but at least one in 60 ticks.
         let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
         self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(ticks);

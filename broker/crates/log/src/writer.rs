@@ -116,11 +116,14 @@ impl Writer {
         let Some(commit) = self.open.take() else { return };
         let Some(active) = &mut segments.active else { unreachable!("a commit is in a segment") };
         assert_eq!(commit.position, active.position);
+
+        // The header records the durable end. Recovery tells corruption from a torn tail by it.
         let durable_end = match is_planted(Bug::DurableEndTooHigh) {
             true => tail.next_lsn,
             false => tail.durable_end,
         };
         commit.finish(io.memory, active.nonce, active.commits, durable_end);
+
         let disk_bytes = commit.disk_bytes();
         let (file, position, slot) = (active.file, commit.position, commit.slot);
         active.position += disk_bytes as u64;
@@ -129,6 +132,7 @@ impl Writer {
         common.counters.bytes_data += commit.len as u64;
         common.counters.bytes_padding += (disk_bytes - commit.len) as u64;
         self.forecast.observe(commit.len);
+
         let now = io.now.monotonic;
         self.pipeline.on_write_ordered(commit.number, file, tail.next_lsn, now);
         self.cache.push(CachedCommit {
@@ -142,6 +146,7 @@ impl Writer {
             sequence: active.sequence,
             durable: false,
         });
+
         // The disk order takes one reference to the slot, and the cache keeps the other.
         io.memory.retain(slot);
         let order = DiskOrder::Write { file, position, slot, len: disk_bytes as u32 };
@@ -182,6 +187,7 @@ impl Writer {
             common.counters.commits_durable += 1;
             let reaches_further = durable.end_lsn > tail.durable_end;
             tail.durable_end = tail.durable_end.max(durable.end_lsn);
+
             let Some(commit) = self.cache.get_mut(durable.number) else {
                 unreachable!("a commit stays cached until it is durable");
             };
@@ -191,12 +197,15 @@ impl Writer {
             {
                 active.durable_position = active.durable_position.max(commit.end_position);
             }
+
+            // With one copy, this disk is the whole quorum.
             if !common.config.replicated {
                 for end in &commit.partition_ends {
                     let partition = &mut partitions.list[end.at as usize];
                     partition.committed_end = partition.committed_end.max(end.next);
                 }
             }
+
             if reaches_further {
                 common.events.push_back(LogEvent::Durable {
                     through: Lsn(durable.end_lsn.0 - 1),
@@ -207,6 +216,7 @@ impl Writer {
             }
             self.delay_padding(common, io.now.monotonic);
         }
+
         self.evict(io.memory, partitions, |bytes, _| bytes > common.config.tail_cache_bytes);
     }
 

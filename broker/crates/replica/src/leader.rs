@@ -136,7 +136,9 @@ impl Leader {
 
     /// On a tick: lets each learner get this many more bytes.
     pub fn allow_learners(&mut self, bytes: u64) {
-        self.followers.iter_mut().filter(|it| it.is_learner).for_each(|it| it.allow(bytes));
+        for learner in self.followers.iter_mut().filter(|follower| follower.is_learner) {
+            learner.allow(bytes);
+        }
     }
 
     /// The followers that count towards a quorum.
@@ -170,13 +172,18 @@ impl Leader {
     /// and `end`: the leader's own durable LSN and the end of its log.
     pub fn advance_commit(&mut self, durable: Lsn, end: Lsn) -> bool {
         let Some(epoch_start) = self.epoch_start else { return false };
+
         let in_memory = self.quorum_lsn(end, |follower| follower.received.max(follower.durable));
         self.quorum_memory_end = self.quorum_memory_end.max(in_memory);
+
+        // An entry of an earlier epoch may still be replaced, even if a quorum has it. So it is committed only together
+        // with this leader's epoch start.
         let flushed = self.quorum_lsn(durable, |follower| follower.durable);
         let has_own_entry = flushed > epoch_start || is_planted(Bug::OlderEpochCommitted);
         if !has_own_entry || flushed <= self.committed {
             return false;
         }
+
         self.committed = flushed;
         true
     }

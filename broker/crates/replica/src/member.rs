@@ -293,6 +293,7 @@ impl Replica {
         match message {
             LaneMessage::LeaderAnnounce { history, end } => {
                 self.tell_if_deposed(from, epoch);
+
                 let is_latest = self.announced.as_ref().is_none_or(|known| known.epoch <= epoch);
                 let view_has_other_leader = self.view.epoch == epoch
                     && self.view.leader.is_some_and(|(leader, _)| leader != from);
@@ -301,6 +302,7 @@ impl Replica {
                     && follower.epoch == epoch
                     && follower.leader == from
                 {
+                    // The leader repeats its announcement until it knows this follower's position.
                     self.request_entries(log);
                 } else if is_latest
                     && history_ends_in_epoch
@@ -312,6 +314,7 @@ impl Replica {
                 }
             }
             LaneMessage::ReplicateFrom { next, durable, disk } => {
+                // A follower whose log matches the leader's cannot ask for an entry beyond its end.
                 let Some(leader) = self.leader_in(epoch).filter(|_| next <= log.next_lsn()) else {
                     return;
                 };
@@ -398,20 +401,25 @@ impl Replica {
 
     /// Takes the next step that is possible: promise a higher epoch, follow, lead, or answer the fence.
     fn advance(&mut self, log: &impl LaneLog, now: Monotonic) {
+        // One vote is written at a time. `on_stored` continues here.
         if self.is_failed() || self.pending_vote.is_some() {
             return;
         }
+
+        // The promise comes before any role. It needs no log, so it does not wait for recovery.
         let announced = self.announced.as_ref().map_or(Epoch(0), |leader| leader.epoch);
         let highest = self.view.epoch.max(announced);
         if highest > self.vote.promised {
             self.promise(highest);
             return;
         }
+
         if !self.is_log_open || !matches!(self.role, ReplicaRole::Fenced) {
             return;
         }
         let promised = self.vote.promised;
         let accepted = self.accepted(log);
+
         // Only the view of the epoch says whether this replica is a learner that has to discard its files.
         let needs_view = log.has_compaction()
             && self.view.epoch < promised
@@ -422,6 +430,7 @@ impl Replica {
         if self.announced.as_ref().is_some_and(must_wait) {
             return;
         }
+
         match self.announced.take_if(|leader| leader.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
             // A lane with one copy has numbered its epochs itself, so the metadata may have to skip some.
@@ -490,6 +499,9 @@ impl Replica {
     /// model.
     fn become_leader(&mut self, position: Position, log: &impl LaneLog, now: Monotonic) {
         let epoch = self.vote.promised;
+
+        // A leader never resumes an epoch. After a crash it may lack entries that it has sent, and would use their LSNs
+        // again.
         let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
@@ -504,7 +516,11 @@ impl Replica {
         {
             return self.decline(epoch);
         }
+
         self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
+
+        // The epoch must be durable as accepted before its first entry is sent. A reopened log records that in the
+        // header of its new segment, and any other in the vote.
         let resume = Resume::new(log.readable_end().end, epoch, None);
         if log.unreadable_end().is_some() {
             self.reopen(Order::TruncateLog(resume));
@@ -539,6 +555,7 @@ impl Replica {
             self.role = ReplicaRole::Following(Follower::new(&leader));
             return self.request_entries(log);
         }
+
         let epoch = leader.epoch;
         let is_learner =
             self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
@@ -552,6 +569,7 @@ impl Replica {
             }
             false => match_log(&leader, log, accepted),
         };
+
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         match matching {
             LogMatch::ResumeLog(resume) => self.reopen(Order::ResumeLog(resume)),

@@ -1,7 +1,10 @@
-//! Several brokers on one thread, without chance: a [`World`] for each, one clock, and a network between them that tests cut.
+//! A cluster for scripted tests: several brokers on one thread, with one clock and no random faults.
 //!
-//! Bytes move at once unless the way between two brokers is cut, which neither of them is told. A killed broker closes its
-//! connections, and restarts with its disk and a new life.
+//! Each broker is a [`World`]. A test causes a fault, such as [`Cluster::cut`] or [`Cluster::kill`], lets time go by
+//! with [`Cluster::pass`], and looks at the result. [`Cluster::run`] does only the work that takes no time.
+//!
+//! A *wire* is a connection between two brokers, and delivers bytes at once. A *cut* is a network partition: bytes wait,
+//! and neither broker is notified. A killed broker closes its connections, and restarts with its disk.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -21,13 +24,13 @@ use super::kafka::endpoint;
 use super::scene::{Client, Dial, Frame, World, frame, topic_create};
 use super::wiretap::Wiretap;
 
-/// Brokers are named by their place here: broker 0 has the number 1.
+/// The brokers and their network. Methods name a broker by its index: index 0 has the broker id 1.
 pub struct Cluster {
     pub brokers: Vec<Member>,
     wires: Vec<Wire>,
     /// Pairs of brokers between which nothing passes, the smaller first.
     cuts: BTreeSet<(usize, usize)>,
-    /// Frames that went from one broker to another, greetings excepted, in order.
+    /// All frames that went from one broker to another, in order, except for `PeerHello`.
     pub said: Vec<Said>,
     /// Selects the frames that go to `withheld` instead of their receiver.
     filter: Option<Filter>,
@@ -39,17 +42,22 @@ pub struct Cluster {
 
 type Filter = Box<dyn Fn(&Said) -> bool>;
 
+/// One broker. The cells are shared with the closure that configures its shards at each start.
 pub struct Member {
     pub world: World,
+    /// False while the broker is killed or frozen.
     pub is_alive: bool,
     shards: u16,
+    /// Counts the starts of the process.
     life: Rc<Cell<u64>>,
+    /// The age of the data directories. An old copy of them has a lower one.
     age: Rc<Cell<u32>>,
+    /// Identifies the data, and changes when the disk is wiped.
     incarnation: Rc<Cell<u64>>,
 }
 
 impl Member {
-    /// One that has not started. `listed`: the brokers that it knows, this one among them.
+    /// Creates a broker without starting it. `listed`: the brokers in its configuration, including itself.
     fn new(
         at: usize,
         shards: u16,
@@ -62,6 +70,7 @@ impl Member {
         let age = Rc::new(Cell::new(1));
         let (own_life, own_age) = (Rc::clone(&life), Rc::clone(&age));
         let own_incarnation = Rc::clone(&incarnation);
+
         let mut world = World::unstarted(shards, move |shard| {
             shard.broker = number(at);
             shard.incarnation = Incarnation(own_incarnation.get());
@@ -93,9 +102,11 @@ pub struct Said {
 struct End {
     broker: usize,
     client: Client,
+    /// Tells this connection from a later one that reuses its slot.
     generation: u32,
 }
 
+/// A connection between two brokers. `tap` cuts the bytes from the dialing side into frames.
 #[derive(Debug)]
 struct Wire {
     dialed: End,
@@ -103,23 +114,23 @@ struct Wire {
     tap: Wiretap,
 }
 
-/// The number of the broker in this place.
+/// The id of the broker with this index.
 pub fn number(broker: usize) -> BrokerId {
     BrokerId(broker as u32 + 1)
 }
 
-/// Where the broker in this place listens.
+/// The address of the broker with this index.
 pub fn address(broker: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 7_001 + broker as u16))
 }
 
 impl Cluster {
-    /// Brokers with one shard each that have started for the first time.
+    /// Starts a new cluster of brokers with one shard each.
     pub fn new(brokers: usize) -> Self {
         Self::with(&vec![1; brokers], |_| {})
     }
 
-    /// Brokers with so many shards each, and settings that are the same for all.
+    /// Starts a new cluster. `shards` has each broker's number of shards, and `config` changes the settings of all.
     pub fn with(shards: &[u16], config: impl Fn(&mut ShardConfig) + 'static) -> Self {
         let all: Vec<_> = (0..shards.len()).map(|at| (number(at), Some(address(at)))).collect();
         let config: Rc<dyn Fn(&mut ShardConfig)> = Rc::new(config);
@@ -137,6 +148,7 @@ impl Cluster {
             timer_slack: Nanos(0),
             config,
         };
+
         for broker in 0..cluster.brokers.len() {
             cluster.brokers[broker].world.start();
         }
@@ -144,7 +156,7 @@ impl Cluster {
         cluster
     }
 
-    /// Another broker starts for the first time and joins those that are there, of which it knows these. Returns its place.
+    /// Starts a new broker that joins the cluster through the brokers in `knows`. Returns its index.
     pub fn join(&mut self, knows: &[usize]) -> usize {
         let at = self.brokers.len();
         let listed = knows.iter().chain([&at]).map(|&at| (number(at), Some(address(at)))).collect();
@@ -238,7 +250,7 @@ impl Cluster {
         self.brokers[broker].world.nodes[shard].shard.peer_links_up()
     }
 
-    /// Nothing passes between the two any more, and neither hears so.
+    /// Partitions the network between two brokers. Their connections stay open and silent.
     pub fn cut(&mut self, a: usize, b: usize) {
         self.cuts.insert((a.min(b), a.max(b)));
     }
@@ -280,7 +292,7 @@ impl Cluster {
         self.run();
     }
 
-    /// The process of the broker ends without a word.
+    /// Ends the process of a broker, as SIGKILL does. The other brokers see its connections close.
     pub fn kill(&mut self, broker: usize) {
         self.brokers[broker].is_alive = false;
         self.brokers[broker].world.crash();
@@ -331,6 +343,8 @@ impl Cluster {
             for member in self.brokers.iter_mut().filter(|member| member.is_alive) {
                 member.world.run();
             }
+
+            // The brokers run again after each kind of progress. So the last bytes of a wire arrive before its close.
             if !self.move_bytes() && !self.end_wires() && !self.answer_dials() {
                 return;
             }
@@ -338,7 +352,7 @@ impl Cluster {
         panic!("the brokers never come to rest");
     }
 
-    /// Lets time pass for all.
+    /// Lets time pass, and fires the timers of all live brokers in the order of their deadlines.
     pub fn pass(&mut self, length: Nanos) {
         self.run();
         let end = self.now() + length;
@@ -347,6 +361,7 @@ impl Cluster {
             let alive = self.brokers.iter().enumerate().filter(|(_, member)| member.is_alive);
             let wakes = alive.filter_map(|(at, member)| Some((member.world.next_wake()?, at)));
             let Some((at, broker)) = wakes.min().filter(|(at, _)| *at <= end) else { break };
+
             self.advance(at + self.timer_slack - self.now());
             self.brokers[broker].world.wake();
             if self.timer_slack > Nanos(0) {
@@ -371,7 +386,7 @@ impl Cluster {
         clocks.max().unwrap_or_default()
     }
 
-    /// Each step takes some time, and all clocks advance by it.
+    /// Moves all clocks to the latest one. They drift apart because each step of a broker takes some time.
     fn share_clock(&mut self) {
         self.advance(Nanos(0));
     }
@@ -393,7 +408,7 @@ impl Cluster {
         taken
     }
 
-    /// False: its shard is gone, or another connection has its place.
+    /// False if the broker is down, the connection is closed, or a later connection has its slot.
     fn is_open(&self, end: End) -> bool {
         let member = &self.brokers[end.broker];
         let node = member.world.nodes.get(end.client.shard);
@@ -408,6 +423,7 @@ impl Cluster {
         }
     }
 
+    /// Delivers the pending bytes of all wires that are not cut. True if there were any.
     fn move_bytes(&mut self) -> bool {
         let mut has_moved = false;
         for at in 0..self.wires.len() {
@@ -415,7 +431,8 @@ impl Cluster {
             if self.is_cut(dialed.broker, accepted.broker) {
                 continue;
             }
-            // A side that has closed may have said something last.
+
+            // A side that has closed may have sent bytes just before.
             let up = self.take_from(dialed);
             if !up.is_empty() {
                 has_moved = true;
@@ -424,6 +441,7 @@ impl Cluster {
                     self.world(accepted.broker).queue(accepted.client, &up);
                 }
             }
+
             let down = self.take_from(accepted);
             if !down.is_empty() {
                 has_moved = true;
@@ -453,6 +471,7 @@ impl Cluster {
                 passed.extend_from_slice(frame);
                 continue;
             }
+
             let said = Said {
                 from: wire.dialed.broker,
                 to: wire.accepted.broker,
@@ -467,11 +486,12 @@ impl Cluster {
                 self.said.push(said);
             }
         }
+
         assert!(!wire.tap.is_lost(), "a broker sent bytes that are no frames");
         if self.filter.is_some() { passed } else { bytes.to_vec() }
     }
 
-    /// Where one side has closed, the other hears of it.
+    /// Closes the wires of which one end is closed, unless a cut hides that. True if there were any.
     fn end_wires(&mut self) -> bool {
         let (kept, over): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.wires).into_iter().partition(|wire| {
@@ -486,6 +506,7 @@ impl Cluster {
         !over.is_empty()
     }
 
+    /// Handles all attempts to connect. True if there were any.
     fn answer_dials(&mut self) -> bool {
         let mut is_any = false;
         for broker in 0..self.brokers.len() {
@@ -498,6 +519,7 @@ impl Cluster {
     }
 
     fn answer_dial(&mut self, from: usize, dial: Dial) {
+        // An attempt across a cut is lost. A broker that is down or not ready refuses it.
         let to = (0..self.brokers.len()).find(|&to| address(to) == dial.address);
         let Some(to) = to.filter(|&to| !self.is_cut(from, to)) else {
             return self.world(from).drop_dial(dial);
@@ -510,6 +532,7 @@ impl Cluster {
         if !is_ready {
             return self.world(from).refuse_dial(dial);
         }
+
         // A driver does the same with an unknown shard number.
         let shard = usize::from(dial.wanted.0);
         let shard = if shard < world.nodes.len() { shard } else { 0 };
@@ -519,6 +542,7 @@ impl Cluster {
             }
             None => world.connect(shard),
         };
+
         let dialed = self.world(from).answer_dial(dial);
         let accepted = self.end(to, accepted);
         let dialed = self.end(from, dialed);

@@ -44,6 +44,7 @@ impl Field for AccessTable {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut table =
             Self { version: reader.u64()?, last_credential: reader.get()?, ..Self::default() };
+
         for _ in 0..reader.u32()? {
             let name = reader.text()?;
             let credentials: Credentials = reader.get()?;
@@ -68,6 +69,7 @@ impl Field for AccessTable {
                 reader.get_if(|topics: &Vec<TopicId>| topics.is_sorted_by(|a, b| a < b))?;
             table.put_created(&creator, topics);
         }
+
         let is_possible = (1..=COUNT_MAX).contains(&table.version)
             && table.last_credential.0 <= COUNT_MAX
             && table.stored_bytes <= ACCESS_BYTES_MAX

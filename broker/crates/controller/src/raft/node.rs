@@ -199,16 +199,19 @@ impl RaftNode {
         assert!(members.as_ref().is_none_or(Members::is_valid));
         let members = members.unwrap_or_default();
         let base = snapshot.map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
+
         let mut hard = recovered.hard;
         let changes_members = |entry: &LogEntry| matches!(entry.payload, Payload::Members(_));
         if members.is_only_voter(config.id) && !recovered.log.iter().any(changes_members) {
             // Entries that are durable on the only voter are committed. No election is needed to know that.
             hard.commit = base.0 + recovered.log.len() as u64;
         }
+
         let crates = convert::hard_to_crate(&hard);
         let mut store = Store::new(crates, convert::members_to_crate(&members), base);
         let entries: Vec<_> = recovered.log.iter().map(convert::entry_to_crate).collect();
         store.append(&entries);
+
         let raft_config = raft::Config {
             id: config.id.0,
             election_tick: config.election_ticks as usize,
@@ -224,6 +227,7 @@ impl RaftNode {
         };
         let raw = RawNode::new(&raft_config, store, &Logger::root(Discard, o!()))
             .expect("the config is ours and the state was checked");
+
         let timeout = ElectionTimeout::new(random, config.election_ticks, hard.term);
         let disk = Disk {
             next_record: 1,
@@ -381,6 +385,7 @@ impl RaftNode {
         if raft.has_pending_conf() || self.members.is_joint() {
             return Err(ProposeError::Busy);
         }
+
         let demotes_self = |change: &MemberChange| match *change {
             MemberChange::AddLearner(id) | MemberChange::Remove(id) => id == self.config.id,
             MemberChange::AddVoter(_) => false,
@@ -388,6 +393,8 @@ impl RaftNode {
         if changes.iter().any(demotes_self) {
             return Err(ProposeError::TransferFirst);
         }
+
+        // The change is tried here first. Once it is committed, every member has to apply it.
         let crates = convert::changes_to_crate(changes);
         let mut changer = raft::Changer::new(raft.prs());
         let changed = match crates.enter_joint() {
@@ -398,6 +405,7 @@ impl RaftNode {
         if changes.is_empty() || changed.is_err() || is_too_many {
             return Err(ProposeError::Invalid);
         }
+
         let own = convert::changes_to_context(changes);
         self.raw.propose_conf_change(own, crates).map_err(|_| ProposeError::Busy)?;
         self.on_proposed(context);
@@ -422,6 +430,7 @@ impl RaftNode {
         if let Some(lost_log) = self.lost_log {
             return Err(lost_log);
         }
+
         self.flush_proposals();
         let state = LocalState {
             id: self.config.id,
@@ -436,6 +445,7 @@ impl RaftNode {
             }
             return Err(refused);
         }
+
         if message.body == PeerBody::LogLost {
             self.on_log_lost(message.from);
             return Ok(());
@@ -448,6 +458,7 @@ impl RaftNode {
             self.on_read_index_reply(message.from, message.term, round, index);
             return Ok(());
         }
+
         if let PeerBody::Snapshot(snapshot) = &message.body
             && is_planted(Bug::OldSnapshotInstalled)
             && snapshot.index <= self.applied()
@@ -588,6 +599,9 @@ impl RaftNode {
             let leave = convert::changes_to_crate(&[]);
             _ = self.raw.propose_conf_change(convert::changes_to_context(&[]), leave);
         }
+
+        // The crate sends a member nothing while its snapshot is in flight. A lost one must therefore be reported as
+        // failed.
         let receiving: Vec<u64> = (self.raw.raft.prs().iter())
             .filter(|(_, progress)| progress.state == ProgressState::Snapshot)
             .map(|(id, _)| *id)
@@ -601,11 +615,15 @@ impl RaftNode {
                 self.raw.report_snapshot(*id, SnapshotStatus::Failure);
             }
         }
+
         // A member that has lost its log answers no heartbeats, which would make the crate send the snapshot.
         let is_empty = |(_, progress): &(&u64, &raft::Progress)| progress.next_idx == 1;
         let empty: Vec<u64> =
             self.raw.raft.prs().iter().filter(is_empty).map(|(id, _)| *id).collect();
-        empty.into_iter().for_each(|id| self.raw.raft.send_append(id));
+        for id in empty {
+            self.raw.raft.send_append(id);
+        }
+
         self.snapshots.offer += 1;
         if receiving.is_empty()
             && self.snapshots.offer > 4 * self.config.election_ticks

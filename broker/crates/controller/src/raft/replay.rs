@@ -118,12 +118,14 @@ impl LogReplay {
         if snapshot.as_ref().is_some_and(|snapshot| entry.index <= snapshot.index) {
             return;
         }
+
         if let Some(at) = position(log, entry.index) {
             if log[at].term == entry.term {
                 return;
             }
             log.truncate(at);
         }
+
         let base = snapshot.as_ref().map(|snapshot| (snapshot.index, snapshot.term));
         let last = log.back().map(|last| (last.index, last.term)).or(base);
         let follows = last.is_none_or(|(index, _)| index + 1 == entry.index);
@@ -136,6 +138,7 @@ impl LogReplay {
             }
             _ => None,
         };
+
         if !follows && base.is_none() {
             // The segment with its predecessors was deleted.
             log.clear();

@@ -50,6 +50,7 @@ impl State {
         let tag =
             IMAGE_TAG + u8::from(has_access) * WITH_ACCESS + u8::from(has_groups) * WITH_GROUPS;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
+
         writer.u64(self.version);
         writer.u32(self.next_topic);
         writer.u32(self.next_partition);
@@ -60,6 +61,7 @@ impl State {
         writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+
         writer.u32(self.topics.size() as u32);
         for topic in self.topics.values() {
             writer.u32(topic.id.0);
@@ -73,6 +75,7 @@ impl State {
                 writer.u32(topic.queues_digest);
             }
         }
+
         writer.put(&self.deleted);
         if has_groups {
             writer.u32(self.group_configs.size() as u32);
@@ -94,6 +97,7 @@ impl State {
         if parts > WITH_ACCESS + WITH_GROUPS {
             return Err(DecodeError);
         }
+
         let mut state = Self { version: reader.u64()?, ..Self::default() };
         if state.version > VERSION_MAX {
             return Err(DecodeError);
@@ -110,6 +114,7 @@ impl State {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
+
         let latest = |lane: &LaneRecord| {
             let moves = [lane.transfer.map(|it| it.number), lane.disk_move.map(|it| it.number)];
             moves.into_iter().chain([lane.erasure]).flatten().max().unwrap_or(0)
@@ -118,6 +123,8 @@ impl State {
         if !state.are_brokers_consistent() || !are_moves_past {
             return Err(DecodeError);
         }
+
+        // The image has no indexes and no counts. They are built again from the topics.
         state.partition_counts = vec![0; state.lanes.len()];
         let topics = reader.list(read_topic)?;
         let mut last = TopicId(0);
@@ -145,6 +152,7 @@ impl State {
             state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
             state.topics.insert_mut(topic.id, Arc::new(topic));
         }
+
         state.deleted = reader.get()?;
         if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
             return Err(DecodeError);

@@ -199,11 +199,13 @@ impl State {
         if !(1..=REPLICAS_MAX).contains(&brokers.len()) || (0..brokers.len()).any(is_twice) {
             return Err(FailedPrecondition::BadReplicas { lane: id });
         }
+
         if brokers.len() == lane.replicas.len()
             && brokers.iter().all(|it| lane.replica(*it).is_some())
         {
             return Err(FailedPrecondition::SameReplicas { lane: id });
         }
+
         let leader = lane.leader_id().ok_or(FailedPrecondition::NoLeader { lane: id })?;
         if lane.previous_replicas.is_some() {
             return Err(FailedPrecondition::ReassignmentInProgress { lane: id });

@@ -74,6 +74,7 @@ impl GroupHandler<'_> {
         }
         self.check_sender(&request.member)?;
         self.check_instance(request)?;
+
         let known = self.group.members.get_key_value(&*request.member);
         let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
         match known {
@@ -210,6 +211,7 @@ impl GroupHandler<'_> {
         if !request.has_settings() {
             return Ok(());
         }
+
         let mut new = old.clone();
         if request.epoch == GroupHeartbeat::JOIN {
             new.subscription = Subscription::default();
@@ -223,12 +225,15 @@ impl GroupHandler<'_> {
         if new == *old {
             return Ok(());
         }
+
+        // Only a change needs memory. A member that repeats its settings keeps its session during a shortage.
         if !self.may_grow() {
             return Err(NO_MEMORY);
         }
         if new.subscription != old.subscription {
             self.check_patterns(&new.subscription)?;
         }
+
         self.write(Record::Member(Arc::clone(id), Arc::new(new)));
         self.group.rebalance = Rebalance::Due;
         Ok(())

@@ -52,6 +52,7 @@ impl Group {
         if self.classic.is_in_use() {
             return self.classic.describe(cx);
         }
+
         let members = self.members.iter().map(|(id, member)| GroupMember {
             id: id.to_string(),
             instance: member.registration.instance.clone(),
@@ -80,6 +81,7 @@ impl Group {
                 .map_or("", |client| &client.host)
                 .into(),
         });
+
         let lacking = self.members.values().filter(|member| member.lacks_topics);
         let missing: BTreeSet<_> = lacking
             .flat_map(|member| {
@@ -88,6 +90,7 @@ impl Group {
                     .take(MISSING_TOPICS_MAX)
             })
             .collect();
+
         GroupDescribeReply {
             epoch: self.header.epoch,
             state: self.state(cx),
@@ -128,11 +131,13 @@ impl Group {
             owners.extend(member.owned.range(first..).map(|(partition, _)| (*partition, &**id)));
         }
         owners.extend(self.classic.owners(cx.metadata).range(first..));
+
         // An earlier coordinator may have had newer metadata. Without a partition's offset, the answer would be wrong.
         let mut newer = owners.range(cx.metadata.next_partition()..);
         if newer.any(|(id, _)| cx.metadata.topic_of(*id).is_none()) {
             return Err(METADATA_BEHIND);
         }
+
         let mut all =
             owners.into_iter().filter(|(id, _)| !is_hidden(*id)).filter_map(|(id, owner)| {
                 let committed = self.offsets.get(&id).map(|offset| CommittedOffset::clone(offset));

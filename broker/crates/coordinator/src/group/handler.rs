@@ -62,6 +62,7 @@ impl GroupHandler<'_> {
             self.expire_members();
         }
         self.classic().expire();
+
         if self.group.metadata_version != metadata.version() {
             self.group.metadata_version = metadata.version();
             let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
@@ -77,6 +78,7 @@ impl GroupHandler<'_> {
                 self.group.rebalance = Rebalance::Due;
             }
         }
+
         self.group.setbacks.forget_old(self.cx.now.monotonic, metadata);
         let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
         let is_expired = self.cx.is_wall_trusted
@@ -89,6 +91,7 @@ impl GroupHandler<'_> {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);
         }
+
         self.rebalance();
     }
 
@@ -219,6 +222,7 @@ impl GroupHandler<'_> {
         if self.group.is_share_group() {
             return;
         }
+
         let assignor = self.group.assignor();
         let (metadata, members) = (self.cx.metadata, &mut self.group.members);
         let resolved = topics::resolve_all(metadata, members);
@@ -226,6 +230,7 @@ impl GroupHandler<'_> {
         let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));
         let partitions =
             subscribed.flat_map(|topic| topic.partitions().map(|(id, _)| (id, topic.id))).collect();
+
         let targets = match assignor {
             Assignor::Uniform => {
                 let candidates = members.values().map(|member| Candidate {
@@ -248,6 +253,7 @@ impl GroupHandler<'_> {
                 range::assign(&subscribers.collect::<Vec<_>>(), &partitions)
             }
         };
+
         for (member, target) in members.values_mut().zip(targets) {
             member.target = target;
             member.lacks_topics =

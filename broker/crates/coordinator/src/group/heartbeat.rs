@@ -58,17 +58,21 @@ impl GroupHandler<'_> {
         self.check_sender(&request.member)?;
         let known = self.group.members.get_key_value(&*request.member);
         let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
+
+        // A leave succeeds for an unknown member too, since it may be a retry.
         if request.epoch < GroupHeartbeat::JOIN {
             if let Some((id, registration)) = known {
                 self.leave(id, &registration, &request);
             }
             return Ok(GroupHeartbeatReply { epoch: request.epoch, ..Default::default() });
         }
+
         let pattern =
             request.subscription.as_ref().map_or("", |subscription| &subscription.pattern);
         if !pattern.is_empty() && topics::compile(pattern).is_none() {
             return Err(INVALID_PATTERN);
         }
+
         let (id, registration) = match known {
             None if request.epoch == GroupHeartbeat::JOIN => return self.join(request),
             Some((id, registration)) if !registration.is_away => (id, registration),
@@ -84,6 +88,7 @@ impl GroupHandler<'_> {
             self.renew_session(&id);
             return Ok(self.reply(&id, None));
         }
+
         self.member(&id).outdated_since = None;
         self.adopt_subject(&id)?;
         if let Some(subscription) = request.subscription
@@ -96,6 +101,8 @@ impl GroupHandler<'_> {
             self.amend(&id, |registration| registration.subscription = subscription);
             self.group.rebalance = Rebalance::Due;
         }
+
+        // A heartbeat without a report releases nothing.
         let reported =
             request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());
         self.reconcile(&id, &reported);
@@ -190,6 +197,7 @@ impl GroupHandler<'_> {
         }
         let subscription = request.subscription.unwrap_or_default();
         self.check_patterns(&subscription)?;
+
         let mut members = self.group.members.iter().filter(|_| !instance.is_empty());
         let mut inherited = Vec::new();
         match members.find(|(_, member)| member.registration.instance == instance) {
@@ -221,6 +229,7 @@ impl GroupHandler<'_> {
             None if !self.may_grow() => return Err(NO_MEMORY),
             None => {}
         }
+
         let id: Arc<str> = request.member.into();
         let registration = Registration {
             epoch: self.next_epoch(),
@@ -365,6 +374,7 @@ impl GroupHandler<'_> {
         let (now, timing) = (self.cx.now.monotonic, self.timing(id));
         let mut interval_ms = self.schedule_heartbeat(id);
         let member = &self.group.members[id];
+
         // T4: the committed offset of such a partition may be about to change, so the member must not begin there yet.
         let is_held_back = |partition: &PartitionId| {
             self.group.has_staged(*partition)
@@ -377,6 +387,7 @@ impl GroupHandler<'_> {
             interval_ms =
                 interval_ms.min((timing.interval.as_millis() / REBALANCE_SPEEDUP).max(1) as u32);
         }
+
         let assigned =
             || member.partitions(Ownership::Assigned).filter(|partition| !is_held_back(partition));
         let is_known = reported.is_some_and(|reported| assigned().eq(reported.iter().copied()));
@@ -387,9 +398,12 @@ impl GroupHandler<'_> {
             let named = topics::name_partition(self.cx.metadata, partition)?;
             self.cx.may_see_topic(&named.topic).then_some(GroupPartition { committed, ..named })
         };
+
+        // The member must stop reading before the coordinator may give its partitions to another one.
         let session = member.deadline() - now;
         let lease =
             if is_planted(Bug::LeaseOutlastsGrace) { session } else { timing.lease.min(session) };
+
         let mut missing_topics = Vec::new();
         if member.lacks_topics {
             let missing = topics::missing(self.cx.metadata, &member.registration.subscription);

@@ -238,9 +238,11 @@ impl Coordinator {
                 names.iter().take(PAGE).map(|name| self.groups[name].summary(cx)).collect();
             return Ok(GroupReply::List(GroupListReply { groups, more: names.len() > PAGE }));
         }
+
         let name = request.group().to_owned();
         self.change(&name, |group| {
             let mut handler = GroupHandler { group, journal, cx };
+            // A request must not find a member whose session has expired since the last sweep.
             handler.refresh();
             let changed = GroupReply::Changed(GroupChanged { epoch: handler.group.header.epoch });
             match request {
@@ -331,6 +333,8 @@ impl Coordinator {
 
     /// Changes a group, which is void if it does not exist, and keeps the usage and the deadlines up to date.
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
+        // The group leaves the totals here, and enters them again with its new size. So no change has to count for
+        // itself.
         let group = match self.groups.get_mut(name) {
             Some(group) => {
                 self.usage.members -= group.member_count();
@@ -341,9 +345,11 @@ impl Coordinator {
                 self.groups.entry(name.into()).or_insert_with_key(|name| Group::new(name.clone()))
             }
         };
+
         let old_deadline = group.classic.deadline_min();
         let result = change(group);
         self.answers.append(&mut group.classic.take_answers());
+
         let deadline = group.classic.deadline_min().filter(|_| !group.is_void());
         if deadline != old_deadline {
             if let Some(old) = old_deadline {
@@ -351,11 +357,13 @@ impl Coordinator {
             }
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(&group.name))));
         }
+
         if !group.staged.is_empty() {
             self.staging.insert(Arc::clone(&group.name));
         } else if !self.staging.is_empty() {
             self.staging.remove(name);
         }
+
         if group.is_void() {
             self.groups.remove(name);
         } else {

@@ -53,6 +53,7 @@ impl GroupHandler<'_> {
         if !self.group.is_void() && !self.group.is_share_group() {
             return Err(NO_SHARE_GROUP);
         }
+
         match request {
             ShareRequest::Heartbeat(heartbeat) => {
                 return self.share_heartbeat(&heartbeat).map(ConsumerReply::Heartbeat);
@@ -110,6 +111,7 @@ impl GroupHandler<'_> {
         self.check_sender(&request.member)?;
         let known = self.group.members.get_key_value(&*request.member);
         let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
+
         if request.epoch == GroupHeartbeat::LEAVE {
             if let Some((id, registration)) = known {
                 // The member may have read a topic that was created since its last heartbeat.
@@ -125,6 +127,7 @@ impl GroupHandler<'_> {
                 assignment: None,
             });
         }
+
         let id = match known {
             Some((id, registration)) => {
                 let epochs =
@@ -143,6 +146,7 @@ impl GroupHandler<'_> {
                 self.add_consumer(request)?
             }
         };
+
         self.renew_session(&id);
         // This computes no targets. It only ends the rebalance that a join or a new subscription has marked as due.
         self.rebalance();
@@ -170,6 +174,7 @@ impl GroupHandler<'_> {
         {
             return Err(TOO_MANY_PARTITIONS);
         }
+
         let (digest, is_current) =
             (AssignmentDigest::of(&topics), request.epoch == registration.epoch);
         let is_changed = self.member(id).assignment_digest != Some(digest);
@@ -177,6 +182,7 @@ impl GroupHandler<'_> {
         if is_current && !is_changed && request.topics.is_none() {
             return Ok(None);
         }
+
         if is_changed {
             if !self.may_grow() {
                 return if is_current { Ok(None) } else { Err(NO_MEMORY) };

@@ -82,6 +82,7 @@ impl GroupHandler<'_> {
         if !self.may_grow() && !staged.offsets.iter().all(|offset| self.fits(offset)) {
             return Err(NO_MEMORY);
         }
+
         if staged.is_kafka {
             self.admit_kafka_staging(staged)?;
         } else {
@@ -89,6 +90,7 @@ impl GroupHandler<'_> {
                 (staged.member.id.clone(), staged.member.epoch, staged.offsets.clone());
             self.admit_commit(&GroupCommit { group: String::new(), member, epoch, offsets })?;
         }
+
         for offset in
             staged.offsets.iter().filter(|offset| !self.cx.metadata.is_deleted(offset.partition))
         {

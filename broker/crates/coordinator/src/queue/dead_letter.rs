@@ -34,22 +34,24 @@ impl DeadLetter<'_> {
             batch.push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers }).ok()?;
             Some(batch.take(Vec::new()))
         };
+
         // The last added header marks a truncated copy.
         let headers: Vec<_> =
             record.application_headers().chain(added.into_iter().take(3)).collect();
-        build(record.key.as_deref(), record.value.as_deref(), &headers)
-            // The record may have no room for more headers.
-            .or_else(|| build(record.key.as_deref(), record.value.as_deref(), &added))
-            .map(|batch| {
-                if batch.len() > plain_bytes_max {
-                    pack_batch(Compression::Zstd, batch)
-                } else {
-                    batch
-                }
-            })
-            .filter(|batch| batch.len() <= bytes_max)
-            .or_else(|| build(None, None, &added))
-            .expect("four short headers fit a batch")
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
+        // The record may have no room for more headers.
+        let copy = build(key, value, &headers).or_else(|| build(key, value, &added));
+        if let Some(mut batch) = copy {
+            if batch.len() > plain_bytes_max {
+                batch = pack_batch(Compression::Zstd, batch);
+            }
+            if batch.len() <= bytes_max {
+                return batch;
+            }
+        }
+
+        build(None, None, &added).expect("four short headers fit a batch")
     }
 }
 

@@ -133,7 +133,9 @@ impl Queue {
             self.peek(cx, fetcher).is_some_and(|next| self.failed.is_isolated(next.offset));
         let Fetcher { worker, number: fetch, .. } = fetcher;
         let lease = Lease { id, worker, fetch, length_ms, is_isolated };
+        // An isolated record travels alone, so that a death of its worker can be blamed on it.
         let records_max = if is_isolated { records_max.min(1) } else { records_max };
+
         let (mut records, mut ranges, mut bytes) = (Vec::new(), Vec::new(), 0);
         while records.len() < records_max as usize
             && let Some(next) = self.peek(cx, fetcher)
@@ -143,10 +145,12 @@ impl Queue {
             if !self.has_room(cx) && records.len() as u64 >= ATTEMPTS_MIN {
                 break;
             }
+            // The first record is leased whatever its size, or it would block the queue.
             bytes += next.heap_bytes();
             if bytes > bytes_max && !records.is_empty() {
                 break;
             }
+
             let Some(record) = self.window.take(offset).or_else(|| self.failed.pop(offset)) else {
                 break;
             };
@@ -155,6 +159,8 @@ impl Queue {
             let deliveries = self.progress.deliveries(offset).saturating_add(1);
             records.push(QueueRecord { deliveries, ..record });
         }
+
+        // The lease goes into the journal, so that the next leader continues it.
         for chunk in ranges.chunks(RANGES_MAX) {
             self.write(cx.journal, Record::Granted { lease, ranges: chunk.into() });
         }
@@ -205,8 +211,10 @@ impl Queue {
             (Refused::default(), Vec::new(), Changes::new());
         // The changed leases, which a later answer of the same request may still end.
         let mut changed = Vec::new();
+
         let offsets = acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)));
         for (position, (ack, offset)) in (0..).zip(offsets) {
+            // Kafka's share consumers know no lease ids. They name a lease by their worker.
             let lease = match ack.lease {
                 0 => worker.and_then(|worker| self.leases.get_of_worker(offset, worker)),
                 id => self.leases.get(offset, id),
@@ -218,6 +226,7 @@ impl Queue {
                 refused.causes.push(if is_known { cause } else { LeaseEnd::Unknown });
                 continue;
             };
+
             let now = cx.now.wall;
             match ack.action {
                 AckAction::Accept => push_range(&mut accepted, offset..offset.next()),
@@ -231,14 +240,17 @@ impl Queue {
                     changed.extend((new != lease).then_some((offset, lease.id)));
                 }
             }
+            // The lease ends at once, so that a second answer for this offset in the same request is refused.
             if ack.action.is_final() {
                 self.leases.end(offset..offset.next());
             }
         }
+
         // A refusal or a renewal may write no record of its own, but a deposed leader must not report it.
         if !refused.positions.is_empty() || acks.iter().any(|ack| !ack.action.is_final()) {
             cx.write_barrier();
         }
+
         let held = |(offset, id)| {
             let stage = Stage::Held(self.leases.get(offset, id)?);
             Some((offset, Attempt { deliveries: self.progress.deliveries(offset), stage }))

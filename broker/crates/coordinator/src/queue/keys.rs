@@ -118,6 +118,7 @@ impl Keys {
         let mut hasher = DefaultHasher::new();
         hasher.write(key);
         let hash = hasher.finish();
+
         let key = match self.keys.entry(hash) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
@@ -127,6 +128,8 @@ impl Keys {
                 return true;
             }
         };
+
+        // The log is read more than once. A record joins its key only if no unfinished one can lie between them.
         let is_next = match key.skipped {
             Some(skipped) => skipped.from <= offset && self.scan.follows(skipped),
             None => key.last < offset,
@@ -135,14 +138,18 @@ impl Keys {
         if !is_next {
             return key.first == Some(offset);
         }
+
         let rest = (offset < key.last).then_some(Skipped { from: offset.next(), missed_by: None });
         let skipped = std::mem::replace(&mut key.skipped, rest);
+        // A starved key has waited for exactly this record.
         if let (None, Some(skipped)) = (key.first, skipped) {
             self.starved.remove(&(skipped.from, hash));
             self.firsts.insert(offset, hash);
             key.first = Some(offset);
             return true;
         }
+
+        // The record is blocked. Without room in the cache it stays in the log, and a later scan finds it.
         let is_busy = key.cached.len() >= BUSY_KEY_RECORDS;
         let bytes_max = if is_busy { self.cached_bytes_max / 2 } else { self.cached_bytes_max };
         if self.cached_bytes + bytes <= bytes_max {

@@ -317,6 +317,7 @@ impl Queue {
         let mut next = covered.start;
         let mut unfinished = self.progress.finished.next_missing(next);
         self.window.begin_batch(covered.clone());
+
         for record in batch.records().map_while(Result::ok) {
             let offset = base.advance(record.offset_delta.into());
             if unfinished < offset {
@@ -326,6 +327,7 @@ impl Queue {
             if offset < unfinished {
                 continue;
             }
+
             // Each record may add a key, and one batch may have more keys than the state has room for.
             if self.settings().order_by_key && !self.has_room(cx) {
                 self.window.stop_head();
@@ -334,6 +336,7 @@ impl Queue {
             let is_uncounted = self.census.pass(next..offset.next());
             next = offset.next();
             unfinished = self.progress.finished.next_missing(next);
+
             if record.headers().any(|header| {
                 header.name == ONLY_QUEUE && header.value != Some(self.name.as_bytes())
             }) {
@@ -345,11 +348,13 @@ impl Queue {
                 self.on_record(cx.now.wall, Rank { due, offset }, &record, is_uncounted);
             }
         }
+
         self.window.pass(next..covered.end, earliest);
         self.census.pass(next..covered.end);
         if unfinished < covered.end {
             push_range(&mut compacted, unfinished..covered.end);
         }
+
         self.finish(cx, Outcome::Expired, &compacted);
         self.finish(cx, Outcome::Uncounted, &foreign);
         if !oversized.is_empty() {

@@ -66,8 +66,11 @@ impl Removal {
         if cx.now.monotonic < self.search_at {
             return 0;
         }
+
         self.search_at = cx.now.monotonic + period;
         let old_end = std::mem::replace(&mut self.searched_end, cx.readable.end);
+
+        // A record may go only if every queue has finished it, and none has merely skipped it.
         let mut finished = OffsetSet::default();
         finished.insert(&(Offset(0)..old_end));
         let mut has_queue = false;
@@ -80,6 +83,7 @@ impl Removal {
             finished = finished.intersection(&queue.progress.finished).intersection(&processed);
             has_queue = true;
         }
+
         let first = finished.next_missing(Offset(0));
         // The cleaner has to read the whole partition. A few slow jobs in front of a large backlog do not repay that.
         let (holes, kept) =
@@ -87,6 +91,7 @@ impl Removal {
         if !has_queue || holes == 0 || holes < kept / 2 {
             return 0;
         }
+
         let holes_before = self.holes_from(first);
         for jobs in RemovedJobs::records(&finished, &self.removed) {
             jobs.add_to(&mut self.removed);

@@ -16,9 +16,11 @@ impl Queue {
         let unfinished =
             std::iter::successors(Some(first), |offset| Some(finished.next_missing(offset.next())));
         let oldest = unfinished.take_while(|offset| *offset < end).take(oldest_max as usize);
+
         let waiting = end.0.saturating_sub(finished.count() + attempts.count());
         let delayed = self.census.delayed_count().min(waiting);
         let next_due = self.failed.next_due().into_iter().chain(self.window.earliest_due()).min();
+
         QueueStatus {
             queue: self.name.to_string(),
             settings: Some(self.settings().clone()),

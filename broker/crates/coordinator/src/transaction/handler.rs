@@ -229,6 +229,7 @@ impl IdHandler<'_, '_> {
         outcome: TransactionOutcome,
         raises_epoch: bool,
     ) -> Result<Answer, Refusal> {
+        // The transaction has ended already. A retry gets the same answer as the first request.
         if let Some(last) = self.id.state.last_end.filter(|last| last.producer == producer) {
             return match last.cause {
                 Cause::Request if last.outcome == outcome => {
@@ -243,6 +244,7 @@ impl IdHandler<'_, '_> {
                 Cause::Successor => Err(FENCED),
             };
         }
+
         self.check_producer(producer)?;
         match self.id.state.open {
             Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),

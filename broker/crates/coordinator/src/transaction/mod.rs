@@ -250,6 +250,7 @@ impl Coordinator {
         ) {
             return Err(TRANSACTIONAL_ID_DENIED);
         }
+
         let result = self.change(cx, &name, |handler| {
             handler.check_producer(producer)?;
             match &handler.id.state.open {
@@ -259,6 +260,8 @@ impl Coordinator {
             }
         });
         result.unwrap_or(Err(UNKNOWN_ID))?;
+
+        // The lane may append only once this change is committed, so `take_messages` answers later.
         self.joins.insert(
             (producer.id, lane),
             PendingJoin { epoch: producer.epoch, until: cx.now.monotonic + JOIN_WAIT_MAX },
@@ -349,6 +352,7 @@ impl Coordinator {
                 .as_ref()
                 .filter(|open| id.state.producer == producer && open.has_lane(lane));
             let Some(number) = open.map(|open| open.number) else { return false };
+
             let remaining_ms = (id.deadline - now).as_millis() as u32;
             let is_ready = IdHandler { name, id, cx }.is_ready_for_writes();
             out.extend(is_ready.then_some(CommitMessage::Joined {
@@ -360,9 +364,13 @@ impl Coordinator {
             }));
             !is_ready && now < join.until
         });
+
         out.extend(
             self.held.extract_if(.., |(end, _)| *end <= journal_end).map(|(_, message)| message),
         );
+
+        // A decision leaves only when it is committed, or the next coordinator could decide otherwise. It is repeated
+        // until each lane has confirmed it.
         for name in &self.unfinished {
             let Some(Id { state: IdState { ending: Some(ending), .. }, decide_at, .. }) =
                 self.ids.get_mut(name)
@@ -437,6 +445,7 @@ impl Coordinator {
         let mut visible = wanted.filter(|(name, _)| {
             rights.allows(Operation::Describe, ResourceKind::TransactionalId, name)
         });
+
         let describe = |(name, Id { state, .. }): (&Arc<str>, &Id)| {
             let unfinished = state.oldest_unfinished();
             let partitions = unfinished
@@ -456,6 +465,7 @@ impl Coordinator {
                     .collect(),
             }
         };
+
         let transactions = visible.by_ref().take(PAGE).map(describe).collect();
         TransactionListReply { transactions, more: visible.next().is_some() }
     }

@@ -169,10 +169,12 @@ impl Produces {
                 None => ProduceStep::Need(len),
             });
         }
+
         let (item, used) = match arriving.stream.parse(bytes)? {
             Parsed::Item(item, used) => (item, used),
             Parsed::Need(bytes) => return Ok(ProduceStep::Need(bytes)),
         };
+
         let mut dropped = 0;
         match item {
             Item::Head { header, acks, timeout_ms } => {

@@ -158,6 +158,7 @@ impl OpenProduce {
         self.open_count -= 1;
         let (topic, partition) = part.position;
         let answer = &mut self.response.responses[topic].partition_responses[partition];
+
         match result {
             Ok(Reply::Produced(ack)) => {
                 answer.base_offset = ack.base_offset.0.cast_signed();

@@ -61,10 +61,12 @@ async fn find_resources(
         operation: request.operation,
         permission_type: request.permission_type,
     })?;
+
     let view = confirmed_view(broker).await?;
     let mut rules: Vec<&Rule> = view.access().rules().filter(|rule| filter.matches(rule)).collect();
     broker.reserve(rules.iter().copied().map(response_bytes).sum()).await;
     rules.sort_by_key(|&rule| (rule.kind, &rule.pattern));
+
     let describe = |rule: &&Rule| DescribeAclsResponseAclDescription {
         principal: rule.principal.to_string(),
         host: host_text(rule),

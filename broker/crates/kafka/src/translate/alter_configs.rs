@@ -73,9 +73,11 @@ pub(super) async fn alter_configs(
             configs: configs.collect(),
         });
     }
+
     let request =
         IncrementalAlterConfigsRequest { resources, validate_only: request.validate_only };
     let results = alter(broker, &request, Unnamed::Delete).await;
+
     let mut response = AlterConfigsResponse::default();
     for (resource, result) in request.resources.into_iter().zip(results) {
         let (error_code, error_message) = error_of(result);
@@ -100,6 +102,7 @@ async fn alter(
     let duplicates = repeated(
         resources.iter().map(|resource| (resource.resource_type, &resource.resource_name)),
     );
+
     let changes_of = |resource: &Resource| {
         let operation = access::Operation::AlterConfigs;
         require_resource(broker, operation, resource.resource_type, &resource.resource_name)?;
@@ -108,6 +111,8 @@ async fn alter(
         }
         config_changes(&resource.configs)
     };
+
+    // Topics and groups are changed in two rounds. Each keeps its order, so the results can be merged by type.
     let topics = resources.iter().filter(|resource| resource.resource_type == TOPIC);
     let alterations = topics.map(|topic| {
         let alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
@@ -117,6 +122,7 @@ async fn alter(
         })
     });
     let mut topic_results = make_changes(broker, alterations).await.into_iter();
+
     let groups = resources.iter().filter(|resource| resource.resource_type == GROUP);
     let alterations = groups.map(|group| {
         let edits = group_edits(broker, &changes_of(group)?, unnamed)?;
@@ -124,6 +130,7 @@ async fn alter(
         Ok(AdminRequest::GroupAlter { group: group.resource_name.clone(), edits, check_only })
     });
     let mut group_results = make_changes(broker, alterations).await.into_iter();
+
     let result_of = |resource: &Resource| match resource.resource_type {
         TOPIC => topic_results.next().expect("each topic has a result").map(drop),
         GROUP => group_results.next().expect("each group has a result").map(drop),
@@ -162,6 +169,7 @@ fn topic_alteration(
         return Err(Failure::invalid_request("the topic's name is empty"));
     }
     check_name(name)?;
+
     // As in Kafka, the deletion of an unknown config succeeds.
     configs.retain(|change| {
         change.action != ConfigAction::Delete || ConfigKey::with_name(&change.name).is_some()
@@ -172,6 +180,7 @@ fn topic_alteration(
     if is_state_topic(name) {
         return Err(Failure::unknown_topic());
     }
+
     if unnamed == Unnamed::Delete {
         for key in ConfigKey::all() {
             if configs.iter().all(|change| change.name != key.name()) {
@@ -179,6 +188,7 @@ fn topic_alteration(
             }
         }
     }
+
     // Kafka starts compaction also after partitions were added, and its clients cannot force a change.
     let changes = TopicChanges { force: true, ..TopicChanges::default() };
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
@@ -207,6 +217,7 @@ fn group_edits(
     if unnamed == Unnamed::Delete {
         values.extend(GroupConfigKey::ALL.map(|key| (key, None)));
     }
+
     for ConfigChange { name, action, value } in changes {
         match (GroupConfigKey::with_name(name), action) {
             (_, ConfigAction::Append | ConfigAction::Subtract) => {
@@ -229,6 +240,7 @@ fn group_edits(
             }
         }
     }
+
     values
         .into_iter()
         .map(|(key, value)| GroupConfigEdit::new(key, value).map_err(invalid))

@@ -22,6 +22,7 @@ pub(super) async fn api_versions(
     if let Err(error_code) = check_destination(broker, &request) {
         return ApiVersionsResponse { error_code, ..Default::default() };
     }
+
     // Produce is announced from version 0, as by Kafka. Older librdkafka would otherwise send without compression.
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
     api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
@@ -32,6 +33,7 @@ pub(super) async fn api_versions(
         api_keys.retain(|api| !super::users::KEYS.contains(&api.api_key));
     }
     api_keys.sort_by_key(|api| api.api_key);
+
     let supported = |(name, level): (&str, i16)| ApiVersionsResponseSupportedFeatureKey {
         name: name.into(),
         min_version: level,

@@ -140,12 +140,14 @@ async fn call_with_retries(
             Err(failure) => results.push((at, Err(failure.clone()))),
         }
     }
+
     let mut retries_left = RETRIES_MAX;
     loop {
         let replies =
             broker.call_all(open.iter().map(|&(_, request)| request.clone().into())).await;
         for ((at, request), reply) in std::mem::take(&mut open).into_iter().zip(replies) {
             match reply {
+                // Only a change that certainly has not happened may be sent again.
                 Err(Refusal { code, .. })
                     if retries_left > 0 && code.is_definite() && code.may_retry() =>
                 {
@@ -154,6 +156,7 @@ async fn call_with_retries(
                 reply => results.push((at, reply.map_err(Failure::from))),
             }
         }
+
         if open.is_empty() {
             results.sort_by_key(|(at, _)| *at);
             return results.into_iter().map(|(_, result)| result).collect();

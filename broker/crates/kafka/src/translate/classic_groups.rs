@@ -39,6 +39,7 @@ pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> Jo
         JoinKind::Known => request.member_id.clone(),
         _ => draw_id(broker, request.group_instance_id.as_deref().unwrap_or(broker.client_id())),
     };
+
     let session_timeout_ms = request.session_timeout_ms.try_into().unwrap_or(0);
     let protocols = request
         .protocols
@@ -53,6 +54,7 @@ pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> Jo
         rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
         protocols: protocols.collect(),
     };
+
     let join = Join { member: member.clone(), kind, protocol_type: request.protocol_type, profile };
     match ask(broker, request.group_id, ClassicRequest::Join(join)).await {
         Ok(ClassicReply::Joined(joined)) => joined_response(broker, member, joined),
@@ -148,10 +150,12 @@ pub(super) async fn leave_group(broker: &Broker, request: LeaveGroupRequest) -> 
     } else {
         vec![MemberName { id: request.member_id, instance: None }]
     };
+
     let results = match ask(broker, request.group_id, ClassicRequest::Leave(names.clone())).await {
         Ok(ClassicReply::Left(results)) => results,
         result => return LeaveGroupResponse { error_code: error_of(result), ..Default::default() },
     };
+
     let mut response = LeaveGroupResponse::default();
     for (name, result) in names.into_iter().zip(results) {
         let error_code = result.map_or_else(error_code, |()| KafkaError::NONE);

@@ -59,6 +59,7 @@ pub(super) fn heartbeat_response(
             };
         }
     };
+
     let assignment = reply.assignment.map(|topics| {
         let topics =
             topics.into_iter().map(|topic| ConsumerGroupHeartbeatResponseTopicPartitions {
@@ -88,6 +89,7 @@ async fn send_heartbeat(
     if !is_group_name(&group) {
         return Err(INVALID_NAME);
     }
+
     let heartbeat = ConsumerHeartbeat {
         member: request.member_id,
         epoch,
@@ -101,6 +103,7 @@ async fn send_heartbeat(
         client_id: shortened(broker.client_id(), CLIENT_TEXT_BYTES_MAX).to_owned(),
         client_host: broker.client_host(),
     };
+
     heartbeat.check().map_err(|rule| GroupFailure::new(KafkaError::INVALID_REQUEST, rule))?;
     match ask_coordinator(broker, &group, ConsumerRequest::Heartbeat(heartbeat)).await {
         Ok(ConsumerReply::Heartbeat(reply)) => Ok(reply),

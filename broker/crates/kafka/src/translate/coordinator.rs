@@ -135,6 +135,7 @@ pub(super) async fn find_coordinator(
         }
         _ => Err(GroupFailure::new(KafkaError::INVALID_REQUEST, "unknown type of coordinator")),
     };
+
     let answer = |key: String| {
         let cluster = cluster.as_ref().map_err(|failure| *failure);
         let (allowed, topic, home) = match request.key_type {
@@ -170,6 +171,7 @@ pub(super) async fn find_coordinator(
             },
         }
     };
+
     if broker.version() >= BATCHED_FROM {
         broker.reserve(request.coordinator_keys.len() * ANSWER_BYTES).await;
         let coordinators = request.coordinator_keys.into_iter().map(answer).collect();

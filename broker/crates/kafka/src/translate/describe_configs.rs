@@ -74,6 +74,7 @@ pub(super) async fn describe_configs(
     let Ok(view) = confirmed_view(broker).await else {
         return broker.disconnect("this broker's metadata may be out of date").await;
     };
+
     let DescribeConfigsRequest { resources, include_synonyms, include_documentation } = request;
     let mut response = DescribeConfigsResponse::default();
     for resource in resources {
@@ -82,6 +83,7 @@ pub(super) async fn describe_configs(
         if let Some(wanted) = resource.configuration_keys.filter(|wanted| !wanted.is_empty()) {
             configs.retain(|config| wanted.iter().any(|name| name == config.name));
         }
+
         let copies = 1 + usize::from(include_synonyms) + usize::from(include_documentation);
         let bytes =
             |config: &Config| CONFIG_BYTES + 2 * config.value.as_ref().map_or(0, String::len);
@@ -112,6 +114,7 @@ pub(super) async fn list_config_resources(
         response.error_code = denial.into();
         return response;
     }
+
     let types: &[i8] = match &request.resource_types[..] {
         // Version 0 asks only for subscriptions to the metrics of clients.
         _ if broker.version() == 0 => return response,
@@ -122,6 +125,7 @@ pub(super) async fn list_config_resources(
         response.error_code = KafkaError::UNSUPPORTED_VERSION;
         return response;
     }
+
     let Ok(view) = confirmed_view(broker).await else {
         return broker.disconnect("this broker's metadata may be out of date").await;
     };
@@ -245,6 +249,7 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
     let Some(node) = own_nodes.find(|node| Some(node.id) == wanted) else {
         return Err(Failure::invalid_request("the name is not the id of the node that was asked"));
     };
+
     let (settings, groups) = (broker.settings(), broker.identity().groups);
     let replicas = view.state().new_topic_replicas();
     let listener = match node.host.contains(':') {

@@ -110,6 +110,7 @@ fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wante
             true => broker.topic_by_uuid(&view, Operation::Read, asked.topic_id),
             false => broker.topic_by_name(&view, Operation::Read, &asked.topic),
         };
+
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for asked in &asked.partitions {
             let mut answer = FetchResponsePartition {
@@ -130,6 +131,7 @@ fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wante
             }
             partitions.push(answer);
         }
+
         let (topic, topic_id) = (asked.topic.clone(), asked.topic_id);
         responses.push(FetchResponseTopic { topic, topic_id, partitions });
     }
@@ -187,6 +189,7 @@ async fn read(
     if partitions.is_empty() {
         return BTreeMap::new();
     }
+
     let ids: Vec<PartitionId> = partitions.iter().map(|wanted| wanted.partition).collect();
     let rack = Some(request.rack_id.as_str()).filter(|rack| !rack.is_empty());
     let fetch = Fetch {
@@ -199,6 +202,7 @@ async fn read(
         read_committed: request.isolation_level == READ_COMMITTED,
     };
     let dialect = FetchDialect::Kafka { rack: rack.map(Into::into) };
+
     let results = match broker.call(Request::Fetch(fetch, dialect)).await {
         Ok(Reply::Fetched { partitions, .. }) => partitions,
         Ok(reply) => unreachable!("a fetch was answered with {reply:?}"),
@@ -206,6 +210,8 @@ async fn read(
             ids.into_iter().map(|id| FetchedPartition::refused(id, code)).collect()
         }
     };
+
+    // The entries of all partitions come as one list. Each result says how many of its bytes are that partition's.
     let mut entries = broker.take_fetched().into_iter();
     let mut found = BTreeMap::new();
     for result in results {

@@ -117,6 +117,7 @@ pub(super) async fn describe_groups(
         } else {
             Ok(ClassicReply::Failed(ClassicError::UnknownGroup))
         };
+
         let mut described = match result {
             Ok(ClassicReply::Described(description)) => described(description),
             Ok(ClassicReply::Failed(error)) => missing(broker, &group, error),

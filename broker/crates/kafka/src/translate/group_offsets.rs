@@ -178,6 +178,7 @@ async fn commit_pages(
                 Err(refusal) => failure = Some(commit_error(refusal, broker.version())),
             }
         }
+        // The pages behind a failed one are not sent, and get its error.
         if let Some(error) = failure {
             errors.extend(partitions.into_iter().map(|partition| (partition, error)));
         }

@@ -110,6 +110,7 @@ fn add_replicas(
     if result.error_code != KafkaError::NONE {
         return 0;
     }
+
     let sizes: BTreeMap<PartitionId, u64> =
         report.replicas.iter().map(|replica| (replica.partition, replica.bytes)).collect();
     let mut bytes = sizes.len() * PARTITION_BYTES;

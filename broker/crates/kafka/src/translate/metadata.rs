@@ -196,6 +196,7 @@ fn metadata_topics(
             ..MetadataResponseTopic::default()
         },
     };
+
     match wanted {
         Wanted::All => cluster.topics_from("").map(describe).collect(),
         Wanted::Names(names) => names.iter().map(by_name).collect(),
@@ -259,6 +260,7 @@ pub(super) async fn describe_cluster(
         let error_message = Some("this is a broker, and there are no other endpoints".into());
         return DescribeClusterResponse { error_code, error_message, ..Default::default() };
     }
+
     let cluster = Cluster::confirmed(broker).await;
     let nodes = cluster.nodes().map(|node| DescribeClusterResponseBroker {
         broker_id: node.id,

@@ -68,6 +68,7 @@ async fn describe(
     if !repeated(request.components.iter().map(|component| &component.entity_type)).is_empty() {
         return Err(Failure::invalid_request("the filter names a type of entity twice"));
     }
+
     let view = confirmed_view(broker).await?;
     // A strict filter matches only entities whose types it names.
     let may_match = !(request.strict && request.components.is_empty());
@@ -77,6 +78,7 @@ async fn describe(
     };
     let quotas: Vec<&Quota> = view.access().quotas().filter(is_wanted).collect();
     broker.reserve(quotas.len() * RESULT_BYTES).await;
+
     let value_of = |quota: &&Quota| DescribeClientQuotasResponseValue {
         key: key_of(quota.kind).into(),
         value_bits: (quota.limit as f64).to_bits().cast_signed(),

@@ -111,6 +111,7 @@ fn check_new_topic(
         let message = format!("Topic '{}' already exists.", topic.name);
         return Err(Failure::new(KafkaError::TOPIC_ALREADY_EXISTS, message));
     }
+
     let mut create = creation_with_defaults(broker, &topic.name);
     for config in &topic.configs {
         let Some(value) = &config.value else {
@@ -122,6 +123,7 @@ fn check_new_topic(
         create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
     }
     let configs = new_topic_configs(&create)?;
+
     let partitions = if topic.assignments.is_empty() {
         check_replicas(broker, view, topic.replication_factor)?;
         topic.num_partitions
@@ -324,6 +326,7 @@ fn check_new_partitions(
             )));
         }
     };
+
     if let Some(assignments) = &wanted.assignments {
         if assignments.len() != (count - current) as usize {
             let message = "each new partition needs exactly one assignment";
@@ -331,6 +334,7 @@ fn check_new_partitions(
         }
         check_assignments(view, assignments.iter().map(|assignment| &assignment.broker_ids[..]))?;
     }
+
     // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.
     let force = !topic.has_ordered_queue;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };

@@ -80,6 +80,7 @@ async fn list(
         regex.ok_or(KafkaError::INVALID_REGULAR_EXPRESSION)
     };
     let (pattern, now) = (pattern.map(compile).transpose()?, broker.now().wall.0);
+
     let is_wanted = |status: &TransactionStatus| {
         let (states, producers) = (&request.state_filters, &request.producer_id_filters);
         (states.is_empty() || states.iter().any(|name| name == state_name(status.state)))
@@ -89,12 +90,14 @@ async fn list(
                     && now.saturating_sub(status.began_ms) > request.duration_filter)
             && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&status.id))
     };
+
     let live =
         confirmed_live_view(broker).await.or(Err(KafkaError::COORDINATOR_LOAD_IN_PROGRESS))?;
     let Some(homes) = live.view.topic(TRANSACTIONS_TOPIC).filter(|_| live.view.has_transactions())
     else {
         return Ok(Vec::new());
     };
+
     let own = live.view.own_node(broker.identity().shard).map(|node| node.id);
     let mut states = Vec::new();
     for (home, assignment) in (0..).zip(homes.assignments.iter()) {
@@ -161,6 +164,7 @@ async fn describe(
     if !is_transactional_id(id) {
         return Err(KafkaError::INVALID_REQUEST);
     }
+
     let page = page(
         broker,
         TransactionList { home: transaction_home(id), id: id.into(), ..Default::default() },
@@ -171,6 +175,7 @@ async fn describe(
     broker
         .reserve(status.partitions.len() * (size_of::<TransactionTopic>() + TOPIC_NAME_BYTES_MAX))
         .await;
+
     let (view, mut topics) = (broker.view(), BTreeMap::<&str, Vec<i32>>::new());
     for partition in status.partitions.into_iter().map(PartitionId) {
         let topic = view
@@ -183,6 +188,7 @@ async fn describe(
             topics.entry(&topic.name).or_default().push(index.cast_signed());
         }
     }
+
     Ok(DescribeTransactionsResponseState {
         transaction_state: state_name(status.state).into(),
         transaction_timeout_ms: status.timeout_ms.cast_signed(),
@@ -295,6 +301,7 @@ async fn abort(
     if marker.transaction_result {
         return Err(KafkaError::INVALID_REQUEST);
     }
+
     let id = ProducerId(marker.producer_id.cast_unsigned());
     let open_of = |all: Vec<PartitionProducer>| {
         all.into_iter().find(|known| known.producer == id && known.is_open)
@@ -305,6 +312,9 @@ async fn abort(
     if open.epoch.cast_signed() != marker.producer_epoch {
         return Err(KafkaError::INVALID_PRODUCER_EPOCH);
     }
+
+    // The lane only passes the abort on to the coordinator, and gets no answer for this request. So the result is
+    // polled.
     for _ in 0..ABORT_POLLS_MAX {
         producers(broker, topic, index, id).await?;
         broker.sleep(ABORT_POLL_INTERVAL).await;

@@ -74,6 +74,7 @@ pub(super) async fn add_partitions(
             .flat_map(|topic| topic.partitions.iter().map(move |index| (&topic.name, *index)));
         named.map(|(name, index)| find(view, name, index)).collect()
     };
+
     let view = match broker.require_transactional_id(Operation::Write, &request.transactional_id) {
         Ok(()) => view_that(broker, |view| find_all(view).is_ok()).await,
         Err(denial) => Err(denial.into()),
@@ -93,6 +94,7 @@ pub(super) async fn add_partitions(
         Ok(Err(_)) => KafkaError::OPERATION_NOT_ATTEMPTED,
         Err(error) => *error,
     };
+
     let results = request.topics.iter().map(|topic| {
         let own_error =
             |index| view.as_ref().ok().and_then(|view| find(view, &topic.name, index).err());
@@ -174,6 +176,7 @@ pub(super) async fn commit_offsets(
         });
         offsets.collect()
     };
+
     let stage = async {
         broker.require_transactional_id(Operation::Write, &request.transactional_id)?;
         broker.require_group(Operation::Read, &request.group_id)?;
@@ -183,6 +186,7 @@ pub(super) async fn commit_offsets(
         let result = stage_offsets(broker, &request, &offsets).await;
         Ok(resolved.into_iter().map(|own| own.and(result).err().unwrap_or_default()).collect())
     };
+
     let errors: Result<Vec<KafkaError>, KafkaError> = stage.await;
     let common_error = errors.as_ref().err().copied().unwrap_or_default();
     let mut errors = errors.into_iter().flatten();
@@ -210,6 +214,7 @@ async fn stage_offsets(
     if request.producer_id < 0 || request.producer_epoch < 0 {
         return Err(KafkaError::INVALID_PRODUCER_ID_MAPPING);
     }
+
     let member = MemberClaim {
         id: request.member_id.clone(),
         instance: request.group_instance_id.clone(),

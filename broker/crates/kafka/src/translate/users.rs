@@ -56,6 +56,7 @@ async fn describe_users(
         names.extend(view.access().users().map(|(name, _)| name.to_owned()));
     }
     broker.reserve(names.len().saturating_mul(RESULT_BYTES)).await;
+
     let duplicates = repeated(names.iter().cloned());
     names.sort_unstable();
     names.dedup();
@@ -66,6 +67,7 @@ async fn describe_users(
             iterations: password.iterations.cast_signed(),
         })
     };
+
     let mut results = Vec::new();
     for user in names {
         let found = match view.access().credentials(&user) {
@@ -93,6 +95,7 @@ pub(super) async fn alter_user_scram_credentials(
     let allowed = require_on_cluster(broker, Operation::Alter);
     let count = request.deletions.len() + request.upsertions.len();
     broker.reserve(count.saturating_mul(RESULT_BYTES)).await;
+
     let mut users: BTreeMap<&str, Vec<Alteration<'_>>> = BTreeMap::new();
     for deletion in &request.deletions {
         let alteration = Alteration { mechanism: deletion.mechanism, upsertion: None };
@@ -102,6 +105,7 @@ pub(super) async fn alter_user_scram_credentials(
         let alteration = Alteration { mechanism: upsertion.mechanism, upsertion: Some(upsertion) };
         users.entry(&upsertion.name).or_default().push(alteration);
     }
+
     let changes = users
         .iter()
         .map(|(name, alterations)| allowed.clone().and_then(|()| change_of(name, alterations)));

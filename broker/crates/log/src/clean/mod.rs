@@ -249,6 +249,7 @@ impl Cleaner {
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
         let kept_bytes = kept_bytes(sealed, superseded.bytes);
+
         let is_cheap = superseded.bytes > 0
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
@@ -256,16 +257,20 @@ impl Cleaner {
         let is_erased = self.erasure.is_some_and(|it| it.is_due(sealed, cx.partitions, now));
         let is_urgent = superseded.is_strict || is_cheap || is_erased;
         let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
+
         let state = match sealed.cleaning {
             CleaningState::RetryAt(at) if now < at => sealed.cleaning,
             _ if !is_worthwhile => CleaningState::NotWorthwhile,
             CleaningState::WorthwhileSince(_) => sealed.cleaning,
             _ => CleaningState::WorthwhileSince(now),
         };
+
+        // The more of a segment is alive, the longer it waits: entries that die meanwhile need no copy.
         let wait = match is_urgent || self.is_space_low {
             true => Nanos(0),
             false => cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes),
         };
+
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.cleanable_end || superseded.is_strict)
@@ -284,6 +289,7 @@ impl Cleaner {
             }
             _ => Readiness::Idle,
         };
+
         self.cleanable_bytes += if is_worthwhile && is_possible { file_bytes } else { 0 };
         cx.segments.sealed[at].cleaning = state;
         let is_adjacent = at > 0 && cx.segments.sealed[at - 1].end_lsn == first_lsn;
@@ -317,9 +323,12 @@ impl Cleaner {
                 false => Priority::by_age(self.due_at, cx.io.now.monotonic, &cx.common.config),
             };
             rewrite.advance(cx, priority);
+
             let old = || cx.segments.sealed.range(cx.segments.indexes_of(&rewrite.run.sequences));
             match rewrite.stage() {
                 Stage::Done => {
+                    // The old segments stay while they are in use. New reads are held back, or they could delay the
+                    // swap for ever.
                     let is_in_use = old().any(|sealed| cx.is_in_use(sealed));
                     cx.reads.hold_back(cx.common, is_in_use.then(|| rewrite.run.sequences.clone()));
                     !is_in_use
@@ -327,9 +336,12 @@ impl Cleaner {
                 stage => stage == Stage::Discarded,
             }
         });
+
         if let Some(mut rewrite) = self.rewrite.take_if(|_| has_ended) {
             self.on_ended(cx, &mut rewrite);
         }
+
+        // If a file were gone while the manifest lists it, the next start would report a loss.
         if cx.manifest.lists_current_segments() || is_planted(Bug::SegmentRemovedBeforeManifest) {
             self.removals.advance(cx.common, cx.io);
         }
@@ -349,6 +361,7 @@ impl Cleaner {
             }
             return;
         };
+
         let mut old_bytes = 0;
         for _ in indexes.clone() {
             let old = cx.take_segment(indexes.start);
@@ -359,6 +372,7 @@ impl Cleaner {
                 false => self.remove(cx, &old),
             }
         }
+
         for at in 0..new.parts.len() {
             let partition = cx.partitions.ensure_at(new.parts[at].partition);
             cx.partitions.add_bytes(partition, new.parts[at].bytes);
@@ -366,6 +380,7 @@ impl Cleaner {
                 new.stuck_bytes += new.parts[at].expired_bytes;
             }
         }
+
         // The tail cache still has the removed records.
         cx.writer.evict(cx.io.memory, cx.partitions, |_, oldest| oldest.first_lsn < new.end_lsn);
         cx.common.counters.cleanings += 1;
@@ -376,6 +391,7 @@ impl Cleaner {
             cx.compactor.start_over(cx.reads);
             counts.report(cx.common, new.sequence, false);
         }
+
         cx.segments.sealed.insert(indexes.start, new);
     }
 

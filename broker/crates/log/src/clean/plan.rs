@@ -34,11 +34,13 @@ pub fn choose_run(
 ) -> Option<Range<usize>> {
     let due = all.iter().enumerate().filter(|(_, it)| it.readiness == Readiness::Due);
     let (at, first) = due.min_by_key(|(_, it)| it.kept_bytes * 1024 / it.file_bytes)?;
+
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
     let (mut kept, mut total) = (first.kept_bytes, first.file_bytes);
     // Space comes back only at the end of a run, so a run reads a few segments at most.
     let mut read = 0;
+
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
         let is_paid_for = kept > tiny_bytes / 4
@@ -56,6 +58,7 @@ pub fn choose_run(
         }
         fits
     };
+
     let mut run = at..at + 1;
     while run.start > 0 && all[run.start].is_adjacent && joins(&all[run.start - 1]) {
         run.start -= 1;

@@ -123,6 +123,7 @@ impl Source {
                 .filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
                 .and_then(|sealed| Some(LiveMap::new(sealed.index.as_ref()?, cx.partitions)));
         }
+
         let mut survivors: Option<Range<Lsn>> = None;
         for piece in pieces {
             let Range { start: mut at, end } = piece.range();
@@ -137,6 +138,7 @@ impl Source {
                 if let Pass::First { live_map: Some(live_map), .. } = &mut self.pass {
                     live_map.on_entry(&header);
                 }
+
                 match self.fate(cx, &header, cx.io.memory.piece(body)) {
                     Fate::Dropped => continue,
                     Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
@@ -152,6 +154,8 @@ impl Source {
                 survivors.get_or_insert(header.lsn..header.lsn).end = range.start;
             }
         }
+
+        // The first pass notes where the survivors are, and skips the stretches in which the index shows none.
         self.read_end = range.start;
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
@@ -170,16 +174,19 @@ impl Source {
         match header.kind {
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
+            // No lane checkpoint stands for this entry yet, so a replica may still need it.
             _ if header.lsn >= self.cleanable_end => return Fate::Kept,
             EntryKind::Batch => {}
             _ => return Fate::Dropped,
         }
+
         let Some(partition) = cx.partitions.get(header.partition) else { return Fate::Kept };
         let offsets = header.base_offset.0..header.next_offset().0;
         let end = if is_planted(Bug::LiveBatchCleaned) { offsets.start } else { offsets.end };
         if end <= partition.expired_end() {
             return Fate::Dropped;
         }
+
         let mut kept = Cow::Borrowed(body);
         if let Some(superseded) = cx.compactor.superseded(header.partition) {
             let mut removed = 0;
@@ -204,6 +211,7 @@ impl Source {
                     .seal(batch.compression, kept.to_mut());
             }
         }
+
         // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
         let is_last = offsets.end >= self.committed.compacted_end(header.partition)
             && !is_planted(Bug::LastBatchCompacted);
@@ -213,6 +221,7 @@ impl Source {
         {
             return Fate::Dropped;
         }
+
         match kept {
             Cow::Borrowed(_) => Fate::Kept,
             Cow::Owned(body) => Fate::Thinned(body),

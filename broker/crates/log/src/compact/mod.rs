@@ -241,6 +241,7 @@ impl Compactor {
             progress.on_scanned(*scan, log_first, now, config.ticks(COOLDOWN_TICKS));
         }
         self.follow_purges(image);
+
         self.by_segment.clear();
         let mut next: Option<&CompactionPoint> = None;
         let mut is_gathering = false;
@@ -256,18 +257,22 @@ impl Compactor {
                 let sum = self.by_segment.entry(*lsn).or_default();
                 *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
             }
+
             let is_purging = is_strict && progress.purged_round < progress.scanned_round;
             is_gathering |= is_purging && progress.scanned_round <= self.gathered_round;
             if progress.scanned_round < point.round && !is_purging && now >= progress.retry_at {
+                // The oldest round is scanned first, so that no partition starves.
                 next = next.filter(|older| older.round <= point.round).or(Some(point));
             }
         }
+
         if !is_gathering {
             self.gathered_round = image.checkpoint_end;
         }
         if next.is_some_and(|point| point.round <= self.gathered_round) {
             self.by_segment.values_mut().for_each(|sum| sum.is_strict = false);
         }
+
         if self.scan.is_none() && may_scan {
             self.scan = next.and_then(|point| {
                 let progress = self.partitions.get_mut(&PartitionId(point.partition))?;
@@ -328,6 +333,7 @@ impl Compactor {
             && !is_planted(Bug::TombstoneDroppedBeforeFollowers)
             && !is_planted(Bug::RangeDroppedBeforeFollowers);
         let by_followers = if waits_for_followers { self.purged_by_followers } else { u64::MAX };
+
         let existing = |id: PartitionId| partitions.get(id).filter(|partition| !partition.deleted);
         let mut ids: BTreeSet<_> = self.partitions.keys().copied().collect();
         // A partition that is no longer compacted keeps its point. Without it, reads would take jumps in its offsets for corruption.
@@ -335,6 +341,7 @@ impl Compactor {
         if at.is_crowded {
             ids.extend(at.transactions.partitions_with_aborted());
         }
+
         let points = ids.into_iter().filter_map(existing).map(|partition| {
             let first = CompactionPoint {
                 partition: partition.id.0,
@@ -386,9 +393,11 @@ impl Progress {
         by_followers: u64,
         at: RoundTime<'_>,
     ) -> CompactionPoint {
+        // The next round depends on the findings of this one.
         if self.scanned_round < point.round {
             return point;
         }
+
         let Thinning::ByKey(policy) = self.policy else {
             match point.tombstones {
                 Tombstones::Purging { round, .. }
@@ -411,6 +420,7 @@ impl Progress {
             }
             return at.purge_aborted(point, partition);
         };
+
         let time_max = at.time.saturating_sub_unsigned(policy.lag_ms_min);
         let mut begins_round =
             self.is_round_due(policy, partition, time_max.saturating_sub(point.time_max), at);
@@ -424,6 +434,9 @@ impl Progress {
             self.findings.end
         };
         let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
+
+        // Tombstones leave in three steps: all replicas purge the values before them, the grace period passes, and a
+        // last round drops them.
         match point.tombstones {
             Tombstones::None if self.findings.has_tombstones && is_new_period => {
                 point.tombstones = Tombstones::Purging { end: self.findings.end, round: at.round };
@@ -450,6 +463,7 @@ impl Progress {
             }
             _ => {}
         }
+
         if begins_round {
             at.begin_round(&mut point, partition, time_max);
             if policy.lag_ms_max.is_some() {

@@ -180,6 +180,7 @@ impl Scan {
         if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
             return;
         }
+
         let partition = match self.goal {
             Goal::ListOfJobs { .. } => self.partition().queue_state(),
             _ => self.partition(),
@@ -191,6 +192,7 @@ impl Scan {
                 _ => self.state = ScanState::Failed,
             };
         };
+
         let bounds = cx.partitions.list[at as usize].bounds();
         if let Goal::ListOfJobs { end, .. } = &mut self.goal
             && self.next < bounds.log_start
@@ -199,6 +201,7 @@ impl Scan {
             *end = None;
         }
         self.next = self.next.max(bounds.log_start);
+
         if let Goal::AbortedRecords(ranges) = &mut self.goal {
             let ranges = ranges.get_or_insert_with(|| {
                 let all = cx.tail.transactions.aborted_in(partition);
@@ -206,10 +209,13 @@ impl Scan {
                 ranges.sort_by_key(|range| Reverse(range.start));
                 ranges
             });
+            // The ranges are sorted in reverse, so the last one is the next to read. The offsets between them are
+            // skipped.
             while ranges.pop_if(|range| range.end <= self.next).is_some() {}
             self.next =
                 self.next.max(ranges.last().map_or(Offset(self.findings.end), |range| range.start));
         }
+
         let end = match &mut self.goal {
             Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.committed_end).0,
             _ => self.findings.end,
@@ -249,13 +255,18 @@ impl Scan {
     fn on_batch(&mut self, cx: &ReadContext<'_, '_>, header: &EntryHeader, body: &[u8]) {
         let base = header.base_offset.0;
         self.next = header.next_offset();
+
         if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
             let Ok(batch) = BatchView::check_header(body) else { return };
-            let records = batch.records().map_while(Result::ok);
-            let lists =
-                records.filter_map(|record| RemovedJobs::from_record(record.key, record.value));
-            return lists.for_each(|jobs| jobs.add_to(removed));
+            for record in batch.records().map_while(Result::ok) {
+                if let Some(jobs) = RemovedJobs::from_record(record.key, record.value) {
+                    jobs.add_to(removed);
+                }
+            }
+            return;
         }
+
+        // The scan ends at the first batch that is younger than the least lag, unless a purge has to reach further.
         let time = corrected_time(
             &cx.tail.upkeep.clock_steps,
             header.lsn,
@@ -271,6 +282,7 @@ impl Scan {
         if base >= self.findings.end {
             return;
         }
+
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
         let segment = sealed
             .or(cx.segments.active_first_lsn())
@@ -279,6 +291,7 @@ impl Scan {
         if self.keys.first.is_empty() {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
+
         // The ranges below a committed point are complete, also on a follower that is receiving gaps.
         let is_aborted = cx
             .tail
@@ -293,8 +306,11 @@ impl Scan {
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
             return self.findings.remove_batch(header, segment);
         }
+
         let Ok(plain) = self.codec.unpack(body) else { return };
         let (keys, findings) = (&mut self.keys, &mut self.findings);
+
+        // A compressed record has no size of its own on disk. So each record gets a share of the entry's bytes.
         let weight = |record: &Record<'_>| {
             8 + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)
         };
@@ -309,6 +325,7 @@ impl Scan {
                 is_tombstone: record.value.is_none(),
                 has_older: false,
             };
+
             let superseded = match (&self.goal, record.key) {
                 (Goal::RemovedJobs(removed), _) => {
                     findings.record_count += 1;

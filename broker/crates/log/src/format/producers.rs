@@ -177,6 +177,7 @@ impl Pair {
             record_count: take(bytes)?,
             crc: u32::from_le_bytes(take_array(bytes)?),
         };
+
         let mut pair = Self::new(partition, producer, epoch, latest);
         [pair.older_count] = take_array(bytes)?;
         for older in pair.older.get_mut(..pair.older_count.into())? {
@@ -190,6 +191,7 @@ impl Pair {
                 crc: u32::from_le_bytes(take_array(bytes)?),
             };
         }
+
         let is_possible = |batch: KnownBatch| {
             batch.record_count > 0
                 && batch.base_offset.0.max(batch.lsn.0).max(batch.epoch.0) <= POSITION_MAX

@@ -80,12 +80,15 @@ impl Reads {
         {
             return None;
         }
+
         let is_passed = |it: &Span| {
             it.partition == id
                 && it.offsets.end <= offset
                 && matches!(it.state, SpanState::Served { .. })
         };
         self.ahead.drop_spans(cx.io.memory, is_passed);
+
+        // Several spans are in flight, so that the disk works while the consumer receives.
         let mut next = offset;
         for _ in 0..DEPTH {
             let known = self.ahead.find(id, next).map(|it| it.offsets.end);
@@ -96,10 +99,12 @@ impl Reads {
                 _ => break,
             }
         }
+
         if let SpanState::Reading(_) = self.ahead.find(id, offset)?.state {
             self.has_refused = true;
             return Some(Read::Busy);
         }
+
         let bytes = self.ahead.serve(cx.io.memory, id, offset, bytes_max, pieces);
         cx.common.counters.reads_ahead_served += u64::from(bytes > 0);
         (bytes > 0).then_some(Read::Ready { bytes })
@@ -120,16 +125,25 @@ impl Reads {
         if free == 0 || spans.len() == SPANS_MAX || 2 * self.jobs.len() >= reads_max(config) {
             return None;
         }
+
         let (segment, end) = locate(cx.segments, partition, offsets.start).ok()?;
-        let starts =
-            spans.iter().filter(|it| it.partition == partition.id).map(|it| it.offsets.start);
-        let end =
-            starts.filter(|start| *start > offsets.start).fold(end.min(offsets.end), Offset::min);
+
+        // The new span ends where the partition's next one begins, so that no offset is read twice.
+        let mut end = end.min(offsets.end);
+        for span in spans {
+            if span.partition == partition.id && span.offsets.start > offsets.start {
+                end = end.min(span.offsets.start);
+            }
+        }
+
         let bytes_wanted = u64::from(bytes_max).next_power_of_two().min(READ_BYTES_MAX);
         let plan =
             SpanPlan::new(cx.segments, segment, partition, offsets.start..end, bytes_wanted)?;
-        let slot_bytes =
-            Some(slot_bytes(plan.file_bytes as usize)).filter(|bytes| *bytes <= free)?;
+        let slot_bytes = slot_bytes(plan.file_bytes as usize);
+        if slot_bytes > free {
+            return None;
+        }
+
         let question = Question::Records { bytes_max: u32::MAX, compacted_end: Offset(0) };
         let selection = PartitionSelection::new(partition.id, offsets.start, plan.end, question);
         let read = self.start(cx, segment, Target::Partition(selection), plan.file_bytes)?;
@@ -203,6 +217,8 @@ impl ReadAhead {
         let mut bytes = 0;
         while let Some(span) = self.find(partition, next) {
             for piece in &span.pieces {
+                // The wanted entries of a piece are adjacent. `run` moves past the earlier ones, and then grows over
+                // them.
                 let (mut run, mut rest) = (Piece { len: 0, ..*piece }, memory.piece(*piece));
                 while let Ok(header) = EntryHeader::decode(rest) {
                     let len = header.entry_bytes() as u32;
@@ -219,6 +235,7 @@ impl ReadAhead {
                     hand_out(memory, run, pieces);
                 }
             }
+
             if next < span.offsets.end {
                 break;
             }

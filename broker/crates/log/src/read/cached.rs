@@ -31,6 +31,7 @@ pub fn read_partition(
         if entry.next > offsets.end || is_enough || entry.is_lost {
             break;
         }
+
         bytes += entry.len;
         match &mut run {
             // Adjacent entries of one commit are handed out as one piece.
@@ -45,6 +46,7 @@ pub fn read_partition(
             }
         }
     }
+
     if let Some(piece) = run {
         hand_out(memory, piece, pieces);
     }
@@ -61,9 +63,11 @@ pub fn read_lane<'a>(
 ) -> LaneRead {
     let (mut end, mut bytes) = (from, 0);
     for commit in commits {
+        // Such a commit has only local entries, which no other replica needs.
         if commit.end_lsn == commit.first_lsn {
             continue;
         }
+
         let room = bytes_max.saturating_sub(bytes);
         let start = COMMIT_HEADER_BYTES as u32;
         let whole = Piece { slot: commit.slot, start, len: commit.len - start };
@@ -72,6 +76,8 @@ pub fn read_lane<'a>(
             (end, bytes) = (commit.end_lsn, bytes + whole.len);
             continue;
         }
+
+        // The first entry is served even if it exceeds the limit. Otherwise the reader would never get past it.
         let least = u32::from(bytes == 0);
         let Some((part, part_end)) = part_of(memory, whole, end, room, least) else { break };
         hand_out(memory, part, pieces);

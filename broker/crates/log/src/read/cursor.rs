@@ -170,6 +170,7 @@ impl SegmentCursor {
         if let Some(large) = self.large.take() {
             return self.feed_large(selection, memory, part, large, pieces);
         }
+
         let mut run: Option<Piece> = None;
         let progress = loop {
             match self.step(selection, memory, part) {
@@ -188,6 +189,7 @@ impl SegmentCursor {
                 Step::Done(progress) => break progress,
             }
         };
+
         if let Some(piece) = run {
             hand_out(memory, piece, pieces);
         }
@@ -211,6 +213,7 @@ impl SegmentCursor {
         if self.position >= part_end {
             return self.need_more();
         }
+
         let at = (self.position - part.position) as usize;
         let bytes = &memory.bytes(part.slot)[at..part.bytes as usize];
         let is_last = part_end >= self.end_position;
@@ -225,6 +228,8 @@ impl SegmentCursor {
         if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
             return self.need_more();
         }
+
+        // A wrong point of the index must not cost any entry. The walk then starts again at the segment's first commit.
         let found = entry_header(bytes, self.lane, self.next_lsn);
         if let Some(first_lsn) = self.is_at_point.take()
             && found.is_none()
@@ -240,6 +245,7 @@ impl SegmentCursor {
             }
             return Step::Moved;
         };
+
         match selection.choose(&header, self.found_bytes) {
             Choice::Take => {}
             Choice::Skip => {
@@ -249,6 +255,7 @@ impl SegmentCursor {
             Choice::Enough => return Step::Done(Progress::Ready),
             Choice::End(end) => return self.end(end),
         }
+
         let entry_bytes = header.entry_bytes();
         if entry_bytes > bytes.len() {
             return self.want_whole(selection, memory, &header);
@@ -263,6 +270,7 @@ impl SegmentCursor {
                 return self.end(end);
             }
         }
+
         // No checksum covers the padding, and readers expect zeros there.
         let padding = at + ENTRY_HEADER_BYTES + header.body_len as usize..at + entry_bytes;
         memory.bytes_mut(part.slot)[padding].fill(0);
@@ -271,6 +279,7 @@ impl SegmentCursor {
             let target = &mut memory.bytes_mut(part.slot)[at..at + ENTRY_HEADER_BYTES];
             target.copy_from_slice(&header.encode());
         }
+
         self.found_bytes += entry_bytes as u32;
         self.step_over(&header);
         selection.on_taken(&header);
@@ -369,6 +378,7 @@ impl SegmentCursor {
             self.read_bytes_min = READ_BYTES_MAX;
             return Progress::More;
         }
+
         let header = large.header;
         if !large.is_intact(memory) {
             let end = match large.is_lost(memory) {
@@ -380,6 +390,7 @@ impl SegmentCursor {
                 return Progress::Ended(end);
             }
         }
+
         self.found_bytes = header.entry_bytes() as u32;
         self.next_lsn = header.next_lsn();
         selection.on_taken(&header);

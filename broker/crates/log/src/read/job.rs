@@ -8,7 +8,7 @@ use corelog_protocol::ids::Lsn;
 
 use super::cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
 use super::entries::Scope;
-use super::partition::{NoRecords, Question};
+use super::partition::{Finding, Question};
 use super::place::{ReadableSegment, locate_time, point_in_active, point_in_index};
 use super::{
     INDEXES_MAX, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
@@ -37,6 +37,7 @@ impl Reads {
             self.has_refused = true;
             return None;
         }
+
         self.issued += 1;
         let id = ReadId(self.issued);
         cx.common.counters.reads_cold += 1;
@@ -66,6 +67,8 @@ impl Reads {
             if selection.scope() == Scope::Snapshot {
                 return self.start_at(cx, at, None);
             }
+
+            // A read of the lane usually continues an earlier one, and then needs no index.
             let mut ends = self.lane_read_ends.iter().rev();
             let from = selection.from();
             if let Some(end) = ends.find(|end| end.sequence == sequence && end.lsn == from) {
@@ -76,6 +79,7 @@ impl Reads {
                 return self.order_next_part(cx, at);
             }
         }
+
         let active = cx.segments.active.as_ref().filter(|active| active.sequence == sequence);
         let point = match active {
             Some(active) => point_in_active(active, &job.target, cx.partitions),
@@ -143,6 +147,7 @@ impl Reads {
         if job.is_canceled || cx.is_closing {
             return self.finish_failed(cx, at);
         }
+
         if matches!(done, DiskDone::Failed(_)) {
             if !std::mem::replace(&mut job.is_retried, true) {
                 let FilePart { position, bytes, .. } = job.part;
@@ -152,10 +157,12 @@ impl Reads {
             return self.on_unreadable_part(cx, at);
         }
         job.is_retried = false;
+
         if job.needs_index {
             self.on_index_read(cx, at);
             return None;
         }
+
         match &mut job.target {
             Target::Index(_) => unreachable!("this read ends with the footer"),
             Target::Partition(selection) => {
@@ -170,7 +177,7 @@ impl Reads {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
                         self.finish_partition(cx, at, Read::Ready { bytes });
                     }
-                    Progress::Ended(end) => return self.on_no_records(cx, at, end),
+                    Progress::Ended(end) => return self.on_finding(cx, at, end),
                 }
                 None
             }
@@ -277,28 +284,30 @@ impl Reads {
         }
     }
 
-    /// A read of one partition ends without records.
-    fn on_no_records(
+    /// A read of one partition ends with the result of a search, or at offsets that cannot be read.
+    fn on_finding(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         at: usize,
-        end: NoRecords,
+        end: Finding,
     ) -> Option<ReadOutcome> {
         let Job { segment, target: Target::Partition(selection), .. } = &self.jobs[at] else {
             unreachable!("only a read of a partition looks for records");
         };
         let (from, end_offset, sequence) = (selection.wanted(), selection.end(), segment.sequence);
+
         match end {
-            NoRecords::Corrupt { to } => {
+            Finding::Corrupt { to } => {
                 let to = to.map_or(end_offset, |to| to.min(end_offset));
                 self.finish_partition(cx, at, Read::Corrupt { from, to });
                 return Some(ReadOutcome::Damage { sequence });
             }
-            NoRecords::MarkedLost { to } => {
+            Finding::MarkedLost { to } => {
                 let to = to.min(end_offset);
                 self.finish_partition(cx, at, Read::MarkedLost { from, to });
             }
-            NoRecords::NotHere => {
+            // One read stays in one segment, so the search starts anew in the next segment that may have the answer.
+            Finding::NotHere => {
                 let Question::Time { time, from: lsn } = selection.question() else {
                     unreachable!("only a search goes on")
                 };
@@ -320,12 +329,12 @@ impl Reads {
                     None => self.finish_lookup(cx, at, Lookup::Found(None)),
                 }
             }
-            NoRecords::Time { offset, lsn, append_time } => {
+            Finding::Time { offset, lsn, append_time } => {
                 let steps = &cx.tail.upkeep.clock_steps;
                 let append_time = Some(corrected_time(steps, lsn, append_time, cx.io.now.wall.0));
                 self.finish_lookup(cx, at, Lookup::Found(Some(Located { offset, append_time })));
             }
-            NoRecords::TimeUnknown(offset) => {
+            Finding::TimeUnknown(offset) => {
                 self.finish_lookup(
                     cx,
                     at,

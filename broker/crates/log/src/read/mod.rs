@@ -166,6 +166,7 @@ impl Reads {
             true => next_offset,
             false => committed_end,
         };
+
         if offset < log_start || offset > next_offset {
             return Read::OutOfRange { log_start, committed_end };
         }
@@ -174,6 +175,7 @@ impl Reads {
         if offset >= served_end {
             return Read::AtEnd;
         }
+
         if cached.front().is_some_and(|oldest| oldest.base <= offset) {
             let first = cached.partition_point(|entry| entry.next <= offset);
             if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
@@ -188,10 +190,13 @@ impl Reads {
             cx.common.counters.reads_cached += 1;
             return Read::Ready { bytes };
         }
+
         if cx.is_closing {
             // The files are closed, so older records cannot be read.
             return Read::Failed;
         }
+
+        // Compaction leaves jumps in the offsets below its point. Any other missing offset is corruption.
         let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
             true => Offset(0),
             false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
@@ -229,6 +234,7 @@ impl Reads {
             return Lookup::Found(None);
         };
         let first = selection.wanted();
+
         // The times in the cache are sorted unless the clock has jumped.
         if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
             && (oldest.time < time || oldest.base <= first)
@@ -242,6 +248,7 @@ impl Reads {
                 append_time: Some(entry.time),
             }));
         }
+
         self.start(cx, segment, Target::Partition(selection), PIECE_BYTES)
             .map_or(Lookup::Busy, Lookup::Waiting)
     }

@@ -1,4 +1,8 @@
 //! Selects the batches of one partition, for consumers and for searches by time.
+//!
+//! The cursor (`cursor.rs`) walks over the entries of all partitions in a segment, and shows each header to a
+//! [`PartitionSelection`]. A read for a consumer takes batches until it has enough. A search takes none: it ends with a
+//! [`Finding`], as does a read that meets damage.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -17,14 +21,14 @@ pub enum Question {
     Time { time: i64, from: Lsn },
 }
 
-/// Why a read of a partition ends without records.
+/// The result of a read that hands out no batches: damage at the requested offset, or the outcome of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NoRecords {
+pub enum Finding {
     /// The offsets from the requested one up to `to` are unreadable. `None`: up to the partition's end in this segment.
     Corrupt { to: Option<Offset> },
     /// The offsets from the requested one up to `to` are lost on all replicas.
     MarkedLost { to: Offset },
-    /// Answers [`Question::Time`].
+    /// The search has succeeded: this batch answers [`Question::Time`].
     Time { offset: Offset, lsn: Lsn, append_time: i64 },
     /// The entry with this offset is missing, and may be the answer to [`Question::Time`].
     TimeUnknown(Offset),
@@ -32,6 +36,7 @@ pub enum NoRecords {
     NotHere,
 }
 
+/// The progress of one read through the offsets of its partition.
 #[derive(Debug)]
 pub struct PartitionSelection {
     partition: PartitionId,
@@ -70,9 +75,13 @@ impl PartitionSelection {
             Question::Records { .. } => Lsn(0),
             Question::Time { from, .. } => from,
         };
+
+        // The last point in front of the wanted entry is the earliest useful start.
         let after =
             points.partition_point(|point| point.offset <= self.wanted.0 || point.lsn <= from.0);
         let points = &points[after.saturating_sub(1)..];
+
+        // A point has the latest time of its stretch, so a search skips the stretches that are too old.
         match self.question {
             Question::Records { .. } => points.first(),
             Question::Time { time, .. } => {
@@ -84,9 +93,9 @@ impl PartitionSelection {
 }
 
 impl Selection for PartitionSelection {
-    type End = NoRecords;
+    type End = Finding;
 
-    fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<NoRecords> {
+    fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Finding> {
         let is_wanted = header.kind == EntryKind::Batch
             && header.partition == self.partition
             && header.next_offset() > self.wanted;
@@ -96,10 +105,11 @@ impl Selection for PartitionSelection {
         if header.next_offset() > self.end {
             return Choice::End(self.on_end(header.lsn));
         }
+
         match self.question {
             Question::Time { time, from } if header.append_time >= time && header.lsn >= from => {
                 let EntryHeader { lsn, append_time, .. } = *header;
-                Choice::End(NoRecords::Time {
+                Choice::End(Finding::Time {
                     offset: header.base_offset.max(self.wanted),
                     lsn,
                     append_time,
@@ -109,12 +119,14 @@ impl Selection for PartitionSelection {
                 self.wanted = header.next_offset();
                 Choice::Skip
             }
+            // The offsets jump, and compaction does not explain it.
             Question::Records { compacted_end, .. }
                 if header.base_offset > self.wanted.max(compacted_end) =>
             {
-                Choice::End(NoRecords::Corrupt { to: Some(header.base_offset) })
+                Choice::End(Finding::Corrupt { to: Some(header.base_offset) })
             }
             Question::Records { bytes_max, .. } => {
+                // The first batch is taken whatever its size. Otherwise a consumer would never get past a large one.
                 let bytes = u64::from(found_bytes) + header.entry_bytes() as u64;
                 let is_enough = found_bytes > 0 && bytes > u64::from(bytes_max);
                 if is_enough { Choice::Enough } else { Choice::Take }
@@ -126,27 +138,28 @@ impl Selection for PartitionSelection {
         self.wanted = header.next_offset();
     }
 
-    fn on_corrupt(&self, header: &EntryHeader) -> NoRecords {
-        NoRecords::Corrupt { to: Some(header.next_offset()) }
+    fn on_corrupt(&self, header: &EntryHeader) -> Finding {
+        Finding::Corrupt { to: Some(header.next_offset()) }
     }
 
-    fn on_marked_lost(&self, header: &EntryHeader) -> Option<NoRecords> {
-        Some(NoRecords::MarkedLost { to: header.next_offset() })
+    fn on_marked_lost(&self, header: &EntryHeader) -> Option<Finding> {
+        Some(Finding::MarkedLost { to: header.next_offset() })
     }
 
     /// Missing entries may belong to other partitions. A jump in the offsets shows later, and is not compaction then.
-    fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<NoRecords> {
+    fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<Finding> {
         if let Question::Records { compacted_end, .. } = &mut self.question {
             *compacted_end = Offset(0);
         }
         None
     }
 
-    fn on_end(&self, _next: Lsn) -> NoRecords {
+    fn on_end(&self, _next: Lsn) -> Finding {
         match self.question {
-            Question::Records { .. } => NoRecords::Corrupt { to: None },
-            Question::Time { .. } if self.wanted >= self.end => NoRecords::NotHere,
-            Question::Time { .. } => NoRecords::TimeUnknown(self.wanted),
+            // The segment should have had the wanted offset.
+            Question::Records { .. } => Finding::Corrupt { to: None },
+            Question::Time { .. } if self.wanted >= self.end => Finding::NotHere,
+            Question::Time { .. } => Finding::TimeUnknown(self.wanted),
         }
     }
 

@@ -54,6 +54,7 @@ pub fn locate(
         }
         lost_to = lost_to.min(Offset(part.first_offset));
     }
+
     // A binary search for the last part that begins at or below the offset. Segments without the partition are skipped.
     let (mut range, mut last) = (0..segments.sealed.len(), None);
     while !range.is_empty() {
@@ -67,6 +68,7 @@ pub fn locate(
             None => range.end = middle,
         }
     }
+
     let (at, part) = last.filter(|(_, part)| offset.0 < part.next).ok_or(lost_to)?;
     Ok(((&segments.sealed[at]).into(), Offset(part.next).min(partition.committed_end)))
 }

@@ -37,6 +37,8 @@ impl SpanPlan {
         let (points, bytes, all) =
             match segments.active.as_ref().filter(|it| it.sequence == segment.sequence) {
                 Some(active) => {
+                    // The active segment chains its points from the newest to the oldest, so they are collected and
+                    // reversed.
                     let part = active.active_part(partition)?;
                     let ahead = active
                         .points_back(&part)
@@ -56,6 +58,7 @@ impl SpanPlan {
                     (index.points_of(part), part.bytes, part.first_offset..part.next_offset)
                 }
             };
+
         let first = points.partition_point(|it| it.offset <= offsets.start.0).checked_sub(1)?;
         let places = points[first..].iter().map(|it| (it.offset, it.position));
         let record_bytes = bytes.div_ceil(all.end.saturating_sub(all.start).max(1));

@@ -94,6 +94,7 @@ impl Reads {
             let offsets = part.first_offset..part.next_offset;
             Some((active, part, Stretch { offsets, timestamp_max: part.timestamp_max }))
         });
+
         filter.raise_bound(sealed().map(|(_, stretch)| stretch));
         let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
         else {
@@ -104,6 +105,8 @@ impl Reads {
                 None => Lookup::Found(None),
             };
         };
+
+        // The index narrows the segment down to the batches between two points. It may have to be read from the footer.
         filter.offsets.start = filter.offsets.start.max(Offset(stretch.offsets.start));
         if let Some(index) = &segment.index {
             return filter.skip_in_index(Some(index));

@@ -85,6 +85,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let durable_end = durable_end(headers, &limits, found);
     let flushed_ends = flushed_ends(headers, &limits, found);
     let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
+
     let first = headers.first().and_then(|header| header.supersedes);
     let mut next = first.or(found.first().map(|found| found.commit.first_lsn));
     let mut epoch = 0;
@@ -102,6 +103,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         if commit.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
             continue;
         }
+
         let is_stale = commit.first_lsn < next_lsn && !is_planted(Bug::StaleBytesAccepted);
         let epoch_decreases = commit.epoch_first != 0
             && commit.epoch_first < epoch
@@ -114,6 +116,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             has_ended |= epoch_decreases && !is_stale && commit.first_lsn >= durable_end;
             continue;
         }
+
         let mut end_lsn = commit.end_lsn.min(limit);
         if end_lsn == commit.first_lsn && !commit.is_whole() {
             // The commit had only local entries, which take no LSN. If its checkpoint is needed, an older one replaces
@@ -124,6 +127,9 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             }
             continue;
         }
+
+        // Entries are missing in front of this commit. Above the durable end that is a torn tail, and below it
+        // corruption.
         if commit.first_lsn > next_lsn && commit.first_lsn > durable_end {
             has_ended = true;
             decision.commits_truncated += 1;
@@ -133,6 +139,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.entries_corrupt += commit.first_lsn.0 - next_lsn.0;
             decision.damaged_segments.push(*segment);
         }
+
+        // The same rule holds for damage inside the commit.
         let keeps_torn = is_planted(Bug::TornTailKept);
         if !commit.is_whole() && end_lsn > durable_end && !keeps_torn {
             // The log ends where the durable entries do.
@@ -144,10 +152,12 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
                 continue;
             }
         }
+
         if !commit.is_whole() {
             decision.entries_corrupt += commit.lost + commit.damaged;
             decision.damaged_segments.push(*segment);
         }
+
         // A lost commit of local entries leaves no gap in the LSNs, only in the commit numbers. And without a
         // checkpoint, the beginning of the log is unknown.
         let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
@@ -157,6 +167,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.entries_corrupt += 1;
             decision.damaged_segments.push(*segment);
         }
+
         if commit.has_checkpoint {
             decision.checkpoint = Some(*segment);
         }
@@ -170,6 +181,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         epoch = commit.epoch_last.max(epoch);
         next = Some(end_lsn);
     }
+
+    // Durable entries may be missing at the very end. Their LSNs are not used again.
     let next_lsn = next.unwrap_or(durable_end);
     if next_lsn < durable_end {
         decision.entries_corrupt += durable_end.0 - next_lsn.0;

@@ -74,12 +74,16 @@ impl<'a> Scan<'a> {
         if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
             return;
         }
+
+        // Behind the first gap nothing is accepted. A commit there only shows how far this replica may have
+        // acknowledged.
         let end_lsn = commit.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
             self.decision.commits_truncated += 1;
             return;
         }
+
         let is_local = end_lsn == commit.first_lsn;
         if is_local && !commit.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
@@ -95,6 +99,7 @@ impl<'a> Scan<'a> {
         if self.truncate_if_behind_gap(segment, commit, end_lsn) {
             return;
         }
+
         let mut kept_end = end_lsn;
         if !commit.is_whole() {
             kept_end = self.truncate_at_damage(segment, commit, end_lsn);

@@ -223,6 +223,7 @@ impl LogReplay {
                 let header = &cut.map_or(*header, |end| {
                     EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
                 });
+
                 // A local entry has the LSN of the entry behind it.
                 let counts = |commit: Accepted| {
                     let is_within = header.next_lsn() <= commit.end_lsn;
@@ -246,12 +247,15 @@ impl LogReplay {
         self.transactions.on_entry(header, body.unwrap_or_default());
         // No reader sees a recovered entry before all are committed.
         self.transactions.on_committed(Lsn(u64::MAX));
+
         if header.kind == EntryKind::Batch {
             self.note_producer(header, body);
         }
         if let (EntryKind::EpochStart, Some(body)) = (header.kind, body) {
             self.producers.set_count_max(epoch_start::producers_max(body));
         }
+
+        // A checkpoint stands for all entries before it, including those whose segments are gone.
         let is_own_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
         let has_image = is_own_checkpoint || header.kind == EntryKind::LaneCheckpoint;
         let image = body.filter(|_| has_image).and_then(checkpoint::decode);
@@ -262,6 +266,7 @@ impl LogReplay {
             self.upkeep.clone_from(&image.upkeep);
             apply_states(partitions, &image.partitions);
         }
+
         if header.kind == EntryKind::LogStart && !is_planted(Bug::LogStartForgotten) {
             for (partition, start) in body.and_then(log_start::decode).into_iter().flatten() {
                 let partition = partitions.ensure(partition);
@@ -269,16 +274,21 @@ impl LogReplay {
                 partition.next_offset = partition.next_offset.max(start);
             }
         }
+
+        // After a missed entry, the table of producers may be incomplete.
         let is_lost = match header.kind {
             EntryKind::Batch | EntryKind::Transaction => body.is_none(),
             _ => is_own_checkpoint && image.is_none(),
         };
         self.has_missed |= is_lost || header.lsn != self.segment.next;
         self.segment.next = header.next_lsn();
+
+        // The footer has already supplied the index and the epochs.
         if self.segment.has_footer {
             self.replay(header, body);
             return;
         }
+
         self.lost.reach(header.lsn);
         self.lost.next = Some(header.next_lsn());
         if !header.is_local() {
@@ -290,6 +300,7 @@ impl LogReplay {
         if let Some(segment) = &mut self.segment.index {
             segment.note(header);
         }
+
         match &image {
             Some(image) if is_own_checkpoint => {
                 self.lost.on_states();

@@ -75,6 +75,7 @@ impl Recovery {
                 self.segments.iter_mut().for_each(|segment| segment.index = None);
             }
         }
+
         if self.lost_file.is_none() {
             let outdated = match is_replicated {
                 true => self.outdated_segment_of_replica(),
@@ -84,10 +85,12 @@ impl Recovery {
             self.lost_file =
                 sequence.map(|sequence| LostFile { sequence, kind: LossKind::Outdated });
         }
+
         self.report.has_lost_files = self.lost_file.is_some() || self.manifest.lost_end > Lsn(0);
         if self.lost_file.is_none() {
             return;
         }
+
         // The lost header may have been the only record of the epoch.
         self.epoch_seen = self.epoch_seen.max(self.manifest.accepted.0);
         if is_replicated {
@@ -98,6 +101,7 @@ impl Recovery {
             }
             return;
         }
+
         // Entries may have followed the manifest's last write. One more lost LSN makes all partitions skip offsets.
         let is_end_lost =
             self.attested_segment().is_none() || self.is_short(self.decision.durable_end);

@@ -244,6 +244,7 @@ impl Recovery {
         self.step = step;
         let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
         let folder = name::folder(directory, lane);
+
         let order = match step {
             Step::MakeFolder => DiskOrder::MakeFolder { place: folder },
             Step::List => DiskOrder::List { place: folder },
@@ -308,6 +309,7 @@ impl Recovery {
             },
             Step::Done => return,
         };
+
         cx.common.order(cx.io, Purpose::Recover, order);
     }
 
@@ -326,6 +328,7 @@ impl Recovery {
         {
             return Ok(());
         }
+
         match self.step {
             Step::MakeFolder if !has_failed => self.order_step(cx, Step::List),
             Step::List => {
@@ -525,10 +528,12 @@ impl Recovery {
             }
             self.seal(cx, at);
         }
+
         let records_max = u64::from(cx.common.config.records_per_entry_max);
         cx.common.counters.corrupt_ranges +=
             self.replay.end(cx.partitions, self.decision.next_lsn, records_max);
         cx.partitions.offset_floor = self.replay.offset_floor();
+
         // Unreadable entries may contain batches of forgotten producers, so that a retry would look new. The producer
         // of such a retry must learn that the outcome is unknown.
         let has_lost = !cx.common.config.replicated && self.decision.entries_corrupt > 0;
@@ -538,6 +543,7 @@ impl Recovery {
         } else if is_planted(Bug::ProducersForgotten) {
             self.replay.forget_producers(&cx.common.config, None);
         }
+
         self.order_step(cx, Step::Flush(0));
     }
 
@@ -547,6 +553,7 @@ impl Recovery {
         let mut sealed = match (&segment.index, segment.trailer) {
             (Some(index), Some(trailer)) => {
                 let mut sealed = segment.seal(index.clone(), IndexLocation::Footer(trailer));
+                // The footer has the index, so it need not stay in memory.
                 sealed.index = None;
                 sealed
             }
@@ -568,6 +575,7 @@ impl Recovery {
                 sealed
             }
         };
+
         sealed.replaces_through = segment.header.and_then(|header| header.replaces_through);
         sealed.rewrites = segment.header.map_or(0, |header| header.rewrites);
         self.sealed.push(sealed);
@@ -593,10 +601,13 @@ impl Recovery {
     pub fn finish(mut self, cx: &mut RecoveryContext<'_, '_>) -> Recovered {
         self.reader.release(cx.io.memory);
         let config = &cx.common.config;
+
+        // A rewritten segment also stands for the sequences of the segments that it has replaced.
         let last = self.segments.last().or(self.voided.last());
         let next_sequence = last.map_or(0, |last| {
             last.header.and_then(|it| it.replaces_through).unwrap_or(last.sequence) + 1
         });
+
         let append_time = self.replay.time_last();
         let mut producers = self.replay.take_producers();
         let mut epochs = self.replay.take_epochs();
@@ -610,20 +621,26 @@ impl Recovery {
             self.decision.next_lsn = snapshot.first();
             self.report.next_lsn = snapshot.first();
         }
+
         // Void segments stay in front of the list, so that the cleaner removes their files.
         let voided = self.voided.iter().map(|segment| {
             let index = SegmentIndex { commits_end: COMMITS_START, ..SegmentIndex::default() };
             segment.seal(index, IndexLocation::MemoryForGood)
         });
+
         let (next_lsn, accepted) = (self.decision.next_lsn, self.report.accepted);
         self.report.epoch = match config.replicated {
             true => epochs.last(),
             false => Epoch(self.epoch_seen + 1),
         };
         self.report.writable = true;
+
+        // An earlier truncation may have dropped acknowledged entries. That bound holds until the log has grown past
+        // it.
         let header = self.segments.last().and_then(|last| last.header);
         let unreplaced = header.and_then(|header| header.unreplaced);
         let unreadable = self.decision.unreadable_end.map(|end| Position { epoch: accepted, end });
+
         Recovered {
             next_lsn,
             epoch: self.report.epoch,

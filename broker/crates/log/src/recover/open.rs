@@ -59,6 +59,7 @@ impl Recovery {
                     self.on_unusable(cx, at, LossKind::Foreign);
                     return Ok(());
                 }
+
                 self.epoch_seen = self.epoch_seen.max(header.epoch.0);
                 self.report.accepted = self.report.accepted.max(header.epoch);
                 segment.header = Some(header);
@@ -74,6 +75,7 @@ impl Recovery {
                 return Ok(());
             }
         }
+
         self.order_step(cx, Step::Trailer(at));
         Ok(())
     }

@@ -62,6 +62,7 @@ impl Recovery {
         if self.bad_blocks.contains(&(at, position)) {
             return Ok(());
         }
+
         let segment = &self.segments[at];
         if self.bad_blocks.is_empty() {
             let file = &*name::segment(config.directory, config.lane, segment.sequence).path;
@@ -72,6 +73,7 @@ impl Recovery {
                 "unreadable block: treated as missing"
             );
         }
+
         // A segment with a footer is only read for entries that the shard needs. For any other, the decision has
         // assumed that this block is readable.
         let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);

@@ -191,6 +191,8 @@ impl Walker {
         if bytes.len() < 2 * COMMIT_HEADER_BYTES && !is_last {
             return false;
         }
+
+        // A reused file still has the commits of its earlier life. Only the nonce tells them from this segment's.
         let header = CommitHeader::decode(bytes)
             .or_else(|| header_repair::commit_header(bytes, self.nonce, self.position))
             .filter(|header| {
@@ -202,6 +204,7 @@ impl Walker {
             self.begin_commit(Some(header), header.first_lsn, sink);
             return true;
         }
+
         // A misdirected commit may reach into the place of the next one. Following its entries would skip that commit.
         let is_misdirected =
             CommitHeader::decode(bytes).is_some_and(|it| it.position != self.position);
@@ -267,6 +270,7 @@ impl Walker {
         let Some(current) = &self.current else { return false };
         let entry = self.entry(bytes, current.next_lsn);
         let Some(current) = &mut self.current else { return false };
+
         let count = current.header.map(|header| u64::from(header.entry_count));
         if count == Some(current.entries) {
             self.finish_commit(sink);
@@ -275,6 +279,7 @@ impl Walker {
         if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
             return false;
         }
+
         let fits = |header: &EntryHeader| {
             self.position + header.entry_bytes() as u64 <= current.limit
                 && header.epoch.0 >= current.found.epoch_last
@@ -283,15 +288,20 @@ impl Walker {
             self.finish_commit(sink);
             return true;
         };
+
         if current.entries == 0 {
             current.found.epoch_first = header.epoch.0;
         }
         current.found.epoch_last = header.epoch.0;
         current.entries += 1;
         current.next_lsn = header.next_lsn();
+
+        // The commit's digest covers the headers as they were written. So a repaired header counts with its corrected
+        // CRC.
         let is_repaired = EntryHeader::decode(bytes).is_err();
         let stored: &[u8] = if is_repaired { &header.encode() } else { bytes };
         current.digest.update(&stored[4..8]);
+
         let wanted = match header.kind {
             _ if !self.collect => 0,
             EntryKind::Padding => 0,
@@ -323,6 +333,7 @@ impl Walker {
             self.collected.extend_from_slice(wanted);
             body.wanted -= wanted.len();
         }
+
         if body.is_start {
             // A body is 8-byte aligned and has at least 4 bytes. So the end of a piece never splits the CRC, nor the
             // mark of a lost body.
@@ -332,9 +343,12 @@ impl Walker {
             body.is_start = false;
             part = rest;
         }
+
         body.crc.update(part);
         body.left -= len as u64;
         self.position += len as u64;
+
+        // A body that is marked as lost matches its own CRC, but not the one in its header.
         if body.left == 0
             && let Some(body) = self.body.take()
         {

@@ -52,6 +52,7 @@ impl GapFinder {
         if self.is_done() {
             return;
         }
+
         let is_next = commit.first_lsn == self.next;
         if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
             // Even a local entry tells the epoch here: it has that of the entry in front of it.
@@ -66,6 +67,7 @@ impl GapFinder {
         if !is_next {
             return;
         }
+
         let is_local = commit.end_lsn == commit.first_lsn;
         if commit.is_whole() || is_local && commit.header.is_some() {
             self.next = commit.end_lsn;

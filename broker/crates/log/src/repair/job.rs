@@ -131,6 +131,7 @@ impl Repair {
         let (Some(old), Some(rebuild)) = (self.reader.slot(), &mut self.rebuild) else { return };
         let (source, target) = cx.io.memory.pair(old, new);
         let source = &source[..self.reader.bytes() as usize];
+
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
             // Some entries are already repaired, and another replica may need them. So a dormant log is opened again
             // before the repair continues.

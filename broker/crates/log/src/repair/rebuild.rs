@@ -140,6 +140,7 @@ impl Rebuild {
                 self.range.is_closed = false;
                 break;
             }
+
             let body_start = at + ENTRY_HEADER_BYTES;
             let body = old.get(body_start..body_start + header.body_len as usize);
             let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
@@ -155,6 +156,7 @@ impl Rebuild {
                 }
                 return Next::EntryMissing { lsn: header.lsn, header: Some(header) };
             };
+
             if !self.put(&header, body, new) {
                 return Next::Wrong;
             }
@@ -272,6 +274,7 @@ impl Rebuild {
     fn finish(&mut self, new: &mut [u8]) -> Next {
         let header = match self.range.header {
             Some(header) => {
+                // The old header stays, so it must describe exactly the rebuilt entries.
                 let is_as_it_was = header.length as usize == self.target
                     && header.entries_digest == self.digest.value()
                     && header.end_lsn() == self.next;
@@ -295,6 +298,7 @@ impl Rebuild {
                 entries_digest: self.digest.value(),
             },
         };
+
         let bytes = blocks(self.target as u64);
         // Rewrites the whole range, including blocks that the device could not read.
         let bytes = if self.range.is_closed { bytes.max(self.range.room) } else { bytes };

@@ -39,6 +39,7 @@ impl Replica {
             {
                 follower
             }
+            // The leader may not know that this replica has restarted. The answer makes it announce itself again.
             ReplicaRole::Fenced if epoch >= self.vote.promised && self.announced.is_none() => {
                 self.orders.push_back(Order::Send {
                     to: from,
@@ -52,12 +53,17 @@ impl Replica {
                 return false;
             }
         };
+
+        // These two hold even if the entries do not fit.
         follower.wants_memory_acks = append.wants_memory_acks;
         follower.on_committed(append.committed, now);
+
         let next = log.next_lsn();
         if append.first == next {
             return true;
         }
+
+        // The other messages in flight will not fit either. One request is enough for all of them.
         if follower.requested_from != Some(next) {
             self.request_entries(log);
         }

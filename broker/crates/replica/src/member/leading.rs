@@ -10,7 +10,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 
 use super::{Replica, ReplicaRole};
-use crate::follower_progress::{LastAppend, Progress};
+use crate::follower_progress::LastAppend;
 use crate::message::{Append, LaneMessage};
 use crate::order::Order;
 use crate::report::LaneReport;
@@ -69,6 +69,7 @@ impl Replica {
         if leader.epoch != obeyed_epoch && !is_planted(Bug::FencedLeaderCounts) {
             return;
         }
+
         let memory_end = leader.quorum_memory_end;
         if leader.advance_commit(log.durable_from(leader.committed), log.next_lsn()) {
             self.orders.push_back(Order::Commit(leader.committed));
@@ -79,6 +80,7 @@ impl Replica {
         } else if leader.quorum_memory_end > memory_end && leader.awaited_memory_end > memory_end {
             self.orders.push_back(Order::QuorumMemoryAdvanced);
         }
+
         self.report_transfer_ready(log);
     }
 
@@ -101,6 +103,7 @@ impl Replica {
         let durable = log.durable_from(leader.committed);
         leader.detect_disk_stall(durable, log.next_lsn(), log.awaited_segment());
         leader.is_disk_full = log.has_refused_records();
+
         let contact_since = Monotonic(now.0.saturating_sub(QUORUM_LOST_AFTER_NS));
         if leader.has_stepped_down() || !leader.has_quorum_since(contact_since) {
             let was_serving = leader.stop_serving();
@@ -108,9 +111,15 @@ impl Replica {
         } else if leader.start_serving() {
             self.orders.push_back(Order::StartServing(leader.epoch));
         }
-        let is_stalled = |it: &&mut Progress| it.is_stalled(Nanos(REPLICATION_STALL_NS), now);
-        leader.followers.iter_mut().filter(is_stalled).for_each(Progress::become_probing);
+
+        // Entries or their acknowledgments may have been lost. A probe finds out where the follower stands.
+        for follower in &mut leader.followers {
+            if follower.is_stalled(Nanos(REPLICATION_STALL_NS), now) {
+                follower.become_probing();
+            }
+        }
         leader.update_caught_up(log.next_lsn(), contact_since, now);
+
         self.report_reassigned();
         self.advance_transfer(log, now);
         self.announce_leadership(log, now);

@@ -132,6 +132,7 @@ impl Replica {
         if !leader.is_serving() || self.transfer_in(epoch).is_some() && !is_urgent {
             return;
         }
+
         let is_follower = |id: &BrokerId, condition: fn(&Progress) -> bool| {
             leader.followers.iter().any(|it| it.broker == *id && condition(it))
         };
@@ -148,6 +149,7 @@ impl Replica {
             candidates.truncate(1);
             candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id));
         }
+
         if !candidates.is_empty() {
             let lane = self.lane;
             let report = LaneReport::TransferOffered { lane, epoch, candidates, is_draining };

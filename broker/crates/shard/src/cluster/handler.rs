@@ -332,6 +332,8 @@ impl ControllerHandler<'_> {
                 false => Progress::Wait,
             };
         }
+
+        // The request stays in the queue until it is proposed or answered, since it may have to wait.
         let next = requests.queue.front().filter(|_| !group.records.are_waiting());
         let Some((requester, change)) = next else { return Progress::Wait };
         let (requester, change) = (*requester, change.clone());
@@ -353,6 +355,7 @@ impl ControllerHandler<'_> {
                 Err(NotProposed::Refused(refusal)) => Decision::Refused(refusal),
             },
         };
+
         self.controller.requests.queue.pop_front();
         self.answer(cx, requester, decision);
         Progress::Answered

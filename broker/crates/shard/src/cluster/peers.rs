@@ -76,6 +76,7 @@ impl ControllerHandler<'_> {
             cx.counters.frames_malformed += 1;
             return Received::Done;
         };
+
         match self.controller.rejoin.as_mut().map(|it| it.on_message(cx.config, &message)) {
             None => {}
             Some(RejoinStep::Ignore) => return Received::Done,
@@ -88,10 +89,12 @@ impl ControllerHandler<'_> {
                 self.controller.rejoin = None;
             }
         }
+
         // A broker whose disk hangs sends these too, and must not pass for one that can lead.
         if !matches!(message.body, PeerBody::ReadIndex { .. } | PeerBody::ReadIndexReply { .. }) {
             self.controller.on_contact(from);
         }
+
         // Not a member: this broker is still recovering, or its metadata has failed.
         let Some(node) = self.controller.group.node_mut() else {
             cx.counters.peer_frames_dropped += 1;
@@ -111,6 +114,7 @@ impl ControllerHandler<'_> {
         if !cx.config.is_clustered() || self.lifecycle.is_stopping() {
             return None;
         }
+
         let record = own_record(cx.config);
         match self.controller.next_registration_step(&record)? {
             RegistrationStep::Propose(command) => return Some(command),
@@ -179,12 +183,14 @@ impl ControllerHandler<'_> {
             }
             return !is_leading;
         }
+
         let state = self.controller.metadata.state();
         if state.broker(record.id).is_none() {
             // The sender joined while this broker was down, and may be the leader by now. This broker needs its
             // address to answer.
             links.learn_address(from, record.address);
         }
+
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
         // A joining broker needs the addresses of all brokers, and may be a learner already. A voter has them. This
@@ -197,6 +203,7 @@ impl ControllerHandler<'_> {
                 self.send_record(cx, from, other);
             }
         }
+
         // Forwards only records that a broker has sent itself, so each is forwarded only once.
         if let Some(leader) = leader.filter(|_| !is_leading && !is_registered) {
             self.send_record(cx, leader, record.clone());

@@ -98,6 +98,7 @@ impl Controller {
         if is_registered && !std::mem::replace(&mut self.registration.has_announced, true) {
             return Some(RegistrationStep::Announce);
         }
+
         let metadata = &self.metadata;
         if is_registered
             || metadata.is_failed()
@@ -106,10 +107,12 @@ impl Controller {
         {
             return None;
         }
+
         if self.registration.ticks_left > 0 {
             self.registration.ticks_left -= 1;
             return None;
         }
+
         if self.is_leading() {
             self.registration.on_sent();
             let change = Change::BrokerRegister { record: record.clone() };

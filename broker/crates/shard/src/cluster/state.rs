@@ -214,6 +214,8 @@ impl Controller {
         let is_corrupt = report.entries_corrupt > 0;
         // A log that has lost all its records at an earlier start has no gap, and must not found a new group either.
         let is_incomplete = report.has_lost_files && replay.salvage().0.is_none();
+
+        // A broker that has forgotten its votes or entries could help to elect a leader without the committed ones.
         if (is_corrupt || is_incomplete) && config.may_copy_metadata() {
             tracing::error!(
                 "the metadata of this broker is lost or corrupt: it does not vote until the other brokers have sent theirs"
@@ -225,6 +227,7 @@ impl Controller {
             // A missing command may have assigned ids. The remaining metadata is served, but can never change.
             self.metadata.fail();
         }
+
         if replay.is_empty() {
             if let Some(state) = &config.recovered_metadata {
                 self.metadata.install(&state.image());
@@ -240,6 +243,7 @@ impl Controller {
             }
             return;
         }
+
         match replay.clone().finish() {
             Ok(recovered) if !self.metadata.is_failed() => {
                 self.metadata.recover(&recovered);

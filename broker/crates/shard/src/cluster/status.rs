@@ -74,6 +74,7 @@ pub(crate) fn cluster_status(
         disks: disks(record, replication.and_then(|it| it.usage.reported_disks(state, record.id))),
         cluster_version: record.cluster_version,
     };
+
     // Group members and brokers have the same ids.
     let ids = |of: fn(&Members) -> &[ReplicaId]| -> Vec<BrokerId> {
         let ids = members.map_or(&[][..], of).iter();
@@ -84,6 +85,7 @@ pub(crate) fn cluster_status(
     voters.extend(ids(|members| &members.voters_outgoing));
     voters.sort_unstable();
     voters.dedup();
+
     let brokers: Vec<BrokerStatus> = state.brokers().chain(alone).map(broker).collect();
     let rest = state.lanes().get(lanes_after.0 as usize..).unwrap_or_default();
     let (mut lanes, mut bytes) = (Vec::new(), broker_bytes(&brokers));
@@ -94,6 +96,7 @@ pub(crate) fn cluster_status(
         }
         lanes.push(lane_status(lane, replication));
     }
+
     ClusterStatusReply {
         has_more_lanes: lanes.len() < rest.len(),
         replicas_wanted: cx.config.replicas_wanted(state),
@@ -142,6 +145,7 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
     let progress = replication.and_then(|replication| replication.lane(lane.id));
     let progress = progress.filter(|progress| leader.is_some() && progress.epoch == lane.epoch);
     let is_serving = progress.is_some() || !lane.is_replicated();
+
     let replica = |replica: &LaneReplica| {
         let (broker, files) =
             (replica.broker, files(lane, replica, replication.map(|it| &it.usage)));
@@ -157,6 +161,7 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
             files,
         }
     };
+
     let before = lane.previous_replicas.iter().flat_map(|before| before.iter());
     let rates = replication
         .and_then(|replication| replication.rates(lane.id))

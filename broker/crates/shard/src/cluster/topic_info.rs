@@ -72,6 +72,7 @@ fn topic_info(
             epoch: lane.map_or(Epoch(0), |lane| lane.epoch),
         }
     };
+
     let places = match has_peers {
         true => topic.partitions().map(led).collect(),
         false => topic.partitions().map(alone).collect(),

@@ -184,6 +184,7 @@ impl OffsetsHandler<'_> {
                     continue;
                 }
             };
+
             if let Some(mut answer) = searching.final_answer() {
                 // The search has skipped the records that were deleted meanwhile.
                 if let Some(bounds) = lane.log().partition(query.partition) {
@@ -192,6 +193,8 @@ impl OffsetsHandler<'_> {
                 job.answers.push(answer);
                 continue;
             }
+
+            // The work of one step is bounded, so that a long search does not hold up other requests.
             let searching = job.searching.insert(searching);
             if bytes_left == 0 {
                 ready.push_back(id);
@@ -209,6 +212,7 @@ impl OffsetsHandler<'_> {
             }
             return bytes_left;
         }
+
         if let Some(job) = jobs.remove(id) {
             cx.release(job.held_bytes);
             self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
@@ -313,6 +317,7 @@ impl Searching {
                 };
             }
         };
+
         self.on_lookup(cx, lookup);
         match lookup {
             Lookup::Waiting(read) => Progress::Waits(read),

@@ -68,6 +68,7 @@ impl Appender {
                 return None;
             }
         };
+
         lane.push_own_batch(
             partition,
             &appended,

@@ -260,6 +260,7 @@ impl CoordinatorsHandler<'_> {
         let (Some(result), Some(home)) = (result, home) else {
             return self.connections.refuse(cx, caller, NOT_LEADER);
         };
+
         let result = match result {
             Ok(Answer::Later) if cx.now.monotonic < parked.until => {
                 return home.parked.push_back(parked);
@@ -275,6 +276,7 @@ impl CoordinatorsHandler<'_> {
             Ok(Answer::AfterCommit(changed)) => Ok(TransactionReply::Changed(changed)),
             Err(refusal) => Err(refusal),
         };
+
         let Serving { journal, replies, .. } =
             home.host.serving().expect("it has just handled the request");
         replies.hold(
@@ -318,6 +320,7 @@ impl CoordinatorsHandler<'_> {
             self.coordinators.wall.observe(cx.now, &cx.config.groups);
             self.coordinators.tick_at = now + IDLE_TICK;
         }
+
         for number in 0..self.coordinators.partitions.len() {
             let partition = self.coordinators.partitions[number];
             let is_due = |home: &Home| {
@@ -327,6 +330,7 @@ impl CoordinatorsHandler<'_> {
                 self.advance_home(cx, partition, is_tick, out);
             }
         }
+
         let Coordinators { homes, is_busy, tick_at, held_bytes, .. } = &mut *self.coordinators;
         *is_busy = homes.values().any(|home| home.host.is_busy() || home.awaits_commit(self.lanes));
         if *is_busy || homes.values().any(|home| home.host.machine().is_active()) {
@@ -336,6 +340,7 @@ impl CoordinatorsHandler<'_> {
             .values()
             .filter_map(|home| home.host.next_deadline(now))
             .fold(*tick_at, Monotonic::min);
+
         let bytes = homes
             .values()
             .map(|home| home.host.machine().bytes() + home.parked.len() * PARKED_BYTES)
@@ -355,6 +360,9 @@ impl CoordinatorsHandler<'_> {
         let is_wall_trusted = self.coordinators.wall.is_trusted(cx.now);
         let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
         home.continue_load(cx, self.lanes);
+
+        // Only a commit, a tick or a request (which clears `seen_end`) can let parked requests and messages go on.
+        // new.
         let lane = home.host.leadership().lane;
         let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
         if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
@@ -371,6 +379,7 @@ impl CoordinatorsHandler<'_> {
                 coordinator.take_messages(context, out);
             });
         }
+
         if let Some(home) = self.coordinators.homes.get_mut(&partition) {
             home.host.advance(cx, self.connections, &mut self.lanes[lane]);
         }

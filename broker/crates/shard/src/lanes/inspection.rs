@@ -154,6 +154,7 @@ impl Inspector {
     ) -> Result<Option<i64>, Refusal> {
         let batch = BatchView::check_header(batch).map_err(|_| INVALID_RECORDS)?;
         let header = batch.header();
+
         let must_open = match dialect {
             Dialect::Native => produce.check_delays,
             // A maximum below the base is wrong, and only the records have the right one.
@@ -166,18 +167,22 @@ impl Inspector {
         if !must_open && !rules.requires_keys {
             return Ok(None);
         }
+
         let mut unpacked_bytes = 0;
         let summary = self.codec.summarize(&batch, &mut unpacked_bytes);
+        // The work counts against the connection's share even if the batch turns out to be invalid.
         self.inflated_bytes += unpacked_bytes as i64;
         let summary = summary.map_err(|fault| match fault {
             PackFault::TooLarge => UNPACKS_TOO_LARGE,
             PackFault::Garbage => NOT_UNPACKED,
             PackFault::Records(_) => INVALID_RECORDS,
         })?;
+
         if rules.requires_keys && !summary.has_keys {
             return Err(KEY_REQUIRED);
         }
         rules.check_delays(summary.delays, now)?;
+
         // A native batch keeps its checksum, by which its retry is recognized.
         let needs_patch =
             dialect != Dialect::Native && summary.max_timestamp != header.max_timestamp;

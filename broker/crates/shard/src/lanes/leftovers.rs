@@ -96,6 +96,7 @@ impl Leftovers {
         let mut due = None;
         for (folder, unused_since) in &mut self.folders {
             let disposal = disposal_of(cx, *folder);
+            // The grace period begins again whenever the folder is back in use.
             *unused_since = (disposal != Disposal::Keep).then(|| unused_since.unwrap_or(now));
             if disposal == Disposal::DeleteNow
                 || unused_since.is_some_and(|since| now >= since + grace)
@@ -103,6 +104,7 @@ impl Leftovers {
                 due = due.or(Some(*folder));
             }
         }
+
         let unsearched = cx.config.present_directories().find(|id| id.0 >= self.searched);
         match (unsearched, due) {
             _ if !self.is_idle() || now < self.retry_at => {}
@@ -145,6 +147,7 @@ impl Leftovers {
                 return;
             }
         };
+
         match orders.pop() {
             Some(_) if is_stopping => {}
             Some(order) => self.give(cx, Job::Deleting(folder, orders), order),

@@ -3,6 +3,10 @@
 //! Complete frames are handled in place, in the shared receive buffer. An incomplete frame moves to a buffer of the
 //! session. A session that must wait is not read from, so the remote side feels TCP back-pressure.
 //!
+//! Connections take turns by deficit round robin. A session's *credit* is the number of bytes that it may still handle
+//! in its turn. A frame is always handled whole, so a large one leaves a debt, and the session sits out turns to repay
+//! it. A *rival* is another connection that has bytes to handle.
+//!
 //! The caller drives the loop, since it handles each frame with the whole shard:
 //!
 //! ```text
@@ -66,8 +70,9 @@ pub(crate) struct Unparsed {
     /// The bytes are in the session's own buffer. Otherwise they are in the shared one, and a rest must be copied.
     is_held: bool,
     is_kafka: bool,
-    /// The session has a meter.
+    /// Quotas apply to the session.
     is_metered: bool,
+    /// Bytes at the start of `piece` that are consumed.
     used: usize,
     end: ParseEnd,
 }
@@ -152,6 +157,7 @@ impl Unparsed {
         if self.used == len {
             return Err(ParseEnd::Empty);
         }
+
         if session.credit <= 0 {
             return Err(ParseEnd::Waiting(Wait::Turn));
         }
@@ -194,6 +200,9 @@ impl Connections {
         incoming.last_byte_at = now;
         incoming.last_bytes = piece.len as usize;
         session.timeouts.bytes_since_tick += u64::from(piece.len);
+
+        // The driver has read into the session's own buffer. Such an order is for one read, so `end_parse` gives the
+        // next.
         let is_own = incoming.is_own(piece);
         if is_own {
             incoming.received_own(piece);
@@ -202,8 +211,10 @@ impl Connections {
         if session.phase == Phase::Closing {
             return None;
         }
+
         // A waiting session gets bytes that the driver had read before it got the order to pause.
         let is_waiting = session.wait != Wait::No;
+        // New bytes go behind those that the session holds already, since a frame must be contiguous.
         let is_held = is_own || is_waiting || incoming.held_bytes() > 0;
         if is_held && !is_own {
             incoming.hold(cx.memory, piece);
@@ -211,6 +222,7 @@ impl Connections {
         if is_waiting {
             return None;
         }
+
         session.credit = RECEIVE_BYTES as i64;
         let piece = if is_held { incoming.held() } else { Some(piece) };
         Some(Unparsed::new(session, piece, is_held))
@@ -268,7 +280,9 @@ impl Connections {
                 Ok(piece) => piece,
                 Err(end) => return unparsed.stop(end),
             };
+
             let rest = piece.len as usize;
+            // A connection that has not logged in must not make the broker hold a large buffer.
             let frame_bytes_max = match (session.phase, session.role) {
                 (Phase::BeforeHello | Phase::Authenticating, _) | (_, Role::Dialed { .. }) => {
                     FRAME_BYTES_PRE_HELLO
@@ -287,6 +301,7 @@ impl Connections {
                     continue;
                 }
             };
+
             let frame_bytes = header.frame_bytes();
             if frame_bytes > rest {
                 // Brokers are exempt: there are few of them, and their messages may be the ones that free memory.
@@ -304,6 +319,7 @@ impl Connections {
                 }
                 continue;
             }
+
             if let Err(error) = header.control(bytes) {
                 unparsed.used += self.on_bad_frame(cx, conn, error, rest);
                 continue;
@@ -332,7 +348,8 @@ impl Connections {
         }
     }
 
-    /// Decompression is always paid back. The driver finds the bytes of rivals only during those rounds.
+    /// Makes the connection repay its debt for decompression even if no rival is known. The driver looks at other
+    /// sockets only between turns, so without those turns a rival would never show up.
     #[inline]
     pub(super) fn note_inflation(&mut self, inflated_bytes: i64) {
         if inflated_bytes > 0 {
@@ -346,6 +363,8 @@ impl Connections {
     pub fn end_parse(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
         let Unparsed { conn, piece, is_held, used, end, .. } = unparsed;
         let Some(session) = self.sessions.get_mut(conn) else { return used };
+
+        // The next read overwrites the shared buffer, so a rest in it is copied.
         match piece {
             Some(_) if is_held => session.incoming.use_up(cx.memory, used),
             Some(piece) if used < piece.len as usize && !session.is_closing() => {
@@ -355,6 +374,7 @@ impl Connections {
             }
             _ => {}
         }
+
         match end {
             _ if session.is_closing() => {}
             ParseEnd::Closed => {}
@@ -377,6 +397,7 @@ impl Connections {
             }
             ParseEnd::Waiting(wait) => {
                 session.wait = wait;
+                // The broker causes this wait, so it does not count towards the client's time for a frame.
                 session.timeouts.ticks_frame = 0;
                 if session.reading == Reading::Shared {
                     session.reading = Reading::Paused;

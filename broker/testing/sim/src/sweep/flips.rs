@@ -1,9 +1,17 @@
-//! Every bit of a data directory, flipped one at a time.
+//! Flips the bits of a data directory one at a time, and recovers the log after each flip.
 //!
-//! The directory holds sealed segments with footers, checkpoints, an active segment and a prepared one,
-//! and its lane has fallen idle, so that everything in it is known to be durable. Whatever the bit:
-//! recovery ends, nothing wrong is served, at most the entry that holds the bit is lost, that is said
-//! (`RangeCorrupt`), and all else is readable.
+//! The directory has sealed segments with footers, checkpoints, an active segment and a prepared one. Its lane was idle
+//! at the end, so all entries are known to be durable, and recovery may not take a flip for a torn write.
+//!
+//! A *survey* recovers a log from a disk image and reads all of it. The survey after each flip is compared with that of
+//! the intact directory:
+//!
+//! - Recovery must end, and must serve no changed entry.
+//! - Only the entry that contains the bit may be lost.
+//! - The offsets of a lost batch must be reported as corrupt (`RangeCorrupt`).
+//!
+//! For example, a flip in the body of a batch costs that batch. A flip in a footer costs nothing, since recovery can
+//! walk the segment instead. Errors name the violated invariant by its number, such as I4.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +30,7 @@ use crate::sweep::life::Life;
 use crate::sweep::rig::{Found, Seen, small_config};
 use crate::sweep::survey::{Survey, Surveyor};
 
-/// An entry in a file.
+/// An entry, and the range of its bytes in its file.
 #[derive(Clone, Debug)]
 struct Located {
     bytes: Range<u64>,
@@ -33,19 +41,24 @@ struct Located {
 
 /// A directory whose bits are flipped, and its content without a flip.
 pub struct Target {
+    /// The intact files.
     image: Image,
+    /// The same files as a copy-on-write image, which is cheap to clone for each flip.
     shared: CowImage,
     surveyor: Surveyor,
+    /// The survey without a flip: the expected result.
     intact: Survey,
+    /// The entries of each file, to tell which one a flip hits.
     entries: BTreeMap<DiskPath, Vec<Located>>,
 }
 
+/// The number of flips, in all and by their outcome.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct FlipCount {
     pub flips: u64,
     /// Nothing was missing and recovery found nothing wrong.
     pub harmless: u64,
-    /// Nothing was missing, though recovery or a read had to go round the damage.
+    /// Nothing was missing, although recovery or a read noticed the damage.
     pub rebuilt: u64,
     /// Flips after which the entry with the bit was reported as corrupt, and every other entry was there.
     pub marked: u64,
@@ -68,14 +81,16 @@ impl fmt::Display for FlipCount {
 }
 
 impl Target {
-    /// Fills a directory: three sealed segments, batches large and small, entries for the shard's
-    /// fold, and a tail of small commits.
+    /// Runs a log to fill a directory: several segments, large and small batches, entries that recovery replays to the
+    /// shard, and a tail of small commits.
     pub fn build(seed: u64) -> Checked<Self> {
         let partitions: Vec<_> =
             [21, 22, 23].map(|id| (PartitionId(id), Retention::default())).to_vec();
         let ids: Vec<PartitionId> = partitions.iter().map(|(id, _)| *id).collect();
         let mut life = Life::begin(small_config(), partitions, seed).recovered()?;
         let mut random = Random::new(seed);
+
+        // The disk makes a random amount of progress between appends, so that the commits differ in size.
         while life.rig.reported.rolls < 4 {
             let id = ids[random.below(3) as usize];
             let bytes = [60, 900, 5_000, 9_000][random.below(4) as usize];
@@ -86,17 +101,23 @@ impl Target {
             }
             life.go_on(random.below(4) as usize);
         }
+
         for number in 0..8 {
             life.append_patiently(ids[number % 3], 2, 100)?;
             life.go_on(number % 3);
         }
         let _ = life.append_state(ids[0], 50);
+
+        // An idle log writes a padding commit, which records that the last entries are durable.
         life.idle()?;
         let image = life.rig.disk.settled();
         let trial = life.end("flips");
+
+        // The intact survey is the reference for all flips, so it is itself checked against the appended records.
         let shared = CowImage::from(image.clone());
         let (intact, _) = trial.surveyor.look(&shared, seed)?;
         trial.expected.check(&intact, trial.steps.len())?;
+
         let entries = image.files.iter().map(|(place, bytes)| (place.clone(), locate(bytes)));
         let entries: BTreeMap<_, _> = entries.collect();
         let surveyor = trial.surveyor;
@@ -105,11 +126,12 @@ impl Target {
         Ok(target)
     }
 
+    /// Fails if the directory lacks a kind of content, which the sweep would then leave untested.
     fn demand_variety(&self) -> Checked<()> {
         let located = || self.entries.values().flatten();
         let holds = |kind| located().filter(|located| located.kind == kind).count();
         let segments = self.entries.values().filter(|located| !located.is_empty()).count();
-        let story = [
+        let requirements = [
             ("several segments", segments >= 4),
             ("a prepared segment", segments < self.entries.len()),
             ("batches", holds(EntryKind::Batch) >= 20),
@@ -117,7 +139,7 @@ impl Target {
             ("padding", holds(EntryKind::Padding) >= 1),
             ("all entries", located().count() >= self.intact.entries().len()),
         ];
-        match story.iter().find(|(_, holds)| !holds) {
+        match requirements.iter().find(|(_, is_met)| !is_met) {
             Some((what, _)) => Err(format!("the directory to flip lacks {what}")),
             None => Ok(()),
         }
@@ -131,8 +153,10 @@ impl Target {
         self.image.bytes() as u64 * 8
     }
 
-    /// Flips bits one at a time: all of headers, footers and whatever else is not the inside of a body or
-    /// zeros, and of those each `stride`-th. Of all these, the ones that fall to `part` of `parts`.
+    /// Flips bits one at a time, and checks the log after each flip.
+    ///
+    /// Zeros and the middle of bodies are most of the bytes, and all alike. There only every `stride`-th bit is chosen,
+    /// and elsewhere every bit. The chosen bits are dealt out to `parts` callers, and this call flips those of `part`.
     pub fn flip(&self, stride: u64, part: u64, parts: u64) -> Checked<FlipCount> {
         let mut count = FlipCount::default();
         let mut number = 0;
@@ -146,9 +170,10 @@ impl Target {
                     at >= entry.bytes.start + ENTRY_HEADER_BYTES as u64 + 8
                         && at + 16 < entry.bytes.end
                 });
-                let plain = in_body || word.iter().all(|byte| *byte == 0);
+                let is_sampled = in_body || word.iter().all(|byte| *byte == 0);
+
                 for bit in at * 8..(at + word.len() as u64) * 8 {
-                    if plain && !bit.is_multiple_of(stride) {
+                    if is_sampled && !bit.is_multiple_of(stride) {
                         continue;
                     }
                     number += 1;
@@ -163,6 +188,7 @@ impl Target {
         Ok(count)
     }
 
+    /// Checks the log with one flipped bit. `entry`: the entry that contains the bit, if any.
     fn flip_one(
         &self,
         place: &DiskPath,
@@ -173,17 +199,21 @@ impl Target {
         let mut image = self.shared.clone();
         image.flip_bit(place, bit);
         let (survey, rig) = self.surveyor.look(&image, bit)?;
+
+        // A local entry has no LSN of its own, so a flip in it excuses no loss.
         let lost = self.lost(&survey, entry.is_some())?;
         let allowed = entry.filter(|entry| !entry.is_local).map(|entry| entry.lsn);
         if let Some(lsn) = lost.iter().find(|lsn| Some(**lsn) != allowed) {
             let lost = lost.len();
             return Err(format!("LSN {lsn} is lost ({lost} in all), the bit is in {entry:?}"));
         }
+
         let epoch_before = self.intact.report.epoch;
         if survey.report.epoch < epoch_before {
             let epoch = survey.report.epoch;
             return Err(format!("I7: epoch {epoch}, {epoch_before} without the flip"));
         }
+
         count.flips += 1;
         let counters = rig.log.counters();
         let clean = survey.report == self.intact.report && counters.corrupt_entries == 0;
@@ -195,10 +225,10 @@ impl Target {
         Ok(())
     }
 
-    /// The entries that are missing. Anything else that differs is an error.
+    /// Returns the LSNs that the intact survey has and this one lacks. Any other difference is an error.
     ///
-    /// With the header of an entry that no index knows, its partition and length are lost too. Then other
-    /// partitions may leave offsets out, marked as corrupt, to be sure that none is given twice.
+    /// `may_skip`: the flip may have destroyed the only record of an entry's partition and offsets. Recovery then lets
+    /// partitions skip offsets, and marks these as corrupt, so that no offset is used twice.
     fn lost(&self, survey: &Survey, may_skip: bool) -> Checked<Vec<Lsn>> {
         let mut lost = Vec::new();
         for ((id, intact_bounds, intact), (_, bounds, found)) in
@@ -207,6 +237,9 @@ impl Target {
             if bounds != intact_bounds && !(may_skip && skips(*intact_bounds, *bounds)) {
                 return Err(format!("I4: {id:?}: {bounds:?} instead of {intact_bounds:?}"));
             }
+
+            // Each intact batch must either be served unchanged, or lie wholly inside a range that is reported as
+            // corrupt.
             let mut intact = intact.iter().filter_map(Found::entry).peekable();
             for found in found {
                 match found {
@@ -231,6 +264,8 @@ impl Target {
                 return Err(format!("I1: {id:?} ends before offset {}", seen.base_offset));
             }
         }
+
+        // Entries that recovery replays to the shard have no offsets, so they are compared as a set.
         for seen in &survey.replayed {
             if !self.intact.replayed.contains(seen) {
                 return Err(format!("I10: replayed LSN {} is not what was given", seen.lsn));
@@ -242,7 +277,7 @@ impl Target {
     }
 }
 
-/// The same partition, with offsets left out at its end.
+/// Whether recovery has kept the partition's start, and has skipped offsets at its end.
 fn skips(intact: Option<PartitionBounds>, found: Option<PartitionBounds>) -> bool {
     match (intact, found) {
         (Some(intact), Some(found)) => {
@@ -257,7 +292,7 @@ fn differs(expected: Option<&Seen>, seen: &Seen) -> String {
     format!("LSN {} at offset {} where {lsn:?} was", seen.lsn, seen.base_offset)
 }
 
-/// The intact entries of a file.
+/// Finds the intact entries of a file without the log's own walker: it tries each position that is aligned to 8 bytes.
 fn locate(bytes: &[u8]) -> Vec<Located> {
     let mut located = Vec::new();
     let mut at = 0;

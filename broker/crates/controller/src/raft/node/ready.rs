@@ -63,6 +63,7 @@ impl RaftNode {
             self.disk.vote = (hard.term, vote);
             self.disk.vote_record = self.record(&Record::HardState(hard));
         }
+
         // Messages wait until the term is durable. The only voter leads before that, and after a crash it could lead
         // in the same term again.
         let mut held = ready.take_messages();
@@ -70,6 +71,7 @@ impl RaftNode {
             self.send(&std::mem::take(&mut held));
         }
         held.extend(ready.take_persisted_messages());
+
         let mut snapshot = None;
         if !ready.snapshot().is_empty() {
             let new = convert::snapshot_from_crate(ready.snapshot());
@@ -77,12 +79,15 @@ impl RaftNode {
             self.record(&Record::Snapshot(new.clone()));
             snapshot = Some(new);
         }
+
+        // The entries follow the snapshot, in the order in which a replay needs them.
         let entries = ready.take_entries();
         self.raw.mut_store().append(&entries);
         for entry in &entries {
             let entry = convert::entry_from_crate(entry);
             self.record(&Record::Entry { commit: hard.commit, entry });
         }
+
         let committed = ready.take_committed_entries();
         // The next entry would record the commit index, but may never come. Without it, a restarted member would ask
         // voters that have left.
@@ -93,6 +98,7 @@ impl RaftNode {
         if committed.iter().any(is_new_change) {
             self.record(&Record::HardState(hard));
         }
+
         let messages: Vec<PeerMessage> = held.iter().map(convert::message_from_crate).collect();
         let number = ready.number();
         self.raw.advance_append_async(ready);

@@ -103,6 +103,7 @@ impl Classic {
                 ..GroupMember::default()
             });
         }
+
         GroupDescribeReply {
             epoch: self.generation,
             state: self.state(cx),

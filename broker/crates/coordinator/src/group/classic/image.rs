@@ -70,6 +70,7 @@ impl Classic {
                 if *position as usize != self.partial_image.len() {
                     return;
                 }
+
                 self.partial_image.extend_from_slice(bytes);
                 if self.partial_image.len() < *image_bytes as usize {
                     return;
@@ -85,6 +86,7 @@ impl Classic {
                 }
             }
         }
+
         if self.members.is_empty() {
             self.phase = Phase::Empty;
         }

@@ -107,6 +107,7 @@ impl ClassicHandler<'_> {
             previous,
             "replaced a member by one with the same instance id"
         );
+
         let classic = &mut self.group.classic;
         classic.set_step(previous, Step::Working, ClassicError::FencedInstance);
         let mut member = classic.members.remove(previous).ok_or(ClassicError::UnknownMember)?;
@@ -117,6 +118,8 @@ impl ClassicHandler<'_> {
         if is_leader {
             classic.leader = Arc::clone(&id);
         }
+
+        // If the protocol stays the same, the other members need not notice the restart.
         if classic.phase == Phase::Stable && classic.vote() == classic.protocol {
             let deadline = self.cx.now.monotonic + classic.rebalance_timeout();
             classic.member(&id).step = Step::MustSync { deadline };
@@ -125,6 +128,7 @@ impl ClassicHandler<'_> {
             self.write_image();
             return Ok(Some(ClassicReply::Joined(joined)));
         }
+
         // While a generation is completing, its leader may be assigning to the previous id.
         let generation = classic.generation;
         let parked = self.park_join(caller, &id, "a static member has restarted");

@@ -159,10 +159,14 @@ impl ClassicHandler<'_> {
         if !is_over {
             return;
         }
+
+        // A static member may be restarting, so only its session timeout removes it.
         let is_late = |member: &Member| !member.has_joined() && member.profile.instance.is_none();
         for id in classic.ids_where(is_late) {
             self.remove(id, Removal::NotRejoined);
         }
+
+        // The leader computes the assignments, so it must be a member that has joined.
         let classic = &mut self.group.classic;
         if !classic.members.get(&classic.leader).is_some_and(Member::has_joined) {
             match classic.ids_where(Member::has_joined).into_iter().next() {
@@ -190,6 +194,7 @@ impl ClassicHandler<'_> {
         } else {
             (classic.phase, classic.unstable_since) = (Phase::Empty, None);
         }
+
         let deadline = now + classic.rebalance_timeout();
         for id in classic.ids_where(|_| true) {
             let member = classic.member(&id);
@@ -201,6 +206,7 @@ impl ClassicHandler<'_> {
                 classic.answers.push(Answer { caller, reply });
             }
         }
+
         tracing::info!(
             group = &*self.group.name,
             generation = classic.generation,

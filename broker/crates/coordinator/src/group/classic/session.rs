@@ -28,12 +28,16 @@ impl ClassicHandler<'_> {
         if classic.phase.awaits_joins() {
             return Err(ClassicError::RebalanceInProgress);
         }
+
         if classic.phase == Phase::Stable {
             let member = classic.member(&id);
             member.step = Step::Working;
             member.renew_session(self.cx.now.monotonic);
             return Ok(Some(classic.synced(&id)));
         }
+
+        // Every member waits for the leader's assignments. The leader is parked first, so that it is answered with the
+        // others.
         let is_leader = id == classic.leader;
         if is_leader {
             self.check_assignments(&sync.assignments)?;

@@ -106,6 +106,7 @@ async fn fetch(
         exchange.session.lock().close();
         return Err(invalid_request("the first request of a session cannot acknowledge records"));
     }
+
     let wanted = {
         let mut session = exchange.session.lock();
         for topic in &request.topics {
@@ -123,6 +124,7 @@ async fn fetch(
         }
         session.wanted().clone()
     };
+
     exchange.add_acks(&request.topics).await;
     if epoch == CLOSE
         || request.is_renew_ack
@@ -159,9 +161,11 @@ pub async fn share_acknowledge(
             return ShareAcknowledgeResponse { error_code, error_message, ..Default::default() };
         }
     };
+
     exchange.add_acks(&request.topics).await;
     exchange.run_round(&[], 0).await;
     let response = exchange.respond().await;
+
     let partition_of = |fetched: ShareFetchResponsePartition| ShareAcknowledgeResponsePartition {
         partition_index: fetched.partition_index,
         error_code: fetched.acknowledge_error_code,
@@ -198,6 +202,7 @@ impl<'a> SessionRequest<'a> {
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&member.len()) {
             return Err(invalid_request("a member id has 1 to 249 bytes"));
         }
+
         let session = broker.share_session();
         let begun = session.lock().begin_request(&group, &member, epoch);
         begun.map_err(|error| {
@@ -206,6 +211,7 @@ impl<'a> SessionRequest<'a> {
                 "the request does not continue the share session of its connection",
             )
         })?;
+
         let (names, leasable, acks, answers) = Default::default();
         let (worker, is_closing) = (worker_of(&member), epoch == CLOSE);
         Ok(Self {
@@ -243,7 +249,9 @@ impl<'a> SessionRequest<'a> {
                 let resolved = self.resolve(name).and_then(|partition| {
                     self.acks.remove(&partition);
                     let parts = (!is_repeated).then(|| queue_acks(&asked.acknowledgement_batches)).flatten();
-                    let invalid = invalid_request("acknowledgments must be ascending, with one known type for each batch or offset");
+                    let invalid = invalid_request(
+                    "acknowledgments must be ascending, with one known type for each batch or offset",
+                    );
                     Ok((partition, parts.ok_or(invalid)?))
                 });
                 match resolved {
@@ -296,6 +304,7 @@ impl<'a> SessionRequest<'a> {
             if self.answers.values().any(|answer| !answer.records.is_empty()) {
                 return;
             }
+
             let has_work_left = !self.fetchable(1).is_empty();
             if !has_work_left && self.is_held_up {
                 let pause_end =
@@ -307,7 +316,9 @@ impl<'a> SessionRequest<'a> {
                 return;
             }
             if self.broker.now().monotonic >= deadline {
-                chosen.iter().for_each(|partition| _ = self.leasable.remove(partition));
+                for partition in &chosen {
+                    self.leasable.remove(partition);
+                }
             } else if !has_work_left {
                 self.begin_watches();
                 self.broker.wait(deadline, || self.session.lock().take_wake()).await;
@@ -373,6 +384,9 @@ impl<'a> SessionRequest<'a> {
         for partition in reported.chain(left).chain(chosen.iter().copied()) {
             acks.entry(partition).or_default();
         }
+
+        // A partition's acknowledgments may need several fetches. Only the last one leases or leaves, so that all of
+        // them are applied before.
         let mut fetches = Vec::new();
         for (partition, mut parts) in acks {
             let new = |acks| QueueFetch {
@@ -420,6 +434,7 @@ impl<'a> SessionRequest<'a> {
             },
             _ => Err(WRONG_REPLY),
         });
+
         let is_stuck = match &result {
             Ok(reply) => {
                 self.session.lock().on_fetched(self.broker.now().monotonic, fetch, reply);
@@ -431,10 +446,13 @@ impl<'a> SessionRequest<'a> {
                 true
             }
         };
+
+        // Asking a stuck partition again within this request would only spin.
         let was_leasable = is_stuck && self.leasable.remove(&fetch.partition);
         self.is_held_up |= was_leasable;
         let has_records = result.as_ref().is_ok_and(|reply| !reply.records.is_empty());
         let has_failed = result.is_err() && was_leasable;
+
         let Some(&(name, lane)) = self.names.get(&fetch.partition) else { return };
         if !has_records && !has_failed && fetch.acks.is_empty() {
             return;
@@ -465,6 +483,7 @@ impl<'a> SessionRequest<'a> {
         let records = self.answers.values().flat_map(|answer| &answer.records);
         // The records are counted already, and the batches and the response each have a copy.
         self.broker.reserve(records.map(QueueRecord::heap_bytes).sum()).await;
+
         let (view, mut session) = (self.broker.view(), self.session.lock());
         let mut response = ShareFetchResponse {
             acquisition_lock_timeout_ms: session.lease_ms().cast_signed(),
@@ -473,6 +492,7 @@ impl<'a> SessionRequest<'a> {
         if self.is_closing {
             session.close();
         }
+
         for (name, mut answer) in self.answers {
             // A queue delivers retries first, and then by due time. Kafka's clients need ascending offsets.
             answer.records.sort_by_key(|record| record.offset);

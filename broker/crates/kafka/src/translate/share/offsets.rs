@@ -137,6 +137,7 @@ async fn describe_topic(
         Ok(first) => matches!(ask_queue(broker, describe(first.id, group)).await, Ok(Some(_))),
         Err(_) => false,
     };
+
     let mut partitions = Vec::new();
     for &partition_index in indexes {
         let mut answer = DescribeShareGroupOffsetsResponsePartition {
@@ -220,6 +221,7 @@ async fn restart_queues(
         Ok(topic) => ensure_queues(broker, group, topic).await.map_err(partition_failure),
         Err(failure) => Err(failure),
     };
+
     let mut restarts = Vec::new();
     for named in &asked.partitions {
         restarts.push(find_partition(topic, named.partition_index).and_then(|partition| {
@@ -234,6 +236,7 @@ async fn restart_queues(
             }))
         }));
     }
+
     let mut results = ask_queues(broker, restarts.iter().flatten().cloned()).await.into_iter();
     let mut partitions = Vec::new();
     for (named, restart) in asked.partitions.iter().zip(restarts) {
@@ -264,6 +267,7 @@ pub async fn delete_share_group_offsets(
         let view = confirmed_live_view(broker).await?.view;
         // This removes nothing. It fails if the group has members or is no share group.
         ask_for_topics(broker, group, ShareRequest::RemoveTopics(Vec::new())).await?;
+
         broker.reserve(request.topics.len() * ANSWER_BYTES).await;
         let mut responses = Vec::new();
         for asked in &request.topics {
@@ -283,6 +287,7 @@ pub async fn delete_share_group_offsets(
         }
         Ok::<_, GroupFailure>(responses)
     };
+
     let result = delete.await;
     let (error_code, error_message) = error_of(result.as_ref().err().copied());
     DeleteShareGroupOffsetsResponse {

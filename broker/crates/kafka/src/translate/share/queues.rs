@@ -110,6 +110,7 @@ pub async fn ensure_queues(
     if let Some(settings) = settings_of(ask_queue(broker, describe(first, group)).await?) {
         return Ok(settings);
     }
+
     // Another broker may just have confirmed the group's config, or the topic's latest partitions.
     let Reply::LiveView(live) = broker.call(AdminRequest::LiveView).await? else {
         return Err(WRONG_REPLY);
@@ -123,13 +124,16 @@ pub async fn ensure_queues(
     };
     let partitions: Vec<_> = topic.partitions().map(|(partition, _)| partition).collect();
     let starts = find_starts(broker, &partitions, reset.unwrap_or(OffsetReset::Latest)).await?;
+
     // As in Kafka, a released record is due at once.
     let settings = QueueSettings { backoff_ms: 0, ..QueueSettings::default() };
     let mut creations = partitions.into_iter().zip(starts).map(|(partition, start)| {
         QueueRequest::Configure(QueueConfigure { start, ..creation(partition, group, &settings) })
     });
     let first_creation = creations.next().ok_or(WRONG_REPLY)?;
-    ask_queues(broker, creations).await.into_iter().try_for_each(|result| result.map(drop))?;
+    for result in ask_queues(broker, creations).await {
+        result?;
+    }
     settings_of(ask_queue(broker, first_creation).await?).ok_or(WRONG_REPLY)
 }
 

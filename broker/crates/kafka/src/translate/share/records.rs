@@ -28,9 +28,11 @@ pub fn queue_acks(batches: &[AcknowledgementBatch]) -> Option<Vec<Vec<QueueAck>>
         next_offset = last_offset.checked_add(1)?;
         let count = next_offset - first_offset;
         offset_count += count;
+        // A batch has one type for all its offsets, or one for each.
         if offset_count > OFFSETS_MAX || ![1, count].contains(&(acknowledge_types.len() as i64)) {
             return None;
         }
+
         for (offset, &number) in (*first_offset..next_offset).zip(acknowledge_types.iter().cycle())
         {
             let action = match number {

@@ -28,6 +28,7 @@ pub fn select(
     if stable_end == bounds.committed_end && !transactions.has_aborted(partition) {
         return (bytes, Vec::new());
     }
+
     let (mut kept_bytes, mut aborted) = (0, Vec::<AbortedRange>::new());
     for at in first..pieces.len() {
         let mut rest = memory.piece(pieces[at]);
@@ -44,6 +45,8 @@ pub fn select(
             aborted.extend(range);
             rest = rest.get(header.entry_bytes()..).unwrap_or_default();
         }
+
+        // A reply has no holes, so all pieces behind a cut go too.
         let cut_bytes = rest.len() as u32;
         pieces[at].len -= cut_bytes;
         kept_bytes += pieces[at].len;
@@ -53,6 +56,7 @@ pub fn select(
             break;
         }
     }
+
     aborted.sort_by_key(|range| range.first);
     (kept_bytes, aborted)
 }

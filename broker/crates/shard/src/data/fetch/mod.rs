@@ -214,14 +214,18 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
         };
         local.set_log_index(log_index);
+
         if job.has_closer_follower(cx, &self.lanes[lane])
             && (bounds.log_start..=bounds.committed_end).contains(&wanted.offset)
         {
             return Some(ReadPlan::Redirect(bounds));
         }
+
         // A follower may lag behind the leader, from which the client may have read further.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
+
+        // The control part shares the frame with the records, so its room is set aside first.
         let control = CONTROL_BYTES
             + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION
             + job.range_bytes;
@@ -237,6 +241,7 @@ impl FetchHandler<'_> {
         {
             return Some(ReadPlan::Skip(Ok(bounds)));
         }
+
         let bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
         // The buffer of a read lives until the slowest client has read the reply, so it needs room in the budget.
         let buffer_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
@@ -277,6 +282,7 @@ impl FetchHandler<'_> {
         let read = ahead.unwrap_or_else(|| {
             target.log_mut().read(io, partition, wanted.offset, bytes_max, &mut job.pieces)
         });
+
         match read {
             Read::Waiting(read) => {
                 target.await_read(read, ReadOwner::Fetch(id));
@@ -296,6 +302,8 @@ impl FetchHandler<'_> {
                 );
             }
         }
+
+        // Partitions that this pass has read already may grow during the wait. `end_pass` looks for that.
         job.is_stale = true;
         Some(ReadStep::Waiting)
     }
@@ -311,6 +319,7 @@ impl FetchHandler<'_> {
     ) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
         let (partition, role) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
+
         match read {
             Read::Ready { bytes } => {
                 let listed: usize =
@@ -330,6 +339,7 @@ impl FetchHandler<'_> {
                     ),
                     None => (bytes, Vec::new()),
                 };
+
                 let range_bytes = job.range_bytes + aborted.len() * committed::RANGE_BYTES;
                 let partitions = job.fetch.partitions.len().min(job.found.len() + 1);
                 let control = CONTROL_BYTES + partitions * CONTROL_BYTES_PER_PARTITION;
@@ -343,6 +353,7 @@ impl FetchHandler<'_> {
                     self.add_result(id, partition, Ok(bounds), 0, None);
                     return None;
                 }
+
                 job.bytes += bytes as usize;
                 job.range_bytes = range_bytes;
                 cx.counters.follower_reads += u64::from(role == ReadRole::Follower);
@@ -466,6 +477,8 @@ impl FetchHandler<'_> {
         if is_enough {
             return self.finish_fetch(cx, id);
         }
+
+        // The fetch was on no waiter list while it waited for the disk, so it may have missed a commit.
         let grew = job.is_stale
             && job.found.iter().any(|found| {
                 let lane = self.partitions.get(found.partition).map(|local| local.lane());
@@ -473,6 +486,8 @@ impl FetchHandler<'_> {
                 let bounds = log.and_then(|log| log.partition(found.partition));
                 bounds.is_none_or(|bounds| bounds.committed_end != found.committed_end)
             });
+
+        // A long poll holds no records, which would pin their buffers. The next pass reads them again.
         for piece in job.pieces.drain(..) {
             cx.memory.release(piece.slot);
         }
@@ -485,12 +500,14 @@ impl FetchHandler<'_> {
             self.fetches.ready.push_back(id);
             return;
         }
+
         cx.counters.fetch_waits += 1;
         job.waiting = FetchWait::Commit;
         let (deadline, waiter) = (job.deadline, Waiter { fetch: id, wait_number: job.wait_number });
         if !is_planted(Bug::LongPollForgotten) {
             self.fetches.deadlines.insert((deadline, id));
         }
+
         let fetches = &self.fetches.jobs;
         let waits = |known: Waiter| {
             fetches.get(known.fetch).is_some_and(|job| job.is_in_wait(known.wait_number))
@@ -500,6 +517,7 @@ impl FetchHandler<'_> {
             if let Some(partition) = self.partitions.get_mut(wanted.partition) {
                 partition.push_waiter(waiter, waits);
                 let log = self.lanes[partition.lane()].log_mut();
+                // A consumer waits now, so the open commit must not linger.
                 log.flush_now();
                 log.watch_commits();
             }
@@ -520,6 +538,7 @@ impl FetchHandler<'_> {
             }
             return None;
         };
+
         job.waiting = FetchWait::No;
         // A client that reads from the disk is behind. It gets this data now instead of waiting for new records.
         job.is_forced |= matches!(read, Read::Ready { bytes: 1.. });
@@ -527,8 +546,11 @@ impl FetchHandler<'_> {
         let read_bytes = std::mem::take(&mut job.read_bytes);
         job.held_bytes -= read_bytes;
         cx.release(read_bytes);
+
         let before = job.pieces.len();
         job.pieces.extend(pieces);
+
+        // The role and the bounds are looked up again, since both may have changed during the read.
         let partition = job.fetch.partitions[job.found.len()].partition;
         let lane = self.partitions.get(partition).map(|local| local.lane());
         let now = cx.now.monotonic;
@@ -554,6 +576,7 @@ impl FetchHandler<'_> {
                 self.add_result(id, partition, Err(code), 0, None);
             }
         }
+
         self.fetches.ready.push_back(id);
         None
     }
@@ -616,6 +639,7 @@ impl Fetches {
         fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
         // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
         fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
+
         let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
         let held_bytes = 512 + fetch.partitions.len() * 96;
         cx.hold(held_bytes);

@@ -63,6 +63,7 @@ impl ParticipantHandler<'_> {
         if let Some(code) = lane.read_error() {
             return Err(Refusal::retry_soon(code, "this broker cannot serve the partition now"));
         }
+
         // Only the coordinator may abort, so that no operator can tear a transaction apart.
         let open = lane
             .log()
@@ -149,6 +150,7 @@ impl ParticipantHandler<'_> {
             .filter(|transaction| transaction.has_number(number));
         let (is_here, has_end) =
             (transaction.is_some(), transaction.is_some_and(|it| it.outcome.is_some()));
+
         // Rule 2: a deposed leader may see nothing open although its successor has records. Only a commit shows that it leads.
         if !has_end && (is_here || !is_planted(Bug::ConfirmedWithoutEnd)) {
             append_entry(
@@ -157,6 +159,7 @@ impl ParticipantHandler<'_> {
                 &TransactionEntry::End { producer, number, outcome, decided_end },
             )?;
         }
+
         if is_here {
             participant.endings.entry(producer).or_default();
         } else {
@@ -219,6 +222,8 @@ impl ParticipantHandler<'_> {
                 );
             }
         }
+
+        // This function is repeated after each halt. `journals` has those that know the outcome already.
         for &state in &transaction.states {
             if !journals.0.contains_key(&state)
                 && !cx.view.state().is_deleted(state.without_queue_state())
@@ -229,6 +234,8 @@ impl ParticipantHandler<'_> {
                 );
             }
         }
+
+        // `Done` comes last: a new leader that finds it does nothing more for this transaction.
         if !journals.are_appended(self.lanes[lane].log()) {
             return Err(Halt::Blocked);
         }

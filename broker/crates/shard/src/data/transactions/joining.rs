@@ -194,6 +194,7 @@ impl Participant {
         {
             return;
         }
+
         // Rule 1: the transaction may have ended since this answer, and would then never end here.
         let is_current = journal_end >= transactions.decided_end(producer.id)
             || is_planted(Bug::LateJoinAnswerAccepted);
@@ -266,6 +267,7 @@ impl ParticipantHandler<'_> {
                     break;
                 }
             };
+
             queue.asked = None;
             if let Some(write) = queue.writes.pop_front() {
                 write.finish(cx, self.connections, refusal);

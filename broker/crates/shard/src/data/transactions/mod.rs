@@ -344,6 +344,9 @@ impl ParticipantHandler<'_> {
         for producer in std::mem::take(&mut participant.ready) {
             self.advance_writes(cx, lane, participant, producer);
         }
+
+        // The answers are held in the order of the log. An overdue confirmation is dropped, since the coordinator
+        // repeats its decision.
         let committed_end = self.lanes[lane].log().committed_end();
         let is_committed =
             |held: &Held| held.end <= committed_end || is_planted(Bug::ConfirmedBeforeDone);

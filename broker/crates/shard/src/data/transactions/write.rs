@@ -129,6 +129,7 @@ impl ParticipantHandler<'_> {
         if write.partitions().any(|partition| self.groups.is_home(partition)) {
             return Err(INTERNAL_TOPIC);
         }
+
         let first = write.partitions().chain(home).next().ok_or(NOT_ONE_LANE)?;
         let lane = self.partitions.get(first).ok_or_else(|| unknown_partition(cx, first))?.lane();
         for partition in write.partitions().chain(home) {
@@ -138,10 +139,12 @@ impl ParticipantHandler<'_> {
                 None => return Err(unknown_partition(cx, partition)),
             }
         }
+
         // A commit has a copy of each batch, and the job another one until then.
         if !cx.can_hold(2 * write.heap_bytes()) {
             return Err(OVERLOADED);
         }
+
         for batch in &write.batches {
             let bytes = batch.bytes.as_deref().unwrap_or_default();
             let checked = CheckedBatch::of_request(Dialect::Native, false, batch.partition, bytes);
@@ -201,10 +204,12 @@ impl ParticipantHandler<'_> {
         loop {
             let log = self.lanes[lane].log();
             job.stage = match job.stage {
+                // A producer has one transaction in a lane at a time.
                 Stage::New if log.transactions().get(producer.id).is_some() => {
                     return Err(Halt::Blocked);
                 }
                 Stage::New => {
+                    // The write may be a retry, and must then get the first outcome without being applied again.
                     let sent_before = job.rest.sent_before;
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
                     match log.atomic_history(producer.id, number, partition, sent_before) {
@@ -222,6 +227,7 @@ impl ParticipantHandler<'_> {
                         }
                         AtomicHistory::New => {}
                     }
+
                     let (number, deadline) = (TransactionNumber::Atomic(number), cx.now.wall);
                     append_entry(
                         cx,
@@ -282,6 +288,8 @@ impl ParticipantHandler<'_> {
         job: &mut WriteJob,
     ) -> Result<(), Halt> {
         let producer = join_request.producer.id;
+
+        // Each part leaves `job.rest` when it is done, so a call after a halt goes on with the next one.
         while let Some(&TransactionAcceptance { partition, .. }) = job.rest.acceptances.last() {
             let first =
                 job.rest.acceptances.partition_point(|acceptance| acceptance.partition < partition);
@@ -307,6 +315,7 @@ impl ParticipantHandler<'_> {
             job.journals.0.insert(partition.queue_state(), end);
             job.rest.acceptances.truncate(first);
         }
+
         if let Some((staged, home)) = job.rest.offsets.as_ref().zip(job.home) {
             self.groups().change_for_transaction(
                 cx,
@@ -332,6 +341,7 @@ impl ParticipantHandler<'_> {
             job.journals.0.insert(home, end);
             job.rest.offsets = None;
         }
+
         while let Some(batch) = job.rest.batches.last() {
             self.append_part(
                 cx,

@@ -99,6 +99,7 @@ pub fn execute(
         // add only a bounded number of records.
         context.room = Room::None;
     }
+
     let result = coordinator.handle(&context, journal, request);
     // The same epoch without an assignment repeats a committed reply.
     if let Ok(GroupReply::Heartbeat(reply)) = &result
@@ -125,6 +126,7 @@ pub fn execute_kafka(
     }
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
+
     // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
     let (mut renewed_epoch, mut has_settings) = (None, false);
     if let Some(heartbeat) = request.heartbeat() {
@@ -135,6 +137,7 @@ pub fn execute_kafka(
     {
         cx.counters.group_commits += 1;
     }
+
     let shortage = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED));
     let mut context = *context;
     match shortage {
@@ -143,6 +146,7 @@ pub fn execute_kafka(
         Some(_) => context.room = Room::None,
         None => {}
     }
+
     let result = coordinator.handle_kafka(&context, journal, request);
     match (&result, shortage) {
         // The same epoch without an assignment repeats a committed reply.
@@ -182,10 +186,12 @@ fn execute_classic(
     {
         return Err(refusal);
     }
+
     let Some(reply) = coordinator.handle_classic(context, journal, caller, group, request) else {
         parked.insert(caller);
         return Ok(None);
     };
+
     // These two only confirm a generation that the member knows from a committed answer.
     let needs_no_commit = matches!(
         reply,

@@ -362,6 +362,7 @@ impl GroupsHandler<'_> {
             self.groups.tick_at = cx.now.monotonic + TICK;
             self.groups.wall.observe(cx.now, &cx.config.groups);
         }
+
         let view = Arc::clone(cx.view);
         let context = self.groups.context(cx, &view);
         let closed = if is_tick {
@@ -369,6 +370,8 @@ impl GroupsHandler<'_> {
         } else {
             BTreeSet::new()
         };
+
+        // Only a tick visits idle homes, so that they cost nothing in an ordinary step.
         for number in 0..self.groups.partitions.len() {
             let partition = self.groups.partitions[number];
             if !is_tick && !self.groups.homes.get(&partition).is_some_and(Home::is_busy) {
@@ -382,11 +385,13 @@ impl GroupsHandler<'_> {
                 }
                 coordinator.sweep(&context, journal);
             }
+
             let lane = &mut self.lanes[home.leadership().lane];
             home::continue_load(home, cx, lane, &context);
             home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
             home.advance(cx, self.connections, lane);
         }
+
         let homes = self.groups.homes.values();
         self.groups.replay_at = homes.filter_map(|home| home.next_deadline(cx.now.monotonic)).min();
         self.groups.is_busy = self.groups.homes.values().any(Home::is_busy);

@@ -154,10 +154,12 @@ impl DeadLetters {
         if !queue.is_rejecting() {
             return stall.end();
         }
+
         let view = Arc::clone(cx.view);
         let Some(source) = view.state().topic_of(context.partition) else { return };
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
+
         // The rights to the dead-letter topic of a share group were checked when its config was set.
         let configs = view.state().group_configs(queue.name());
         let is_of_group =
@@ -167,6 +169,7 @@ impl DeadLetters {
         let may_copy = name != HIDDEN_TOPIC
             && rights.on_topic(Operation::Read, &source.name)
             && rights.on_topic(Operation::Write, name);
+
         let target = match find_target(view.state(), name, lane.id()) {
             _ if name.is_empty() => None,
             _ if !may_copy => return stall.on_wait(now, &source.name, queue, FORBIDDEN),
@@ -184,6 +187,7 @@ impl DeadLetters {
             }
             Err(refusal) => return stall.on_wait(now, &source.name, queue, refusal.message),
         };
+
         stall.end();
         let index = source.index_of(context.partition).unwrap_or_default();
         let mut bytes = 0;

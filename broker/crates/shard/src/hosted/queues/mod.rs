@@ -300,6 +300,7 @@ impl QueuesHandler<'_> {
             return Err(INTERNAL_TOPIC);
         }
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
+
         let Queues { hosted, schedule, worker_connections, usage } = &mut *self.queues;
         if matches!(&request, QueueRequest::Fetch(fetch) if fetch.worker != 0) {
             worker_connections.extend(connection_of(cx, caller));
@@ -311,11 +312,15 @@ impl QueuesHandler<'_> {
         if !cx.can_hold(0) {
             return Err(OVERLOADED);
         }
+
+        // The limit on state stops only new hosts and configurations. Workers must go on, since finished jobs free
+        // memory.
         let adds_state =
             || !hosted.contains_key(&partition) || matches!(request, QueueRequest::Configure(_));
         if usage.state_bytes >= cx.config.memory_bytes / 4 && adds_state() {
             return Err(NO_ROOM);
         }
+
         let hosted = load(hosted, schedule, cx, lane, partition, leadership, *usage);
         let result = match hosted.handler(cx, lane, *usage) {
             Some(mut handler) => {

@@ -169,12 +169,14 @@ impl StateMachine for PartitionQueues {
             }
             PendingReply::Other(reply) => return reply.into(),
         };
+
         if let Some(ActiveQueue { queue, .. }) = self.queues.get_mut(&name) {
             queue.on_delivered(cx.now.monotonic, &grant);
             let redelivered = grant.records.iter().filter(|record| record.deliveries > 1);
             cx.counters.queue_redeliveries += redelivered.count() as u64;
             cx.counters.queue_deliveries += grant.records.len() as u64;
         }
+
         let reply = QueueFetchReply {
             refused: refused.positions,
             causes: refused.causes,
@@ -299,6 +301,7 @@ impl PartitionQueuesHandler<'_> {
         // A journal that cannot be appended must not grow. A completed read is dropped then, and repeated later.
         let is_writable = self.appender.refusal(self.context.journal).is_none();
         let found = self.state.reader.take();
+
         // Expired leases, the completed read and finished rejections can all make records available. So they go first.
         if is_writable {
             self.refresh(cx);
@@ -317,10 +320,12 @@ impl PartitionQueuesHandler<'_> {
                 );
             }
         }
+
         self.serve_waiters(cx, connections, is_writable);
         for ActiveQueue { queue, problems, .. } in self.state.queues.values_mut() {
             problems.observe(&self.context, queue);
         }
+
         // The next read comes last, since the new leases have made room in the windows.
         if is_writable && self.state.reader.is_free(cx.now.monotonic) {
             self.start_read(cx, lane, may_grow);
@@ -397,6 +402,7 @@ impl PartitionQueuesHandler<'_> {
                 let bytes = reply.bytes();
                 self.replies.hold(cx, context.journal.end(), writer_of(caller), Ok(reply), bytes);
             }
+
             while let Some(description) = waiters.pop_description(context, queue) {
                 let Description { caller, subject, oldest_max, .. } = description;
                 let queues = vec![queue.status(context, oldest_max)];
@@ -406,6 +412,7 @@ impl PartitionQueuesHandler<'_> {
                 let bytes = reply.bytes();
                 self.replies.hold(cx, context.journal.end(), reader_of(caller), Ok(reply), bytes);
             }
+
             // The reply to a watch is only a hint, so it waits for no commit.
             waiters.serve_watches(context, queue, |caller, hint| {
                 connections.reply(cx, caller, Ok(QueueReply::Fetch(hint).into()));
@@ -462,6 +469,7 @@ fn feed(
         if header.base_offset >= context.readable.end {
             break;
         }
+
         let covered = next..header.next_offset();
         let is_aborted =
             || transactions.aborted_range(context.partition, header.base_offset, body).is_some();
@@ -472,6 +480,7 @@ fn feed(
             queue.on_void_batch(context, covered, header.base_offset, Wall(header.append_time));
             continue;
         }
+
         let plain;
         let mut batch = BatchView::check_header(body).map_err(|_| covered.clone())?;
         if batch.header().compression != Compression::None {

@@ -72,6 +72,7 @@ impl PartitionQueuesHandler<'_> {
         if let Some(refusal) = self.appender.refusal(self.context.journal) {
             return Err(refusal);
         }
+
         // An acknowledgment must not find a lease that has expired since the last run.
         self.refresh(cx);
         let (recipient, executed) = match request {
@@ -88,10 +89,12 @@ impl PartitionQueuesHandler<'_> {
                 (reader_of(caller), self.describe(cx, caller, &subject, &describe))
             }
         };
+
         let Some(mut result) = executed.transpose() else { return Ok(()) };
         if let Ok(QueueReply::Describe(reply)) = &mut result {
             hide_dead_letter_topics(Rights::new(&subject, cx.view.state()), reply);
         }
+
         let finds_nothing = match &result {
             Ok(QueueReply::Describe(_)) => false,
             Ok(QueueReply::Fetch(reply)) => !reply.refused.is_empty(),
@@ -113,6 +116,7 @@ impl PartitionQueuesHandler<'_> {
         let worker = (fetch.worker != 0).then_some(fetch.worker);
         let refused = queue.acknowledge(&mut self.context, worker, &fetch.acks);
         cx.counters.queue_acks_refused += refused.positions.len() as u64;
+
         let (connection, lost) = (connection_of(cx, caller), fetch.lost_start..fetch.lost_end);
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
@@ -128,6 +132,7 @@ impl PartitionQueuesHandler<'_> {
         if let Some((worker, connection)) = worker.zip(connection) {
             workers.on_contact(queue, worker, connection);
         }
+
         if fetch.records_max == 0 {
             // A quota may have cut the fetch down to its acknowledgments. The client must not take the queue for empty.
             let more = queue.availability(&self.context) != Availability::Empty;
@@ -135,6 +140,7 @@ impl PartitionQueuesHandler<'_> {
             let reply = QueueFetchReply { refused, causes, more, ..Default::default() };
             return Ok(Some(QueueReply::Fetch(reply)));
         }
+
         let &QueueFetch { number, holds_isolated, records_max, bytes_max, .. } = fetch;
         let (fetcher, arrived_at) = (Fetcher { worker, number, holds_isolated }, cx.now.monotonic);
         waiters.add_fetch(Fetch {
@@ -184,6 +190,7 @@ impl PartitionQueuesHandler<'_> {
         if topic.is_some_and(|topic| *topic.name == settings.dead_letter_topic) {
             return Err(OWN_TOPIC);
         }
+
         // Each worker sends its settings when it starts. Those that an existing queue ignores must not keep the worker out.
         let applies_settings = request.replace || !queues.contains_key(&*request.queue);
         // Clients configure partition 0 first, and copy its settings to the other partitions. A queue that exists must reach a new
@@ -194,6 +201,7 @@ impl PartitionQueuesHandler<'_> {
         if applies_settings && !is_copy && settings.dead_letter_topic == HIDDEN_TOPIC {
             return Err(HIDDEN_TARGET);
         }
+
         if applies_settings && is_first_partition {
             let policy = topic.map(|topic| topic.settings.cleanup.policy);
             if request.replay && policy == Some(CleanupPolicy::Queue) {
@@ -219,6 +227,7 @@ impl PartitionQueuesHandler<'_> {
                 self.state.key_order.admit(topic, cx.now.monotonic)?;
             }
         }
+
         let Range { start: log_start, end } = context.readable;
         let start = if request.start_at_end { end } else { request.start.max(log_start).min(end) };
         if let Some(active) = queues.get_mut(&*request.queue) {
@@ -238,6 +247,7 @@ impl PartitionQueuesHandler<'_> {
             active.follow_group_configs(cx.view.state(), context.partition);
             return changed(active.queue.status(context, 0));
         }
+
         if queues.len() >= QUEUES_PER_TOPIC_MAX {
             return Err(TOO_MANY);
         }
@@ -251,6 +261,7 @@ impl PartitionQueuesHandler<'_> {
                 self.state.storage.admit_queue(topic, cx.now.monotonic)?;
             }
         }
+
         let name: Arc<str> = request.queue.into();
         if request.replay || request.restart {
             self.state.deleted.forget(context.journal, &name);

@@ -69,10 +69,13 @@ impl PartitionQueuesHandler<'_> {
         {
             return None;
         }
+
         let PartitionQueues { queues, queues_changed_end, removal, storage, .. } = &mut *self.state;
         if storage.removed_jobs > 0 {
             lane.log_mut().on_jobs_removed(partition, std::mem::take(&mut storage.removed_jobs));
         }
+
+        // The digest 0 stands for none.
         let names: Vec<&str> = queues.keys().map(|name| &**name).collect();
         let digest = crc32c(names.join("/").as_bytes()).max(1);
         let is_first = topic.index_of(partition) == Some(0);
@@ -84,6 +87,7 @@ impl PartitionQueuesHandler<'_> {
             let period = lane.log().config().ticks(SEARCH_TICKS);
             storage.removed_jobs = removal.remove_holes(&mut self.context, period, queues());
         }
+
         // A deletion that is not committed may be undone by the next leader.
         let is_committed = *queues_changed_end <= self.context.committed_end;
         let digest = if names.is_empty() { 0 } else { digest };

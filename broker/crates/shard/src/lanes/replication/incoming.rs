@@ -98,6 +98,7 @@ impl Lane {
         if !replica.accepts_entries(from, epoch, &append, &self.log, cx.now.monotonic) {
             return AppendOutcome::Rejected;
         }
+
         let mut used = 0;
         while used < piece.len {
             let rest = Piece { start: piece.start + used, len: piece.len - used, ..piece };
@@ -128,12 +129,15 @@ impl Lane {
                 }
             }
         }
+
         replica.on_entries_appended();
         if used > 0 {
             // An entry that is not committed yet has just been appended.
             let is_fresh = Lsn(0) < append.committed && append.committed < self.log.next_lsn();
             self.log.follow_leader_clock(is_fresh.then_some(cx.now));
         }
+
+        // A message without entries may still bring a higher committed LSN.
         let committed = replica.committed(&self.log);
         self.log.set_committed(committed);
         AppendOutcome::All
@@ -227,6 +231,7 @@ impl Lane {
         let Some(context) = self.replica_context.as_mut() else { return false };
         let Some(replica) = context.replica_mut() else { return false };
         replica.on_contact(from, cx.now.monotonic);
+
         let snapshot = LaneSnapshot::read(self.id, cx.memory.piece(payload));
         match snapshot.filter(|it| it.first() == first && it.epoch() <= epoch) {
             Some(snapshot) => {

@@ -31,6 +31,7 @@ impl Lane {
         if self.state == LaneState::Failed {
             return false;
         }
+
         let is_outdated = |vote: Vote| self.log.is_vote_outdated(vote.promised, vote.accepted);
         let is_new = self.log.next_lsn() == Lsn(0) && !is_outdated(Vote::default());
         match *stored {
@@ -47,6 +48,7 @@ impl Lane {
                 context.member = Member::Ready(Replica::new(self.id, cx.config.broker, vote));
                 return true;
             }
+            // A new replica has promised nothing. Its manifest comes first, so that a vote without one proves a loss.
             StoredVote::Missing if is_new => {
                 if self.log.ensure_manifest(&mut cx.io()) {
                     *stored = StoredVote::Pending;
@@ -64,6 +66,7 @@ impl Lane {
                 let vote = epoch.map(|epoch| Vote { promised: epoch, accepted: epoch });
                 // The metadata is older than the log if it was restored from a backup.
                 let Some(vote) = vote.filter(|vote| !is_outdated(*vote)) else { return false };
+
                 if !had_one_copy && self.log.promised() > Epoch(0) {
                     cx.counters.votes_lost += 1;
                     tracing::error!(

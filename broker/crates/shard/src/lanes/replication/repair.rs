@@ -118,6 +118,7 @@ impl Lane {
         if self.repair().is_none_or(|repair| repair.missing.is_none()) {
             return;
         }
+
         let now = cx.now.monotonic;
         let needed = self.log.missing_entry().map(|(lsn, _)| lsn);
         let others = self.other_replicas(cx);
@@ -128,6 +129,8 @@ impl Lane {
             repair.missing = None;
             return;
         }
+
+        // An old miss proves nothing: that replica may have repaired its own copy since.
         missing.misses.retain(|it| now < it.received_at + Nanos(REPAIR_MISS_VALID_NS));
         let lsn = missing.lsn;
         let unanswered: Vec<_> =
@@ -140,6 +143,7 @@ impl Lane {
             missing.is_confirming = true;
             missing.misses.clear();
         }
+
         for to in unanswered {
             let message = LaneMessage::RepairRequest { lsn };
             self.send_message(cx, connections, to, Epoch(0), &message, &[]);
@@ -224,8 +228,11 @@ impl Lane {
         if repair.missing.as_ref().is_none_or(|missing| missing.lsn != lsn) {
             return;
         }
+
         if self.log.fill_missing(&mut cx.io(), entry) {
-            self.repair().into_iter().for_each(Repair::abandon);
+            if let Some(repair) = self.repair() {
+                repair.abandon();
+            }
         } else {
             // With another epoch at this LSN the logs diverge. With the same one a cleaner was at work.
             let known = self.log.missing_entry().and_then(|(_, header)| header);
@@ -283,6 +290,7 @@ impl Lane {
             }
             None => {}
         }
+
         // An entry that is known to be unreadable is read once more, since its own repair may not have started yet.
         let was_unreadable = self.log.corruption_at(lsn).is_some();
         let mut pieces = Vec::new();

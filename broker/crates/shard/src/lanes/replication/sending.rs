@@ -99,6 +99,7 @@ impl Lane {
             return Next::Wait;
         };
         let (to, from, window) = (follower.broker, follower.sent, follower.sendable_bytes());
+
         let shard = peer_shard(cx, to, self.id);
         if window == 0
             || shard.is_none_or(|shard| !connections.has_peer_room(to, shard))
@@ -110,6 +111,7 @@ impl Lane {
             // The entry is being repaired. Sending goes on after that.
             return Next::Wait;
         }
+
         let bytes_max = window.min(REPLICATION_FRAME_BYTES) as u32;
         let mut pieces = Vec::new();
         match self.log.read_lane(&mut cx.io(), from, bytes_max, &mut pieces) {
@@ -178,12 +180,14 @@ impl Lane {
         answer: LaneRead,
         pieces: Vec<Piece>,
     ) -> LeaderState {
+        // The epoch or the follower's position may have changed during the read.
         let expected =
             self.take_follower_read(read).and_then(|FollowerRead { to, epoch, .. }| {
                 let leader = self.leader().filter(|leader| leader.epoch == epoch)?;
                 let follower = leader.followers.iter().find(|it| it.broker == to)?;
                 Some((to, epoch, follower.expected_read(first)?))
             });
+
         match (expected, answer) {
             (Some((to, epoch, ExpectedRead::Snapshot)), LaneRead::Ready { .. }) => {
                 self.send_snapshot(cx, connections, to, epoch, first, pieces);
@@ -195,6 +199,7 @@ impl Lane {
             }
             _ => pieces.iter().for_each(|piece| cx.memory.release(piece.slot)),
         }
+
         match (expected, answer) {
             (Some((to, ..)), LaneRead::Unreadable { .. }) if !self.log.is_repairing() => {
                 self.change_follower(to, Progress::require_snapshot);

@@ -175,7 +175,9 @@ impl VoteFile {
             DiskDone::Failed(error) => Some(error),
             _ => None,
         };
+
         match (self.step, error) {
+            // The start reads the file.
             (Step::Opening, None) => self.read(cx, file),
             (Step::Opening, Some(DiskError::Missing)) => {
                 self.step = Step::None;
@@ -202,6 +204,8 @@ impl VoteFile {
                 self.step = Step::None;
                 return VoteEvent::Unreadable;
             }
+
+            // A new file is filled and flushed under a temporary name, so that a crash leaves no half-written vote.
             (Step::MakingFolder, None) => {
                 let place = self.place("new");
                 self.submit(cx, Step::RemovingLeftover, DiskOrder::Remove { place });
@@ -237,6 +241,8 @@ impl VoteFile {
                 self.step = Step::Idle;
                 return VoteEvent::Loaded { vote: self.stored.vote };
             }
+
+            // A later vote counts as stored only after its flush.
             (Step::Writing, None) => {
                 self.submit(cx, Step::Flushing, DiskOrder::Flush { file });
             }
@@ -247,6 +253,7 @@ impl VoteFile {
                 }
                 return VoteEvent::Stored { vote: self.stored.vote };
             }
+
             (Step::Closing, _) => self.step = Step::Closed,
             (
                 Step::New
