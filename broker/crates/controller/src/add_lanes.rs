@@ -38,7 +38,7 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
         return None;
     }
     let others = state.brokers().filter(|other| other.id != broker.id && has_replicas(other.id));
-    let shards: usize = others.chain([broker]).map(|it| usize::from(it.shards)).sum();
+    let shards: usize = others.chain([broker]).map(|record| usize::from(record.shards)).sum();
     let mut up_to = LaneId(state.lanes().len() as u32);
     if up_to.0 as usize >= shards {
         return None;
@@ -72,15 +72,16 @@ pub(crate) fn new_replica_sets(
             let mut set = vec![leader];
             while set.len() < count {
                 let numbered = others.iter().enumerate();
-                let free = numbered.filter(|(_, it)| set.iter().all(|member| member.id != it.id));
-                let (_, next) = free.min_by_key(|(at, it)| {
-                    let shares_rack =
-                        !it.rack.is_empty() && set.iter().any(|member| member.rack == it.rack);
+                let free = numbered
+                    .filter(|(_, candidate)| set.iter().all(|member| member.id != candidate.id));
+                let (_, next) = free.min_by_key(|(at, candidate)| {
+                    let shares_rack = !candidate.rack.is_empty()
+                        && set.iter().any(|member| member.rack == candidate.rack);
                     // Ties rotate from lane to lane.
                     let turn = (at + lane as usize) % others.len();
-                    let with_it = copies.get(&it.id).copied().unwrap_or_default() + 1;
+                    let with_it = copies.get(&candidate.id).copied().unwrap_or_default() + 1;
                     // Replicas per core, as a fixed-point number.
-                    (shares_rack, (with_it << 40) / u64::from(it.shards.max(1)), turn)
+                    (shares_rack, (with_it << 40) / u64::from(candidate.shards.max(1)), turn)
                 })?;
                 set.push(*next);
             }
@@ -122,9 +123,12 @@ mod tests {
 
     fn grown(state: &State, leader: u32, up_to: u32) -> Option<String> {
         let record = state.broker(BrokerId(leader)).expect("known");
-        let others: Vec<&BrokerRecord> = state.brokers().filter(|it| it.id != record.id).collect();
+        let others: Vec<&BrokerRecord> =
+            state.brokers().filter(|other| other.id != record.id).collect();
         let sets = new_replica_sets(state, &Usage::default(), record, &others, LaneId(up_to))?;
-        let text = |set: &Arc<[LaneReplica]>| set.iter().map(|it| it.broker.to_string()).collect();
+        let text = |set: &Arc<[LaneReplica]>| {
+            set.iter().map(|replica| replica.broker.to_string()).collect()
+        };
         Some(sets.iter().map(text).collect::<Vec<String>>().join(" "))
     }
 

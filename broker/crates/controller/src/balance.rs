@@ -146,11 +146,11 @@ impl<'a> LoadDistribution<'a> {
     /// The broker with the highest load per core, if it exceeds the lowest one by more than a quarter of the mean.
     /// `None` if the whole cluster is nearly idle: then an operator may have distributed the lanes by number.
     fn overloaded(&self, noise: u64) -> Option<BrokerId> {
-        let total = self.brokers.values().fold(0, |sum: u64, it| sum.saturating_add(it.total));
+        let total = self.brokers.values().fold(0, |sum: u64, load| sum.saturating_add(load.total));
         if total <= noise.saturating_mul(self.brokers.len() as u64) {
             return None;
         }
-        let by_core = || self.brokers.iter().map(|(id, it)| (it.by_core(it.total), *id));
+        let by_core = || self.brokers.iter().map(|(id, load)| (load.by_core(load.total), *id));
         let least = by_core().map(|(load, _)| load).min()?;
         let (most, burdened) = by_core().max_by_key(|(load, _)| *load)?;
         let sum: u128 = by_core().map(|(load, _)| u128::from(load)).sum();
@@ -166,14 +166,14 @@ impl<'a> LoadDistribution<'a> {
         let gives = *self.brokers.get(&from)?;
         let most = gives.by_core(gives.total);
         let of_it =
-            self.lanes.iter().filter(|it| it.is_movable && it.lane.leader_id() == Some(from));
-        let transfers = of_it.flat_map(|it| {
-            let targets = it.lane.replicas.iter().map(|replica| replica.broker);
+            self.lanes.iter().filter(|cost| cost.is_movable && cost.lane.leader_id() == Some(from));
+        let transfers = of_it.flat_map(|cost| {
+            let targets = cost.lane.replicas.iter().map(|replica| replica.broker);
             targets.filter(|to| *to != from).filter_map(|to| {
                 let gets = *self.brokers.get(&to)?;
-                let comes_to = gets.by_core(gets.total.saturating_add(it.load));
-                let stays = gives.by_core(gives.total.saturating_sub(it.load));
-                Some((comes_to.max(stays), it.lane.id, to))
+                let comes_to = gets.by_core(gets.total.saturating_add(cost.load));
+                let stays = gives.by_core(gives.total.saturating_sub(cost.load));
+                Some((comes_to.max(stays), cost.lane.id, to))
             })
         });
         let (after, lane, to) = transfers.min()?;

@@ -58,8 +58,9 @@ fn choose<'a>(
     let mut set = vec![leader];
     while set.len() < count {
         let is_second = set.len() == 1;
-        let free =
-            followers.iter_mut().filter(|it| set.iter().all(|member| member.id != it.broker.id));
+        let free = followers
+            .iter_mut()
+            .filter(|follower| set.iter().all(|member| member.id != follower.broker.id));
         let next = free.min_by_key(|Follower { broker, replicas, seconds }| {
             let in_rack =
                 set.iter().filter(|member| !member.rack.is_empty() && member.rack == broker.rack);
@@ -142,7 +143,8 @@ mod tests {
             let brokers: Vec<_> = (1..=60).map(|id| broker(id, 4, 1, &rack(id))).collect();
             let (mut pairs, mut copies) = (BTreeMap::new(), BTreeMap::new());
             for set in lanes(&brokers, 2, 3) {
-                let mut in_racks: Vec<_> = set.iter().map(|it| rack(it.broker.0)).collect();
+                let mut in_racks: Vec<_> =
+                    set.iter().map(|replica| rack(replica.broker.0)).collect();
                 in_racks.sort();
                 in_racks.dedup();
                 assert!(racks == 1 || in_racks.len() == 3, "{set:?}");

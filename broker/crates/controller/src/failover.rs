@@ -144,7 +144,7 @@ impl Failover {
 
     /// Status of brokers and replicas. Only the controller leader has it.
     pub fn replication_status(&self, state: &State, now: Monotonic) -> ReplicationStatus {
-        let brokers = state.brokers().map(|it| it.id);
+        let brokers = state.brokers().map(|broker| broker.id);
         let reachable = brokers.filter(|id| self.brokers.is_reachable(*id, now)).collect();
         let lanes = state.lanes().iter().filter_map(|lane| self.progress(lane, now).cloned());
         let lanes: Vec<LaneProgress> = lanes.collect();

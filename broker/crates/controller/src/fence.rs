@@ -110,13 +110,16 @@ impl Fence {
         // All replicas have answered, none has a readable entry above `position`, and none is still repairing its
         // log. Had such an entry been committed, a quorum of its copies would be corrupt.
         let has_no_more = |one: &LaneReplica| {
-            let is_whole = |it: &ReplicaAnswers| {
-                !it.newest.is_repairing && it.readable_end_min.is_some_and(|end| end <= position)
+            let is_whole = |answered: &ReplicaAnswers| {
+                !answered.newest.is_repairing
+                    && answered.readable_end_min.is_some_and(|end| end <= position)
             };
             answers(one).is_some_and(is_whole)
         };
         // That conclusion fails if a quorum has lost files: it may have had a committed entry that no other replica has.
-        let has_lost = |one: &&LaneReplica| answers(one).is_some_and(|it| it.newest.has_lost_files);
+        let has_lost = |one: &&LaneReplica| {
+            answers(one).is_some_and(|answered| answered.newest.has_lost_files)
+        };
         let is_quorum_lost = set.iter().filter(has_lost).count() >= quorum(set)
             && !is_planted(Bug::LostQuorumElects);
         decided.count() >= quorum(set) || set.iter().all(has_no_more) && !is_quorum_lost
@@ -150,8 +153,9 @@ impl Fence {
         };
 
         // A failed leader appends an epoch start each time, so its log is always the longest. Hence it comes last.
-        let failure =
-            |id: BrokerId| failed_leaders.iter().position(|it| *it == id).map_or(0, |at| at + 1);
+        let failure = |id: BrokerId| {
+            failed_leaders.iter().position(|failed| *failed == id).map_or(0, |at| at + 1)
+        };
         // `max_by_key` returns the last maximum. Reversed, ties go to the first replica.
         let candidates = lane.replicas.iter().rev().filter_map(candidate);
         let best = candidates

@@ -115,7 +115,8 @@ impl GroupConfigKey {
     }
 
     fn allows(self, value: &str) -> bool {
-        let is_within = |min, max| value.parse::<u32>().is_ok_and(|it| (min..=max).contains(&it));
+        let is_within =
+            |min, max| value.parse::<u32>().is_ok_and(|number| (min..=max).contains(&number));
         match self {
             _ if value.len() > VALUE_BYTES_MAX => false,
             Self::OffsetReset => OffsetReset::parse(value).is_some(),

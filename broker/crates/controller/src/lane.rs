@@ -145,7 +145,8 @@ impl LaneRecord {
     pub(super) fn switch_replicas(&mut self, epoch: Epoch, next: &[LaneReplica]) {
         let next = self.with_present_directories(next);
         (self.epoch, self.leader, self.target_replicas) = (epoch, None, None);
-        self.disk_move.take_if(|disk_move| next.iter().all(|it| it.broker != disk_move.broker));
+        self.disk_move
+            .take_if(|disk_move| next.iter().all(|replica| replica.broker != disk_move.broker));
         self.previous_replicas = Some(std::mem::replace(&mut self.replicas, next));
     }
 
@@ -158,9 +159,9 @@ impl LaneRecord {
     pub(super) fn set_directory(&mut self, broker: BrokerId, directory: DirectoryId) {
         let others = [&mut self.previous_replicas, &mut self.target_replicas].into_iter().flatten();
         for set in others.chain([&mut self.replicas]) {
-            let moved = |it: &LaneReplica| match it.broker == broker {
+            let moved = |replica: &LaneReplica| match replica.broker == broker {
                 true => LaneReplica { broker, directory },
-                false => *it,
+                false => *replica,
             };
             *set = set.iter().map(moved).collect();
         }
@@ -226,7 +227,8 @@ impl LaneRecord {
             self.replica(transfer.to).is_some() && is_to_leader == self.target_replicas.is_some()
         });
         let is_change = self.target_replicas.as_deref().is_none_or(|next| {
-            let stays = |transfer: LeaderTransfer| next.iter().any(|it| it.broker == transfer.to);
+            let stays =
+                |transfer: LeaderTransfer| next.iter().any(|replica| replica.broker == transfer.to);
             is_valid_replica_set(next)
                 && self.previous_replicas.is_none()
                 && self.transfer.is_some_and(stays)

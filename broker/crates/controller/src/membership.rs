@@ -59,7 +59,9 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     }
 
     let all = members.all();
-    if let Some(new) = state.brokers().map(|it| it.id).find(|id| !all.contains(&member_id(*id))) {
+    if let Some(new) =
+        state.brokers().map(|broker| broker.id).find(|id| !all.contains(&member_id(*id)))
+    {
         return Some(MembershipStep::Change(vec![MemberChange::AddLearner(member_id(new))]));
     }
 

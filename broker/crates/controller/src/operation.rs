@@ -50,9 +50,9 @@ impl Observed<'_> {
 
     /// The brokers that may get replicas: reachable, and not draining.
     fn candidates<'s>(&self, state: &'s State) -> impl Iterator<Item = &'s BrokerRecord> {
-        state
-            .brokers()
-            .filter(|it| self.reachable(state, it.id).is_ok() && !state.is_draining(it.id))
+        state.brokers().filter(|broker| {
+            self.reachable(state, broker.id).is_ok() && !state.is_draining(broker.id)
+        })
     }
 }
 
@@ -153,7 +153,7 @@ fn move_replica(
     let target =
         working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
 
-    let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|it| it.accepts_loss);
+    let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|files| files.accepts_loss);
     // The replica starts empty, so another one must have the records. Only a serving leader proves that.
     let is_served =
         |cluster: LiveCluster<'_>| cluster.failover.progress(record, cluster.now).is_some();
@@ -186,7 +186,7 @@ fn add_lanes(state: &State, broker: BrokerId, up_to: LaneId, observed: Observed<
         return Err(FailedPrecondition::TooManyLanes { lane: up_to });
     }
     let others: Vec<&BrokerRecord> =
-        observed.candidates(state).filter(|it| it.id != broker).collect();
+        observed.candidates(state).filter(|other| other.id != broker).collect();
     let lanes = add_lanes::new_replica_sets(state, observed.usage, leader, &others, up_to)
         .ok_or_else(|| FailedPrecondition::TooFewBrokers {
             count: add_lanes::replication_factor(state) as u64,
@@ -255,7 +255,7 @@ fn replace(
     usage: &Usage,
 ) -> Decision {
     let is_as_now = |record: &&LaneRecord| {
-        let has_it = |it: &LaneReplica| brokers.contains(&it.broker);
+        let has_it = |replica: &LaneReplica| brokers.contains(&replica.broker);
         record.replicas.len() == brokers.len() && record.replicas.iter().all(has_it)
     };
     let changes = state.lane(lane).filter(|record| record.target_replicas.is_some());
@@ -296,7 +296,7 @@ fn replace(
     let command = Command::LaneReassign { lane, epoch: record.epoch, replicas };
     if !record.is_replicated() {
         let broker = record.preferred_leader();
-        if usage.replica(lane, broker).is_some_and(|it| it.is_damaged) {
+        if usage.replica(lane, broker).is_some_and(|files| files.is_damaged) {
             return Err(FailedPrecondition::OnlyCopyDamaged { lane, broker });
         }
         let is_reachable = failover.brokers.is_reachable(broker, now);
@@ -521,7 +521,7 @@ mod tests {
         let command = ask(&state, &failover, &add(2, 4)).expect("there are three");
         let Command::LanesAdd { first: LaneId(3), lanes } = &command else { panic!("{command:?}") };
         let sets: Vec<Vec<u32>> =
-            lanes.iter().map(|set| set.iter().map(|it| it.broker.0).collect()).collect();
+            lanes.iter().map(|set| set.iter().map(|replica| replica.broker.0).collect()).collect();
         assert_eq!(sets, [[2, 3, 1], [2, 1, 3]]);
         state.apply(&command);
         assert_eq!(state.lanes().len(), 4);

@@ -206,7 +206,7 @@ impl State {
             let count =
                 u64::try_from(topic.configs.integer(ConfigKey::MIN_INSYNC_REPLICAS)).unwrap_or(0);
             if count > replicas as u64 / 2 + 1
-                && topic.assignments.iter().any(|it| is_affected(it.lane))
+                && topic.assignments.iter().any(|assignment| is_affected(assignment.lane))
             {
                 return Err(FailedPrecondition::QuorumTooSmall { count });
             }

@@ -301,7 +301,9 @@ impl LaneSupervision {
         transfer: LeaderTransfer,
         round: &mut Round<'_>,
     ) -> Check {
-        let (id, epoch, number) = (lane.id, lane.epoch, transfer.number);
+        let id = lane.id;
+        let epoch = lane.epoch;
+        let number = transfer.number;
         if self.reports.transfer_ready == Some((leader, number)) {
             let finish = Command::LaneFinishTransfer { lane: id, epoch, number };
             return Check::propose(finish, round.now);
@@ -309,8 +311,9 @@ impl LaneSupervision {
 
         let cancel = Command::LaneSetTransfer { lane: id, epoch, to: None };
         if lane.target_replicas.is_some() {
-            let added =
-                lane.adding_replicas().filter_map(|it| round.brokers.unreachable_at(it.broker));
+            let added = lane
+                .adding_replicas()
+                .filter_map(|replica| round.brokers.unreachable_at(replica.broker));
             let until = added.map(|at| at + REASSIGN_SILENCE_MAX).min().unwrap_or(NEVER);
             // A leader makes an offer during a reassignment only if it is draining or its disk is full. The
             // reassignment is cancelled for that, and the leader repeats the offer.
@@ -369,7 +372,7 @@ impl LaneSupervision {
         self.phase = Phase::Electing;
         if lane.is_leaving_one_copy()
             && let Some(Leadership { epoch, .. }) =
-                self.reports.stepped_down.filter(|it| it.epoch >= lane.epoch)
+                self.reports.stepped_down.filter(|leader| leader.epoch >= lane.epoch)
         {
             // The log has had this epoch while it was the only copy.
             return Check::propose(

@@ -210,7 +210,7 @@ impl Topic {
 
     /// The first partition that a lane stores.
     pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
-        self.partitions().find(|(_, it)| it.lane == lane).map(|(id, _)| id)
+        self.partitions().find(|(_, assignment)| assignment.lane == lane).map(|(id, _)| id)
     }
 
     /// The promise about keys that these new settings would break, if any.

@@ -80,7 +80,8 @@ impl Usage {
 
     /// Size of the lane's largest replica. 0 if none was reported.
     pub fn lane_bytes(&self, lane: &LaneRecord) -> u64 {
-        let reports = lane.replicas.iter().filter_map(|it| self.replica(lane.id, it.broker));
+        let reports =
+            lane.replicas.iter().filter_map(|replica| self.replica(lane.id, replica.broker));
         reports.map(|usage| usage.bytes).max().unwrap_or(0)
     }
 
@@ -102,10 +103,10 @@ impl Usage {
                 None => UNKNOWN_FREE_BYTES,
             };
             let is_here = |lane: &&LaneRecord| {
-                lane.placement(broker.id).is_some_and(|it| it.directory == *directory)
+                lane.placement(broker.id).is_some_and(|replica| replica.directory == *directory)
             };
             let size = |lane: &LaneRecord| {
-                (lane.id, self.replica(lane.id, broker.id).map_or(0, |it| it.bytes))
+                (lane.id, self.replica(lane.id, broker.id).map_or(0, |files| files.bytes))
             };
             let replicas = state.lanes().iter().filter(is_here).map(size).collect();
             Some(Disk { number: directory.0, free_bytes, replicas })
@@ -135,7 +136,8 @@ impl Usage {
 
     /// Builds the command that moves a replica from a full disk of the broker to one with room. One at a time.
     pub fn relieve_full_disk(&self, state: &State, broker: &BrokerRecord) -> Option<Command> {
-        let is_moving = |lane: &LaneRecord| lane.disk_move.is_some_and(|it| it.broker == broker.id);
+        let is_moving =
+            |lane: &LaneRecord| lane.disk_move.is_some_and(|moving| moving.broker == broker.id);
         if broker.directories.len() < 2 || state.lanes().iter().any(is_moving) {
             return None;
         }

@@ -81,7 +81,8 @@ impl<R: JournalRecord> Journal<R> {
     pub fn next_batch(&self, now: Wall, bytes_max: usize) -> BatchBuilder {
         let mut batch = BatchBuilder::new(bytes_max, RECORDS_PER_BATCH);
         for (name, record) in &self.queue {
-            let (key, value) = (Some(name.as_bytes()), record.encode());
+            let key = Some(name.as_bytes());
+            let value = record.encode();
             let record = NewRecord { timestamp: now.0, key, value: Some(&value), headers: &[] };
             if batch.push(&record).is_err() {
                 break;

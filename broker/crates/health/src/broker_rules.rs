@@ -18,7 +18,8 @@ const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
 pub fn apply(round: &mut Round<'_>) {
     // Problems of a disk do not end when its broker becomes unreachable, so old reports count here.
-    for (id, report) in round.brokers.iter().filter_map(|(id, it)| Some((*id, it.report.as_ref()?)))
+    for (id, report) in
+        round.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
     {
         for (directory, disk) in (0..=u16::MAX).zip(&report.disks) {
             check_disk(round, id, report, directory, disk);
@@ -91,8 +92,10 @@ fn check_disk(
         (Condition::DirectoryFailed, state, repair.as_str())
     } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
         let lanes = round.facts.view.state().lanes().iter();
-        let lanes = lanes.filter(|it| it.replica(id).is_some_and(|it| it.directory.0 == directory));
-        let lanes: Vec<_> = lanes.map(|it| it.id).collect();
+        let lanes = lanes.filter(|lane| {
+            lane.replica(id).is_some_and(|replica| replica.directory.0 == directory)
+        });
+        let lanes: Vec<_> = lanes.map(|lane| lane.id).collect();
         (
             Condition::DiskFull,
             format!("is full, which affects {}", round.lanes(&lanes)),
@@ -140,7 +143,7 @@ fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
 
     // Only a lane with other replicas has a source for the repair.
     let is_replicated =
-        |lane: &LaneId| round.facts.view.lane(*lane).is_some_and(|it| it.is_replicated());
+        |lane: &LaneId| round.facts.view.lane(*lane).is_some_and(|record| record.is_replicated());
     let (repairable, lost): (Vec<_>, Vec<_>) = corrupt.into_iter().partition(is_replicated);
     if !repairable.is_empty() {
         let summary = format!(
@@ -183,7 +186,8 @@ fn add_lost_file(round: &mut Round<'_>, id: BrokerId, lane: LaneId, problem: &st
             "put the file back and restart the broker, or save the topics that are still known and start with an empty data directory",
         ),
     };
-    let (broker, lanes) = (round.broker(id), round.lanes(&[lane]));
+    let broker = round.broker(id);
+    let lanes = round.lanes(&[lane]);
     let summary = format!("{broker} {state} {lanes}: {}", problem.escape_debug());
     round.add(condition, format!("{id}/{lane}"), summary, advice);
 }

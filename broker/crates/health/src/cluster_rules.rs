@@ -82,7 +82,9 @@ fn is_any_current(round: &Round<'_>) -> bool {
 
 fn find_unreachable(round: &mut Round<'_>) -> BTreeSet<BrokerId> {
     let mut unreachable = BTreeSet::new();
-    for (&id, broker) in round.brokers.iter().filter(|(_, it)| it.current_report().is_none()) {
+    for (&id, broker) in
+        round.brokers.iter().filter(|(_, broker)| broker.current_report().is_none())
+    {
         let is_expected =
             round.facts.membership == Membership::Starting || round.facts.linked.contains(&id);
         let patience = if is_expected { GRACE } else { DIAL };
@@ -157,7 +159,8 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
 /// The members of each quorum: the metadata's voters, then each lane's replicas.
 fn replica_sets(round: &Round<'_>) -> Vec<(LaneId, Vec<BrokerId>)> {
     let lanes = round.facts.view.state().lanes().iter();
-    let lanes = lanes.map(|lane| (lane.id, lane.replicas.iter().map(|it| it.broker).collect()));
+    let lanes =
+        lanes.map(|lane| (lane.id, lane.replicas.iter().map(|replica| replica.broker).collect()));
     [(LaneId::METADATA, round.facts.voters.clone())].into_iter().chain(lanes).collect()
 }
 
@@ -166,10 +169,15 @@ fn check_replicas(
     round: &mut Round<'_>,
     unreachable: &BTreeSet<BrokerId>,
 ) -> BTreeSet<(LaneId, BrokerId)> {
-    let (mut absent, mut silent) = (BTreeSet::new(), BTreeSet::new());
+    let mut absent = BTreeSet::new();
+    let mut silent = BTreeSet::new();
     for (lane, brokers) in replica_sets(round) {
-        absent
-            .extend(brokers.into_iter().filter(|it| unreachable.contains(it)).map(|it| (lane, it)));
+        absent.extend(
+            brokers
+                .into_iter()
+                .filter(|broker| unreachable.contains(broker))
+                .map(|broker| (lane, broker)),
+        );
     }
 
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
@@ -191,7 +199,8 @@ fn check_replicas(
             }
         }
         if !unflushed.is_empty() {
-            let (broker, lanes) = (round.broker(id), round.lanes(&unflushed));
+            let broker = round.broker(id);
+            let lanes = round.lanes(&unflushed);
             let summary =
                 format!("{broker} has waited more than 10 s for its disk to flush {lanes}");
             let advice = "check that broker's disk: it hangs or is overloaded";
@@ -216,7 +225,8 @@ fn check_replicas(
         round.add(Condition::ReplicaMissing, id, summary, &advice);
     }
     for (id, (lanes, entries)) in behind {
-        let (broker, lanes) = (round.broker(id), round.lanes(&lanes));
+        let broker = round.broker(id);
+        let lanes = round.lanes(&lanes);
         let summary =
             format!("{broker} is more than 10 s behind in {lanes}; missing entries: {entries}");
         let advice = "if the number does not fall, check that broker's disk and network";
@@ -255,7 +265,8 @@ struct Affected {
 }
 
 fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
-    let mut served: BTreeSet<_> = round.reports().flat_map(|(_, it)| &it.served).copied().collect();
+    let mut served: BTreeSet<_> =
+        round.reports().flat_map(|(_, report)| &report.served).copied().collect();
     // A broker that is starting or out of date may not know the controller, and has a finding of its own.
     let has_own_finding = match round.facts.membership {
         Membership::Starting => true,
@@ -266,9 +277,11 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
 
     let [mut metadata, mut lost, mut at_risk] = <[Affected; 3]>::default();
     // A broker whose metadata has failed knows no voters.
-    for (lane, mut brokers) in replica_sets(round).into_iter().filter(|(_, it)| !it.is_empty()) {
+    for (lane, mut brokers) in
+        replica_sets(round).into_iter().filter(|(_, brokers)| !brokers.is_empty())
+    {
         let tolerated = (brokers.len() - 1) / 2;
-        brokers.retain(|it| absent.contains(&(lane, *it)));
+        brokers.retain(|broker| absent.contains(&(lane, *broker)));
         let is_leaderless =
             !served.contains(&lane) && round.holds.has_lasted(Symptom::NoLeader(lane), GRACE);
         let affected = match is_leaderless || brokers.len() > tolerated {

@@ -87,9 +87,10 @@ impl Evaluator {
         let mut changes = Vec::new();
         for (key, finding) in &mut self.findings {
             let known = before.remove(key);
-            finding.since_ms = known.as_ref().map_or(finding.since_ms, |it| it.since_ms);
+            finding.since_ms = known.as_ref().map_or(finding.since_ms, |earlier| earlier.since_ms);
             // A starting broker logs each change in the list of brokers that it waits for.
-            if known.is_none_or(|it| key.0 == Condition::BrokerNotReady && it != *finding) {
+            if known.is_none_or(|earlier| key.0 == Condition::BrokerNotReady && earlier != *finding)
+            {
                 changes.push(Change::Began(finding.clone()));
             }
         }
@@ -138,7 +139,7 @@ impl Evaluator {
     /// The finding for which new clients should avoid this broker, if there is one.
     pub fn unready(&self) -> Option<&Finding> {
         let find = |condition, subject: String| self.findings.get(&(condition, subject));
-        let faults = self.brokers.get(&self.me)?.report.iter().flat_map(|it| &it.faults);
+        let faults = self.brokers.get(&self.me)?.report.iter().flat_map(|report| &report.faults);
         let mut failed = faults.filter_map(|fault| match fault {
             Fault::LogFailed { directory, .. } => {
                 find(Condition::DirectoryFailed, format!("{}/{directory}", self.me))

@@ -190,7 +190,9 @@ impl Fault {
 
 impl BrokerReport {
     pub fn has_lost_file(&self, lane: LaneId) -> bool {
-        self.faults.iter().any(|it| matches!(it, Fault::FileLost { lane: of, .. } if *of == lane))
+        self.faults
+            .iter()
+            .any(|fault| matches!(fault, Fault::FileLost { lane: of, .. } if *of == lane))
     }
 
     /// Cuts the lists to the lengths that [`Self::decode`] accepts.
@@ -257,7 +259,7 @@ fields!(BrokerReport {
 });
 fields!(Disk { path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
 values! {
-    Membership: |writer, it| writer.u8(*it as u8), |reader| {
+    Membership: |writer, membership| writer.u8(*membership as u8), |reader| {
         [Self::Starting, Self::Member, Self::Removed, Self::OutOfDate].get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
     };
 }

@@ -51,18 +51,18 @@ impl Reporter {
     /// `shards`: in their order. The first call needs inventories.
     pub fn report(&mut self, facts: &ClusterFacts, mut shards: Vec<Observation>) -> BrokerReport {
         let now = facts.now.monotonic;
-        if let Some(all) = shards.iter_mut().map(|it| it.inventory.take()).collect() {
+        if let Some(all) = shards.iter_mut().map(|shard| shard.inventory.take()).collect() {
             self.on_inventories(facts, all);
         }
 
-        let totals = shards.iter().map(|it| it.totals.clone()).collect();
+        let totals = shards.iter().map(|shard| shard.totals.clone()).collect();
         let (then, before) = std::mem::replace(&mut self.previous, (now, totals));
         let mut report = BrokerReport {
             wall_ms: facts.now.wall.0 as u64,
             membership: facts.membership,
             disks: self.disks.clone(),
             queue_topics: self.queue_topics.iter().copied().take(TOPICS_MAX).collect(),
-            faults: self.follower_faults(now, shards.iter().flat_map(|it| &it.followers)),
+            faults: self.follower_faults(now, shards.iter().flat_map(|shard| &shard.followers)),
             activity: Activity {
                 version: env!("CARGO_PKG_VERSION").into(),
                 backlogs: self.backlogs.clone(),
@@ -70,11 +70,12 @@ impl Reporter {
             },
             ..BrokerReport::default()
         };
-        self.followers = shards.iter().flat_map(|it| &it.followers).copied().collect();
+        self.followers = shards.iter().flat_map(|shard| &shard.followers).copied().collect();
         self.count_traffic(facts, &shards, now - then, &mut report);
 
         for (at, shard) in shards.into_iter().enumerate() {
-            let (is, was) = (shard.totals, before.get(at).cloned().unwrap_or_default());
+            let is = shard.totals;
+            let was = before.get(at).cloned().unwrap_or_default();
             let busy = (is.work.busy_us - was.work.busy_us) * 100
                 / (is.work.sampled_us - was.work.sampled_us).max(1);
             report.busy_percent.push(busy.min(100) as u8);
@@ -93,7 +94,9 @@ impl Reporter {
         report.activity.slowest.sort_by_key(|request| Reverse(request.total_us));
         self.recent.retain(|_, until| now < *until);
         report.faults.extend(self.recent.keys().cloned());
-        report.faults.extend(self.inventories.iter().flat_map(|it| &it.consumer_faults).cloned());
+        report.faults.extend(
+            self.inventories.iter().flat_map(|inventory| &inventory.consumer_faults).cloned(),
+        );
         report.truncate();
         report
     }
@@ -104,17 +107,17 @@ impl Reporter {
             |path: &String| Disk { path: path.as_str().into(), reserve_bytes, ..Disk::default() };
         self.disks = facts.directories.iter().map(disk).collect();
         for (at, disk) in self.disks.iter_mut().enumerate() {
-            let parts = || all.iter().filter_map(|it| it.directories.get(at));
-            let free = parts().map(|it| it.free).min().unwrap_or(0);
-            let growth_per_hour = parts().map(|it| it.growth_per_hour).sum();
+            let parts = || all.iter().filter_map(|inventory| inventory.directories.get(at));
+            let free = parts().map(|part| part.free).min().unwrap_or(0);
+            let growth_per_hour = parts().map(|part| part.growth_per_hour).sum();
             let sum = DirectorySpace { free, growth_per_hour, ..DirectorySpace::default() };
-            disk.used_bytes = parts().map(|it| it.live + it.dead + it.reserved).sum();
-            disk.live_bytes = parts().map(|it| it.live).sum();
+            disk.used_bytes = parts().map(|part| part.live + part.dead + part.reserved).sum();
+            disk.live_bytes = parts().map(|part| part.live).sum();
             disk.free_bytes = free;
-            disk.seconds_until_full = sum.seconds_until_full().map(|it| it.max(1));
+            disk.seconds_until_full = sum.seconds_until_full().map(|seconds| seconds.max(1));
         }
         let state = facts.view.state();
-        let partitions = all.iter().flat_map(|it| &it.partitions).map(|(id, _)| *id);
+        let partitions = all.iter().flat_map(|inventory| &inventory.partitions).map(|(id, _)| *id);
         let with_queues = partitions.filter(|id| *id == id.queue_state()).filter_map(|id| {
             let topic = state.topic_of(id.without_queue_state())?;
             let (first, assignment) = topic.partitions().next()?;
@@ -164,7 +167,7 @@ impl Reporter {
         report: &mut BrokerReport,
     ) {
         let mut new: BTreeMap<TopicId, Traffic> = BTreeMap::new();
-        for &(partition, traffic) in shards.iter().flat_map(|it| &it.traffic) {
+        for &(partition, traffic) in shards.iter().flat_map(|shard| &shard.traffic) {
             if let Some(topic) = facts.view.state().topic_of(partition)
                 && let Some(assignment) = topic.assignment(partition)
             {
@@ -179,6 +182,6 @@ impl Reporter {
             report.topic_rates.push((id, traffic.per_second(elapsed)));
         }
         report.rates = sum.per_second(elapsed);
-        report.topic_rates.sort_by_key(|(_, it)| Reverse(it.bytes_in + it.bytes_out));
+        report.topic_rates.sort_by_key(|(_, rates)| Reverse(rates.bytes_in + rates.bytes_out));
     }
 }

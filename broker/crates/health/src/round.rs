@@ -46,7 +46,7 @@ impl<'a> Round<'a> {
 
     /// Reports of the reachable brokers.
     pub fn reports(&self) -> impl Iterator<Item = (BrokerId, &'a BrokerReport)> + use<'a> {
-        self.brokers.iter().filter_map(|(id, it)| Some((*id, it.current_report()?)))
+        self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.current_report()?)))
     }
 
     /// Returns `broker 2 (10.0.0.2:7420)`.
@@ -55,7 +55,7 @@ impl<'a> Round<'a> {
     }
 
     pub fn name_brokers(&self, ids: impl IntoIterator<Item = BrokerId>) -> String {
-        let name = |id| match self.brokers.get(&id).and_then(|it| it.address) {
+        let name = |id| match self.brokers.get(&id).and_then(|broker| broker.address) {
             Some(address) => format!("{id} ({address})"),
             None => id.to_string(),
         };

@@ -11,7 +11,7 @@ const CACHED_MAX: usize = 256;
 
 /// Returns `topic a`, or `topics a, b, c and 7 more`.
 pub fn listed(noun: &str, mut items: impl Iterator<Item: Display>) -> String {
-    let names: Vec<_> = items.by_ref().take(NAMES_MAX).map(|it| it.to_string()).collect();
+    let names: Vec<_> = items.by_ref().take(NAMES_MAX).map(|item| item.to_string()).collect();
     match (&names[..], items.count()) {
         ([], _) => format!("no {noun}s"),
         ([only], _) => format!("{noun} {only}"),
@@ -50,8 +50,8 @@ impl AffectedTopics {
         let text = self.texts.entry(lanes).or_insert_with_key(|lanes| {
             let topics = state.topics().values();
             let topics =
-                topics.filter(|it| it.assignments.iter().any(|at| lanes.contains(&at.lane)));
-            let topics = listed("topic", topics.map(|it| &it.name));
+                topics.filter(|topic| topic.assignments.iter().any(|at| lanes.contains(&at.lane)));
+            let topics = listed("topic", topics.map(|topic| &topic.name));
             match lanes.len() {
                 ..=NAMES_MAX => format!("{} ({topics})", listed("lane", lanes.iter())),
                 count => format!("{count} lanes ({topics})"),

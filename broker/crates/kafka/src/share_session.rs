@@ -223,9 +223,10 @@ impl Session {
             self.first_fetched = fetch.partition;
         }
         let lease = Nanos::from_millis(self.lease_ms().into());
-        if let Some(isolated) = self.isolated.as_mut().filter(|it| it.partition == fetch.partition)
+        if let Some(isolated) =
+            self.isolated.as_mut().filter(|isolated| isolated.partition == fetch.partition)
             && let Some(ack) =
-                fetch.acks.iter().find(|ack| ack.offsets().any(|it| it == isolated.offset))
+                fetch.acks.iter().find(|ack| ack.offsets().any(|offset| offset == isolated.offset))
         {
             isolated.deadline = if ack.action.is_final() { now } else { now + lease };
         }

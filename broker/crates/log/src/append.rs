@@ -46,8 +46,10 @@ impl<'a> EntrySpec<'a> {
     /// An entry that the log writes by itself.
     pub fn own(kind: EntryKind, partition: PartitionId, body: &'a [u8]) -> Self {
         let body = Body::Bytes(body);
-        let (partition_at, record_count) = (0, 0);
-        let (crc_checked, access) = (true, ReserveAccess::All);
+        let partition_at = 0;
+        let record_count = 0;
+        let crc_checked = true;
+        let access = ReserveAccess::All;
         Self { kind, partition, partition_at, record_count, body, crc_checked, access }
     }
 }
@@ -397,7 +399,8 @@ impl Log {
 
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
-        let (size, preferred) = (sizes.with_entry(bytes), sizes.with_entry(with));
+        let size = sizes.with_entry(bytes);
+        let preferred = sizes.with_entry(with);
         // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
         let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
         self.segments.preparer.demand(size, reserved);
@@ -481,7 +484,8 @@ impl Log {
     }
 
     pub(super) fn begin_preparation(&mut self) {
-        let (config, partitions) = (&self.common.config, &self.partitions);
+        let config = &self.common.config;
+        let partitions = &self.partitions;
         let sizes = SegmentSizes::new(config, partitions, &self.producers, &self.tail);
         self.segments.begin_preparation(&sizes);
     }

@@ -20,7 +20,12 @@ impl Log {
             Purpose::Rewrite | Purpose::Removal => true,
             Purpose::Read(read) => {
                 self.upkeep.compactor.is_scanning()
-                    || self.upkeep.cleaner.rewrite.as_ref().is_some_and(|it| it.is_reading(read))
+                    || self
+                        .upkeep
+                        .cleaner
+                        .rewrite
+                        .as_ref()
+                        .is_some_and(|rewrite| rewrite.is_reading(read))
             }
             _ => false,
         })

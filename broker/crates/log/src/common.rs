@@ -96,7 +96,9 @@ impl Common {
     /// An order in flight that a roll has to wait for.
     pub fn preparation(&self) -> Option<OpId> {
         let mut orders = self.orders.iter();
-        orders.find(|it| matches!(it.1, Purpose::Prepare | Purpose::ZeroFill)).map(|it| it.0)
+        orders
+            .find(|(_, purpose)| matches!(purpose, Purpose::Prepare | Purpose::ZeroFill))
+            .map(|(op, _)| *op)
     }
 
     /// Notes the first failure, and reports it.

@@ -119,8 +119,8 @@ impl Damage {
 
         // A repair may wait long for a replica that is down. Damage in an older segment goes first.
         let first = self.next_repairable().filter(|_| !is_dormant);
-        let yields = |it: &mut Box<Repair>| {
-            it.is_waiting() && first.is_some_and(|lsn| lsn < it.target().first)
+        let yields = |repair: &mut Box<Repair>| {
+            repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
         };
         if let Some(mut repair) = self.repair.take_if(yields) {
             repair.release(cx.io.memory);

@@ -179,7 +179,8 @@ impl DiskCopy {
             _ => false,
         };
         if has_failed && !matches!(self.phase, Phase::Ending(_)) {
-            let (lane, to) = (common.config.lane.0, self.to.0);
+            let lane = common.config.lane.0;
+            let to = self.to.0;
             tracing::error!(
                 lane,
                 to,
@@ -268,8 +269,8 @@ impl DiskCopy {
                 self.plan([DiskOrder::Remove { place: self.place(common, sequence) }]);
             }
             (None, None, Some(&Source { sequence, nonce, file_bytes: bytes, .. })) => {
-                let (file, place) =
-                    (io.ops.next_file(common.config.owner), self.place(common, sequence));
+                let file = io.ops.next_file(common.config.owner);
+                let place = self.place(common, sequence);
                 if let Entry::Vacant(missing) = self.targets.entry(sequence) {
                     missing.insert(Target { nonce, end: 0 });
                     self.needed_bytes = bytes;

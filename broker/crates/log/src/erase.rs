@@ -71,7 +71,8 @@ impl Log {
             }
             (Some(number), running) if self.is_recovered && self.common.failure.is_none() => {
                 // No file has been reused since a running erasure began.
-                let fresh_from = running.map_or(self.segments.next_sequence, |it| it.fresh_from);
+                let fresh_from =
+                    running.map_or(self.segments.next_sequence, |erasure| erasure.fresh_from);
                 let (start_lsn, resume_at) = (self.tail.next_lsn, io.now.monotonic);
                 *erasure =
                     Some(Erasure { number, fresh_from, start_lsn, bytes_per_second, resume_at });
@@ -88,16 +89,22 @@ impl Log {
         let cleaner = &self.upkeep.cleaner;
         // A failed log may have left files behind that it no longer knows.
         let erasure = cleaner.erasure.filter(|_| self.common.failure.is_none())?;
-        let tainted =
-            self.segments.sealed.iter().filter(|it| erasure.is_tainted(it, &self.partitions));
+        let tainted = self
+            .segments
+            .sealed
+            .iter()
+            .filter(|sealed| erasure.is_tainted(sealed, &self.partitions));
         let active_bytes = match &self.segments.active {
             Some(active) if self.is_active_tainted() => active.position,
             Some(_) => 0,
             // The first segment of this start is not begun yet, so the cleaner has not run.
             None => 1,
         };
-        let removes_spare = self.common.purposes().any(|it| {
-            matches!(it, Purpose::CloseSpare(_) | Purpose::RemoveSpare | Purpose::SyncSpareRemoval)
+        let removes_spare = self.common.purposes().any(|purpose| {
+            matches!(
+                purpose,
+                Purpose::CloseSpare(_) | Purpose::RemoveSpare | Purpose::SyncSpareRemoval
+            )
         });
         let bytes_left = tainted.map(SealedSegment::written_bytes).sum::<u64>()
             + active_bytes
@@ -136,6 +143,7 @@ impl Log {
             return false;
         };
         let mut deleted = self.partitions.list.iter().filter(|partition| partition.deleted);
-        erasure.may_be_reused(active.sequence) || deleted.any(|it| active.active_part(it).is_some())
+        erasure.may_be_reused(active.sequence)
+            || deleted.any(|partition| active.active_part(partition).is_some())
     }
 }

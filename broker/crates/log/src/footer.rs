@@ -73,7 +73,8 @@ impl Segments {
             return;
         }
         common.counters.footers_written += 1;
-        if let Some(sealed) = self.sealed.iter_mut().find(|it| it.sequence == job.sequence) {
+        if let Some(sealed) = self.sealed.iter_mut().find(|sealed| sealed.sequence == job.sequence)
+        {
             sealed.index_location = IndexLocation::Footer(job.trailer);
             sealed.index = None;
         }

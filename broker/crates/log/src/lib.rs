@@ -266,7 +266,8 @@ impl Log {
             ..Tail::new()
         };
 
-        (self.segments.sealed, self.segments.may_lack_footers) = (recovered.sealed.into(), true);
+        self.segments.sealed = recovered.sealed.into();
+        self.segments.may_lack_footers = true;
         self.segments.next_sequence = recovered.next_sequence;
         self.segments.is_from_snapshot = recovered.is_from_snapshot;
         self.replica.accepted = recovered.accepted;
@@ -333,7 +334,7 @@ impl Log {
             Purpose::Space => self.upkeep.cleaner.on_space(common),
             Purpose::Rewrite => {
                 if let Some(Err(failure)) =
-                    self.upkeep.cleaner.rewrite.as_mut().map(|it| it.on_done(&done))
+                    self.upkeep.cleaner.rewrite.as_mut().map(|rewrite| rewrite.on_done(&done))
                 {
                     common.fail(failure);
                 }

@@ -107,7 +107,8 @@ impl ManifestFile {
     /// The next active segment would record them, but on a full disk there may be none before the stop.
     pub fn on_recovered_intact(&mut self, config: &LogConfig, now: Monotonic, durable_end: Lsn) {
         if durable_end > self.content.durable_end {
-            (self.content.durable_end, self.are_segments_changed) = (durable_end, true);
+            self.content.durable_end = durable_end;
+            self.are_segments_changed = true;
             self.on_progress(config, now);
         }
     }
@@ -199,7 +200,8 @@ impl ManifestFile {
             (Step::Reading { slot, .. }, ..) => {
                 let block = &io.memory.bytes(slot)[..BLOCK_BYTES];
                 let found = Manifest::decode(lane, incarnation, block);
-                (self.is_stored, self.content) = (found.is_some(), found.unwrap_or_default());
+                self.is_stored = found.is_some();
+                self.content = found.unwrap_or_default();
                 io.memory.release(slot);
                 return true;
             }
@@ -211,7 +213,8 @@ impl ManifestFile {
                 _,
                 DiskDone::Failed(DiskError::Full | DiskError::Resources),
             ) => {
-                (self.step, self.file) = (Step::AwaitingSpace, None);
+                self.step = Step::AwaitingSpace;
+                self.file = None;
                 self.due_at = io.now.monotonic + common.config.ticks(REFRESH_TICKS);
             }
             (.., DiskDone::Failed(_)) => {
@@ -230,7 +233,8 @@ impl ManifestFile {
             }
             (Step::RemovingShort, ..) => {
                 let file = *self.file.insert(io.ops.next_file(common.config.owner));
-                let (place, bytes) = (name::manifest(directory, lane), BLOCK_BYTES as u64);
+                let place = name::manifest(directory, lane);
+                let bytes = BLOCK_BYTES as u64;
                 self.order(common, io, Step::Creating, DiskOrder::Create { file, place, bytes });
             }
             (Step::Creating, ..) => self.store(common, io, true),
@@ -268,14 +272,16 @@ impl Log {
     #[cold]
     fn write_manifest(&mut self, io: &mut Io<'_>) {
         self.manifest.content = self.current_manifest();
-        (self.manifest.are_segments_changed, self.manifest.due_at) = (false, Monotonic::NEVER);
+        self.manifest.are_segments_changed = false;
+        self.manifest.due_at = Monotonic::NEVER;
         self.manifest.store(&mut self.common, io, false);
     }
 
     /// The manifest as its next write would store it.
     pub(super) fn current_manifest(&self) -> Manifest {
         let Self { manifest, segments, tail, .. } = self;
-        let (mut content, active) = (manifest.content.clone(), segments.active.as_ref());
+        let mut content = manifest.content.clone();
+        let active = segments.active.as_ref();
 
         // Lost files stay listed until the header of a new segment records how the log goes on without them.
         let keeps_lost_files = self.lost_file.is_some() && active.is_none();
@@ -284,7 +290,8 @@ impl Log {
             content.first_lsn = segments.first_lsn();
             content.rewrites = used.clone().map(|sealed| u64::from(sealed.rewrites)).sum();
             let sealed = used.map(|sealed| sealed.sequence..=sealed.last_sequence());
-            content.set_segments(sealed.chain(active.map(|it| it.sequence..=it.sequence)));
+            content
+                .set_segments(sealed.chain(active.map(|active| active.sequence..=active.sequence)));
         }
 
         // Without an active segment the log has accepted nothing new, so the stored values stay.

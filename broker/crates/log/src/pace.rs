@@ -79,7 +79,7 @@ mod tests {
             pace.resume_at.0.saturating_sub(100)
         };
         let priorities = [Priority::Low, Priority::Overdue, Priority::Urgent];
-        assert_eq!(priorities.map(|it| pause(1, it)), [700, 100, 0]);
-        assert_eq!(priorities.map(|it| pause(0, it)), [0; 3]);
+        assert_eq!(priorities.map(|priority| pause(1, priority)), [700, 100, 0]);
+        assert_eq!(priorities.map(|priority| pause(0, priority)), [0; 3]);
     }
 }

@@ -100,7 +100,8 @@ impl PartReader {
         };
 
         if blocks.next < self.bytes {
-            let (slot, position) = (blocks.slot, self.position + blocks.next);
+            let slot = blocks.slot;
+            let position = self.position + blocks.next;
             let order = DiskOrder::Read { file, position, slot, len: BLOCK_BYTES as u32 };
             return (PartStep::Block(order), bad_block);
         }

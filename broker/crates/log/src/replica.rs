@@ -441,14 +441,16 @@ impl Log {
 
         // The body has crossed the network, so it is checked again. A body that is marked as lost is copied like any
         // other.
-        let (start, len) = (piece.start as usize + ENTRY_HEADER_BYTES, header.body_len as usize);
+        let start = piece.start as usize + ENTRY_HEADER_BYTES;
+        let len = header.body_len as usize;
         let body = Body::Piece(Piece::new(piece.slot, start, len));
         let body_crc = commit.copy_body(io.memory, body, false);
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
             && header.is_lost(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..][..len]);
         let is_sound = body_crc == Some(header.body_crc) || is_lost;
         if !is_sound && !is_planted(Bug::BodyChecksumNotChecked) {
-            let (stored, computed) = (header.body_crc, body_crc.unwrap_or_default());
+            let stored = header.body_crc;
+            let computed = body_crc.unwrap_or_default();
             return Err(CopyError::Entry(EntryError::BodyCrc { stored, computed }));
         }
 

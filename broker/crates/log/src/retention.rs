@@ -165,8 +165,10 @@ impl Retainer {
             && let Some(sealed) = segments.find_sealed(needed)
             && let IndexLocation::Footer(trailer) = &sealed.index_location
         {
-            let (position, len) = (trailer.image_position, blocks(trailer.image_bytes) as u32);
-            let (file, slot) = (sealed.file, io.memory.allocate(len as usize));
+            let position = trailer.image_position;
+            let len = blocks(trailer.image_bytes) as u32;
+            let file = sealed.file;
+            let slot = io.memory.allocate(len as usize);
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
@@ -235,7 +237,8 @@ impl Retainer {
             };
 
             // Without points in the index, the partition's batches in this segment expire together.
-            let (offset, lsn) = (part.first, sealed.first_lsn.0);
+            let offset = part.first;
+            let lsn = sealed.first_lsn.0;
             let whole = [IndexPoint {
                 offset,
                 lsn,
@@ -243,7 +246,8 @@ impl Retainer {
                 time: part.time_max,
                 timestamp_max: part.timestamp_max,
             }];
-            let points = index.find(partition.id.0).map_or(&whole[..], |it| index.points_of(it));
+            let points =
+                index.find(partition.id.0).map_or(&whole[..], |indexed| index.points_of(indexed));
             let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
             if !self.expire_points(partition, points, end, cutoff, time) {
                 return None;

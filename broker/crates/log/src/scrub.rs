@@ -100,7 +100,7 @@ impl Scrub {
     }
 
     pub fn is_reading(&self, read: ReadId) -> bool {
-        self.reading.as_ref().is_some_and(|it| it.id == read)
+        self.reading.as_ref().is_some_and(|reading| reading.id == read)
     }
 
     /// The read is done. Plans the next one.
@@ -117,8 +117,11 @@ impl Scrub {
                 common.counters.scrub_corrupt_entries += 1;
                 // A corrupt gap would be reported once for each of its LSNs. A repair checks the rest of the segment.
                 let rewritten =
-                    segments.sealed_with(lsn).filter(|it| it.replaces_through.is_some());
-                (rewritten.map_or(lsn.max(self.next).next(), |it| it.end_lsn), SCRUB_READ_BYTES)
+                    segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
+                (
+                    rewritten.map_or(lsn.max(self.next).next(), |sealed| sealed.end_lsn),
+                    SCRUB_READ_BYTES,
+                )
             }
             _ => (self.next, SCRUB_READ_BYTES),
         };

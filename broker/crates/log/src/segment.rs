@@ -201,8 +201,8 @@ impl ActiveSegment {
 
     /// The points of a partition, latest first.
     pub fn points_back(&self, state: &ActivePart) -> impl Iterator<Item = IndexPoint> {
-        let chain = std::iter::successors(self.points.get(state.last_point as usize), |it| {
-            self.points.get(it.previous as usize)
+        let chain = std::iter::successors(self.points.get(state.last_point as usize), |chained| {
+            self.points.get(chained.previous as usize)
         });
         chain.take(state.points as usize).map(|chained| chained.point)
     }
@@ -306,13 +306,16 @@ pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
 
 /// Returns the [`states`] without the effects of uncommitted entries.
 pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
-    let written = partitions.list.iter().filter(|it| !it.deleted && it.committed_end.0 > 0);
+    let written = partitions
+        .list
+        .iter()
+        .filter(|partition| !partition.deleted && partition.committed_end.0 > 0);
     written
-        .map(|it| PartitionImage {
-            partition: it.id.0,
+        .map(|partition| PartitionImage {
+            partition: partition.id.0,
             deleted: 0,
-            log_start: it.log_start.0,
-            next_offset: it.committed_end.0,
+            log_start: partition.log_start.0,
+            next_offset: partition.committed_end.0,
         })
         .collect()
 }
@@ -423,7 +426,9 @@ impl SealedSegment {
     /// True if no batch in the segment may be read any more.
     pub fn is_expired(&self, partitions: &Partitions) -> bool {
         self.parts.iter().all(|part| {
-            partitions.get(part.partition).is_some_and(|it| part.next <= it.expired_end())
+            partitions
+                .get(part.partition)
+                .is_some_and(|partition| part.next <= partition.expired_end())
         })
     }
 

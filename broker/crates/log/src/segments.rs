@@ -88,8 +88,8 @@ impl Segments {
 
     /// Indexes of the sealed segments with these sequences.
     pub fn indexes_of(&self, sequences: &RangeInclusive<u64>) -> Range<usize> {
-        self.sealed.partition_point(|it| it.last_sequence() < *sequences.start())
-            ..self.sealed.partition_point(|it| it.sequence <= *sequences.end())
+        self.sealed.partition_point(|sealed| sealed.last_sequence() < *sequences.start())
+            ..self.sealed.partition_point(|sealed| sealed.sequence <= *sequences.end())
     }
 
     /// A partition's data in sealed segments, from the first one in which some may be alive.

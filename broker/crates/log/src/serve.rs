@@ -168,7 +168,9 @@ impl Log {
             Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
                 // The cleaner, the scrub and replication all read the lane. Only the last one is the shard's business.
                 let (cleaner, mut cx) = self.cleaning(io);
-                if let Some(rewrite) = cleaner.rewrite.as_mut().filter(|it| it.is_reading(read)) {
+                if let Some(rewrite) =
+                    cleaner.rewrite.as_mut().filter(|rewrite| rewrite.is_reading(read))
+                {
                     rewrite.on_read(&mut cx, answer, &pieces);
                     for piece in &pieces {
                         io.memory.release(piece.slot);
@@ -226,7 +228,7 @@ impl Log {
     /// Lanes with one copy: recovery has found durable entries missing or corrupt in a segment that still exists.
     pub fn has_incomplete_segment(&self) -> bool {
         let is_incomplete =
-            |it: &SealedSegment| matches!(it.index_location, IndexLocation::Incomplete);
+            |sealed: &SealedSegment| matches!(sealed.index_location, IndexLocation::Incomplete);
         self.segments.sealed.iter().any(is_incomplete)
     }
 
@@ -247,7 +249,8 @@ impl Log {
 
     /// The missing entry that the repair waits for, and its header if that is readable.
     pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
-        let in_rewrite = self.upkeep.cleaner.rewrite.as_ref().and_then(|it| it.missing_entry());
+        let in_rewrite =
+            self.upkeep.cleaner.rewrite.as_ref().and_then(|rewrite| rewrite.missing_entry());
         in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair.as_ref()?.missing_entry())
     }
 

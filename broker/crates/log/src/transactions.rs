@@ -237,8 +237,10 @@ impl Transactions {
                 if decided_end > self.decided_end(producer) {
                     self.decided_ends.insert(producer_home(producer), decided_end);
                 }
-                if let Some(transaction) =
-                    self.unfinished.get_mut(&producer).filter(|it| it.has_number(number))
+                if let Some(transaction) = self
+                    .unfinished
+                    .get_mut(&producer)
+                    .filter(|transaction| transaction.has_number(number))
                 {
                     transaction.number = number;
                     transaction.outcome.get_or_insert(outcome);
@@ -354,7 +356,11 @@ impl Transactions {
 
     /// Replaces the state with that of a checkpoint. Markers in front of it may still wait for their commit.
     pub(super) fn load(&mut self, image: &TransactionsImage) {
-        self.unfinished = image.unfinished.iter().map(|it| (it.producer.id, it.clone())).collect();
+        self.unfinished = image
+            .unfinished
+            .iter()
+            .map(|transaction| (transaction.producer.id, transaction.clone()))
+            .collect();
         self.aborted = image.aborted.iter().copied().collect();
         self.decided_ends = image.decided_ends.iter().copied().collect();
         self.atomic_outcomes = image.atomic_outcomes.iter().copied().collect();
@@ -442,7 +448,10 @@ impl Log {
             self.tail.transactions.unfinished().filter_map(describe).collect();
         producers.sort_by_key(|producer| producer.first_offset);
         let is_open = |id| {
-            self.tail.transactions.get(id).is_some_and(|it| it.first_offset(partition).is_some())
+            self.tail
+                .transactions
+                .get(id)
+                .is_some_and(|transaction| transaction.first_offset(partition).is_some())
         };
         let all = self.producers.describe(partition, ProducerId(0)..=ProducerId::MAX);
         producers.extend(all.filter(|known| !is_open(known.producer)).take(TRANSACTION_PAGE_MAX));

@@ -178,7 +178,7 @@ impl Log {
         self.partitions
             .list
             .iter()
-            .map(|it| (it.id, self.live_bytes(it)))
+            .map(|partition| (partition.id, self.live_bytes(partition)))
             .filter(|(_, bytes)| *bytes > 0)
     }
 
@@ -187,8 +187,9 @@ impl Log {
             return 0;
         }
         let active = self.segments.active.as_ref().and_then(|active| active.active_part(partition));
-        let in_active = active
-            .map_or(0, |it| partition.expired_share(it.first_offset..it.next_offset, it.bytes));
+        let in_active = active.map_or(0, |part| {
+            partition.expired_share(part.first_offset..part.next_offset, part.bytes)
+        });
         let superseded = self.upkeep.compactor.superseded_bytes(partition.id);
         partition.bytes.saturating_sub(partition.expiry.bytes + in_active + superseded)
     }
@@ -203,8 +204,11 @@ impl Log {
     pub fn space(&self) -> LogSpace {
         let live = self.partitions.list.iter().map(|partition| self.live_bytes(partition)).sum();
         let sealed: u64 = self.segments.sealed.iter().map(|sealed| sealed.file_bytes).sum();
-        let (written, size) =
-            self.segments.active.as_ref().map_or((0, 0), |it| (it.position, it.file_bytes));
+        let (written, size) = self
+            .segments
+            .active
+            .as_ref()
+            .map_or((0, 0), |active| (active.position, active.file_bytes));
         let cleaner = &self.upkeep.cleaner;
         LogSpace {
             live,
@@ -308,7 +312,8 @@ impl Log {
 
     /// The leader's part of a tick.
     fn decide(&mut self, io: &mut Io<'_>) {
-        let (time, now) = (self.follow_clock(io), io.now.monotonic);
+        let time = self.follow_clock(io);
+        let now = io.now.monotonic;
         let lane_time = LaneTime { now: time, steps: &self.tail.upkeep.clock_steps };
 
         // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
@@ -338,7 +343,8 @@ impl Log {
             self.tail.transactions.drop_expired(&self.partitions);
         }
 
-        let (image, transactions) = (&self.tail.upkeep, &self.tail.transactions);
+        let image = &self.tail.upkeep;
+        let transactions = &self.tail.transactions;
         let at = RoundTime {
             round: self.tail.next_lsn.0 + 1,
             time,
@@ -352,10 +358,10 @@ impl Log {
         // On a full disk the entry takes reserved space, so it has to free some.
         let is_full = self.segments.preparer.is_full();
         let mut uncovered =
-            self.segments.sealed.iter().filter(|it| it.end_lsn > image.cleanable_end());
+            self.segments.sealed.iter().filter(|sealed| sealed.end_lsn > image.cleanable_end());
         let is_due = is_urgent
             || uncovered
-                .any(|it| !is_full || it.expired_bytes > 0 || 2 * it.batch_bytes <= it.file_bytes)
+                .any(|sealed| !is_full || sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes)
             || points != image.compactions
             // Each replica seals its last tainted segment at a time of its own.
             || !is_full && self.upkeep.cleaner.erasure.is_some()
@@ -425,7 +431,8 @@ impl Log {
                 "the clock has jumped: new records get the new time, old ones keep their age"
             );
             self.common.counters.clock_steps += 1;
-            (self.tail.clock, self.tail.append_time) = (LaneClock::at(io.now), time);
+            self.tail.clock = LaneClock::at(io.now);
+            self.tail.append_time = time;
             self.producers.load(&image.producers);
             self.partitions.forget_ages();
         }

@@ -97,7 +97,8 @@ impl Writer {
     /// Opens a commit at this position, if none is open.
     pub fn ensure_open(&mut self, io: &mut Io<'_>, position: u64, first_lsn: Lsn) {
         if self.open.is_none() {
-            let (number, ends) = (self.cache.next_number(), self.cache.spare_list());
+            let number = self.cache.next_number();
+            let ends = self.cache.spare_list();
             let expected = self.forecast.slot_bytes();
             let commit = OpenCommit::open(io.memory, number, position, first_lsn, expected, ends);
             self.open = Some(commit);
@@ -125,7 +126,9 @@ impl Writer {
         commit.finish(io.memory, active.nonce, active.commits, durable_end);
 
         let disk_bytes = commit.disk_bytes();
-        let (file, position, slot) = (active.file, commit.position, commit.slot);
+        let file = active.file;
+        let position = commit.position;
+        let slot = commit.slot;
         active.position += disk_bytes as u64;
         active.commits += 1;
         common.counters.commits += 1;

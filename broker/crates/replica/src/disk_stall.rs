@@ -52,12 +52,14 @@ impl DiskStall {
         self.awaited_segment = awaited_segment;
         // Entries are sent when their commit is handed to the disk. So a stalled disk also holds back the followers:
         // one that has flushed everything sent to it counts as ahead.
-        let waits_for_entries = |it: &Progress| {
-            let has_more_to_send = it.sent < end || is_segment_late && !it.disk.is_full();
-            it.durable >= durable && it.durable == it.sent && has_more_to_send
+        let waits_for_entries = |follower: &Progress| {
+            let has_more_to_send =
+                follower.sent < end || is_segment_late && !follower.disk.is_full();
+            follower.durable >= durable && follower.durable == follower.sent && has_more_to_send
         };
-        let is_ahead =
-            |it: &Progress| !it.is_probing() && (it.durable > durable || waits_for_entries(it));
+        let is_ahead = |follower: &Progress| {
+            !follower.is_probing() && (follower.durable > durable || waits_for_entries(follower))
+        };
         self.is_detected = self.idle_ticks.is_stalled() && voting_followers.any(is_ahead);
     }
 }

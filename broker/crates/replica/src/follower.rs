@@ -60,7 +60,8 @@ impl Follower {
 
     /// A gap has arrived. The entries that justify it lie below the leader's committed LSN, so reads wait for those.
     pub fn on_gap(&mut self, now: Monotonic) {
-        (self.fresh_as_of, self.awaited_commit) = (None, None);
+        self.fresh_as_of = None;
+        self.awaited_commit = None;
         self.on_committed(self.committed, now);
     }
 

@@ -126,7 +126,8 @@ impl Leader {
     /// Replaces the learners: replicas that get all entries but do not count towards a quorum. None are left when a
     /// reassignment has ended.
     pub fn set_learners(&mut self, learners: &[BrokerId], now: Monotonic) {
-        self.followers.retain(|it| !it.is_learner || learners.contains(&it.broker));
+        self.followers
+            .retain(|follower| !follower.is_learner || learners.contains(&follower.broker));
         for &broker in learners {
             if self.follower(broker).is_none() {
                 self.followers.push(Progress::new(broker, true, now));
@@ -143,7 +144,7 @@ impl Leader {
 
     /// The followers that count towards a quorum.
     pub fn voting_followers(&self) -> impl Iterator<Item = &Progress> {
-        self.followers.iter().filter(|it| !it.is_learner)
+        self.followers.iter().filter(|follower| !follower.is_learner)
     }
 
     /// Number of followers that are a quorum together with this leader.
@@ -197,22 +198,23 @@ impl Leader {
 
     /// Whether this leader and the followers with contact at `time` or later are a quorum.
     pub fn has_quorum_since(&self, time: Monotonic) -> bool {
-        let in_contact = self.voting_followers().filter(|it| it.last_contact >= time).count();
+        let in_contact =
+            self.voting_followers().filter(|follower| follower.last_contact >= time).count();
         in_contact + 1 > self.voter_count / 2
     }
 
     /// Whether full disks leave too few followers to commit a batch, although this leader's own disk has room.
     pub fn quorum_lacks_disk_space(&self) -> bool {
-        let reachable = || self.voting_followers().filter(|it| !it.is_probing());
-        let with_room = reachable().filter(|it| !it.disk.is_full()).count();
-        with_room < self.voter_count / 2 && reachable().any(|it| it.disk.is_full())
+        let reachable = || self.voting_followers().filter(|follower| !follower.is_probing());
+        let with_room = reachable().filter(|follower| !follower.disk.is_full()).count();
+        with_room < self.voter_count / 2 && reachable().any(|follower| follower.disk.is_full())
     }
 
     /// Whether too few followers are left to commit the state of groups and queues, even with their reserves.
     pub fn quorum_lacks_reserve(&self) -> bool {
-        let takes_state = |it: &&Progress| match it.disk {
-            DiskState::HasRoom => !it.is_probing(),
-            DiskState::Full => self.is_in_most_advanced_quorum(it.broker),
+        let takes_state = |follower: &&Progress| match follower.disk {
+            DiskState::HasRoom => !follower.is_probing(),
+            DiskState::Full => self.is_in_most_advanced_quorum(follower.broker),
             DiskState::ReserveSpent => false,
         };
         self.quorum_lacks_disk_space()
@@ -229,10 +231,14 @@ impl Leader {
     /// Whether this follower and the leader belong to the quorum with the most entries. These followers need the least
     /// space to reach the entry that frees some.
     fn is_in_most_advanced_quorum(&self, broker: BrokerId) -> bool {
-        let rank = |it: &Progress| (it.received.max(it.durable), std::cmp::Reverse(it.broker));
-        let reachable = || self.voting_followers().filter(|it| !it.is_probing());
-        let Some(own) = reachable().find(|it| it.broker == broker).map(rank) else { return false };
-        reachable().filter(|it| rank(it) > own).count() < self.voter_count / 2
+        let rank = |follower: &Progress| {
+            (follower.received.max(follower.durable), std::cmp::Reverse(follower.broker))
+        };
+        let reachable = || self.voting_followers().filter(|follower| !follower.is_probing());
+        let Some(own) = reachable().find(|follower| follower.broker == broker).map(rank) else {
+            return false;
+        };
+        reachable().filter(|follower| rank(follower) > own).count() < self.voter_count / 2
     }
 
     /// Followers that are due a message with the committed LSN, each with the LSN of the next entry to send. A follower
@@ -244,19 +250,20 @@ impl Leader {
     /// - or its permission to use reserved disk space changes. `is_disk_full`: see [`Self::may_use_reserve`].
     pub fn due_commit_updates(&self, is_disk_full: bool, now: Monotonic) -> Vec<(BrokerId, Lsn)> {
         let is_old = |at: Monotonic| self.is_serving() && at + Nanos(COMMITTED_REPEAT_NS) <= now;
-        let is_due = |it: &&Progress| {
-            it.last_append.committed < self.committed
-                || is_old(it.last_append.sent_at)
-                || it.last_append.may_use_reserve != self.may_use_reserve(it.broker, is_disk_full)
+        let is_due = |follower: &&Progress| {
+            follower.last_append.committed < self.committed
+                || is_old(follower.last_append.sent_at)
+                || follower.last_append.may_use_reserve
+                    != self.may_use_reserve(follower.broker, is_disk_full)
         };
-        let reachable = self.followers.iter().filter(|it| !it.is_probing());
-        reachable.filter(is_due).map(|it| (it.broker, it.sent)).collect()
+        let reachable = self.followers.iter().filter(|follower| !follower.is_probing());
+        reachable.filter(is_due).map(|follower| (follower.broker, follower.sent)).collect()
     }
 
     /// On a tick: looks for a stalled disk. `durable` and `end` are those of this leader's log. `awaited_segment`: see
     /// `DiskStall::on_tick`.
     pub fn detect_disk_stall(&mut self, durable: Lsn, end: Lsn, awaited_segment: Option<OpId>) {
-        let voting_followers = self.followers.iter().filter(|it| !it.is_learner);
+        let voting_followers = self.followers.iter().filter(|follower| !follower.is_learner);
         self.disk_stall.on_tick(durable, end, awaited_segment, voting_followers);
     }
 

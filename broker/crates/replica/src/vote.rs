@@ -141,7 +141,7 @@ mod tests {
                     let found = VoteRecord::decode(LANE, LIFE, &torn);
                     assert!(
                         [&before, &after]
-                            .map(|it| VoteRecord::decode(LANE, LIFE, it))
+                            .map(|bytes| VoteRecord::decode(LANE, LIFE, bytes))
                             .contains(&found)
                     );
                 }

@@ -68,7 +68,8 @@ impl Member {
         let life = Rc::new(Cell::new(1));
         let incarnation = Rc::new(Cell::new(100 + at as u64));
         let age = Rc::new(Cell::new(1));
-        let (own_life, own_age) = (Rc::clone(&life), Rc::clone(&age));
+        let own_life = Rc::clone(&life);
+        let own_age = Rc::clone(&age);
         let own_incarnation = Rc::clone(&incarnation);
 
         let mut world = World::unstarted(shards, move |shard| {
@@ -427,7 +428,8 @@ impl Cluster {
     fn move_bytes(&mut self) -> bool {
         let mut has_moved = false;
         for at in 0..self.wires.len() {
-            let (dialed, accepted) = (self.wires[at].dialed, self.wires[at].accepted);
+            let dialed = self.wires[at].dialed;
+            let accepted = self.wires[at].accepted;
             if self.is_cut(dialed.broker, accepted.broker) {
                 continue;
             }
@@ -464,7 +466,8 @@ impl Cluster {
 
     /// Records the frames that these bytes complete, and returns the bytes that go on to the receiver.
     fn overhear(&mut self, at: usize, bytes: &[u8]) -> Vec<u8> {
-        let (wire, mut passed) = (&mut self.wires[at], Vec::new());
+        let wire = &mut self.wires[at];
+        let mut passed = Vec::new();
         wire.tap.feed(bytes);
         while let Some((header, frame)) = wire.tap.frame() {
             if header.kind == FrameKind::PeerHello {

@@ -308,7 +308,7 @@ impl RaftNode {
     /// Commit index, and the durable index of each member as far as this leader knows. `None` on followers.
     pub fn commit_progress(&self) -> Option<(u64, impl Iterator<Item = (ReplicaId, u64)>)> {
         let raft = &self.raw.raft;
-        let members = raft.prs().iter().map(|(id, it)| (ReplicaId(*id), it.matched));
+        let members = raft.prs().iter().map(|(id, progress)| (ReplicaId(*id), progress.matched));
         (raft.state == StateRole::Leader).then_some((raft.raft_log.committed, members))
     }
 

@@ -91,7 +91,8 @@ impl State {
 
     /// The first lane whose replicas would all be on draining brokers if this broker drained as well.
     fn lane_without_other_leader(&self, id: BrokerId) -> Option<LaneId> {
-        let drains = |it: &LaneReplica| it.broker == id || self.is_draining(it.broker);
+        let drains =
+            |replica: &LaneReplica| replica.broker == id || self.is_draining(replica.broker);
         let is_of_it = |lane: &&LaneRecord| lane.is_replicated() && lane.replica(id).is_some();
         let mut lanes = self.lanes.iter().filter(is_of_it);
         lanes.find(|lane| lane.replicas.iter().all(drains)).map(|lane| lane.id)

@@ -116,7 +116,10 @@ impl State {
         })?);
 
         let latest = |lane: &LaneRecord| {
-            let moves = [lane.transfer.map(|it| it.number), lane.disk_move.map(|it| it.number)];
+            let moves = [
+                lane.transfer.map(|moving| moving.number),
+                lane.disk_move.map(|moving| moving.number),
+            ];
             moves.into_iter().chain([lane.erasure]).flatten().max().unwrap_or(0)
         };
         let are_moves_past = state.lanes.iter().all(|lane| latest(lane) <= state.version);

@@ -192,7 +192,8 @@ impl State {
         brokers: &[BrokerId],
     ) -> Result<(), FailedPrecondition> {
         let lane = self.lane(id).ok_or(FailedPrecondition::UnknownLane { lane: id })?;
-        if let Some(broker) = brokers.iter().copied().find(|it| self.broker(*it).is_none()) {
+        if let Some(broker) = brokers.iter().copied().find(|broker| self.broker(*broker).is_none())
+        {
             return Err(FailedPrecondition::UnknownBroker { broker });
         }
         let is_twice = |at: usize| brokers[..at].contains(&brokers[at]);
@@ -201,7 +202,7 @@ impl State {
         }
 
         if brokers.len() == lane.replicas.len()
-            && brokers.iter().all(|it| lane.replica(*it).is_some())
+            && brokers.iter().all(|broker| lane.replica(*broker).is_some())
         {
             return Err(FailedPrecondition::SameReplicas { lane: id });
         }

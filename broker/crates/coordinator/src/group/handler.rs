@@ -224,7 +224,8 @@ impl GroupHandler<'_> {
         }
 
         let assignor = self.group.assignor();
-        let (metadata, members) = (self.cx.metadata, &mut self.group.members);
+        let metadata = self.cx.metadata;
+        let members = &mut self.group.members;
         let resolved = topics::resolve_all(metadata, members);
         let topic_ids: BTreeSet<_> = resolved.values().flatten().collect();
         let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));

@@ -355,7 +355,8 @@ impl GroupHandler<'_> {
 
     /// Decides when a member's next heartbeat is due. Returns the time until then, in milliseconds.
     pub fn schedule_heartbeat(&mut self, id: &str) -> u32 {
-        let (now, timing) = (self.cx.now.monotonic, self.timing(id));
+        let now = self.cx.now.monotonic;
+        let timing = self.timing(id);
         let short = Nanos(timing.interval.0 / REBALANCE_SPEEDUP);
         // If another member is about to expire, this one returns just in time to take over.
         let interval = match self.group.rebalance {
@@ -371,7 +372,8 @@ impl GroupHandler<'_> {
 
     /// Builds the answer. It has the assignment unless the member has reported exactly that.
     fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
-        let (now, timing) = (self.cx.now.monotonic, self.timing(id));
+        let now = self.cx.now.monotonic;
+        let timing = self.timing(id);
         let mut interval_ms = self.schedule_heartbeat(id);
         let member = &self.group.members[id];
 

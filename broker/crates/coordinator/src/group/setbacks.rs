@@ -138,7 +138,11 @@ impl Setbacks {
             return;
         }
         for partition in owned {
-            if self.failures.get(&partition).is_some_and(|it| it.latest != Removal::Stalled) {
+            if self
+                .failures
+                .get(&partition)
+                .is_some_and(|failures| failures.latest != Removal::Stalled)
+            {
                 self.failures.remove(&partition);
             }
         }

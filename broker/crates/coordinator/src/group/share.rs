@@ -175,8 +175,8 @@ impl GroupHandler<'_> {
             return Err(TOO_MANY_PARTITIONS);
         }
 
-        let (digest, is_current) =
-            (AssignmentDigest::of(&topics), request.epoch == registration.epoch);
+        let digest = AssignmentDigest::of(&topics);
+        let is_current = request.epoch == registration.epoch;
         let is_changed = self.member(id).assignment_digest != Some(digest);
         // A client repeats its topics after an error, and then expects its assignment.
         if is_current && !is_changed && request.topics.is_none() {

@@ -86,8 +86,9 @@ impl GroupHandler<'_> {
         if staged.is_kafka {
             self.admit_kafka_staging(staged)?;
         } else {
-            let (member, epoch, offsets) =
-                (staged.member.id.clone(), staged.member.epoch, staged.offsets.clone());
+            let member = staged.member.id.clone();
+            let epoch = staged.member.epoch;
+            let offsets = staged.offsets.clone();
             self.admit_commit(&GroupCommit { group: String::new(), member, epoch, offsets })?;
         }
 

@@ -128,7 +128,8 @@ impl Queue {
         records_max: u32,
         bytes_max: usize,
     ) -> Grant {
-        let (id, length_ms) = (cx.next_lease_id(), self.settings().lease_ms);
+        let id = cx.next_lease_id();
+        let length_ms = self.settings().lease_ms;
         let is_isolated =
             self.peek(cx, fetcher).is_some_and(|next| self.failed.is_isolated(next.offset));
         let Fetcher { worker, number: fetch, .. } = fetcher;
@@ -136,7 +137,9 @@ impl Queue {
         // An isolated record travels alone, so that a death of its worker can be blamed on it.
         let records_max = if is_isolated { records_max.min(1) } else { records_max };
 
-        let (mut records, mut ranges, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut ranges = Vec::new();
+        let mut bytes = 0;
         while records.len() < records_max as usize
             && let Some(next) = self.peek(cx, fetcher)
         {
@@ -207,8 +210,9 @@ impl Queue {
         worker: Option<u64>,
         acks: &[QueueAck],
     ) -> Refused {
-        let (mut refused, mut accepted, mut failed) =
-            (Refused::default(), Vec::new(), Changes::new());
+        let mut refused = Refused::default();
+        let mut accepted = Vec::new();
+        let mut failed = Changes::new();
         // The changed leases, which a later answer of the same request may still end.
         let mut changed = Vec::new();
 
@@ -311,7 +315,9 @@ impl Queue {
 
     /// Makes the leased and retrying records in a range due, for an operator. Returns their number.
     pub(super) fn release_now(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) -> u64 {
-        let (now, mut leased, mut retrying) = (cx.now.wall, Changes::new(), Vec::new());
+        let now = cx.now.wall;
+        let mut leased = Changes::new();
+        let mut retrying = Vec::new();
         for mut word in self.progress.attempts.words_in(offsets) {
             match word.attempt.stage {
                 Stage::Held(_) => leased
@@ -369,7 +375,8 @@ impl Queue {
 
     /// The state of a record whose holder has not answered.
     pub(super) fn abandoned(&self, now: Wall, offset: Offset, cause: &str) -> Attempt {
-        let (deliveries, lease) = (self.progress.deliveries(offset), self.lease_of(offset));
+        let deliveries = self.progress.deliveries(offset);
+        let lease = self.lease_of(offset);
         let was_isolated = lease.is_some_and(|lease| lease.is_isolated);
         let is_detached = lease.is_none_or(|lease| lease.worker.is_none());
         if !self.is_last_delivery(offset) {

@@ -188,7 +188,8 @@ impl Keys {
                 return Some(next);
             }
         }
-        (key.first, key.cached) = (None, VecDeque::new());
+        key.first = None;
+        key.cached = VecDeque::new();
         match key.skipped {
             Some(skipped) => _ = self.starved.insert((skipped.from, hash)),
             None => _ = self.keys.remove(&hash),

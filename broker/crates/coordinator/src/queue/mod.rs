@@ -311,7 +311,9 @@ impl Queue {
         batch: &BatchView<'_>,
     ) {
         // Offsets that end without a delivery: removed by compaction, meant for another queue, too large for memory.
-        let (mut compacted, mut foreign, mut oversized) = (Vec::new(), Vec::new(), Vec::new());
+        let mut compacted = Vec::new();
+        let mut foreign = Vec::new();
+        let mut oversized = Vec::new();
         let earliest = self.clock.after(appended, 0);
         // The window has passed all offsets below `next`. `unfinished` is the first unfinished offset from there on.
         let mut next = covered.start;
@@ -559,6 +561,7 @@ fn copy(offset: Offset, record: &batch::Record<'_>) -> QueueRecord {
         name: header.name.into(),
         value: header.value.map(Vec::from),
     }));
-    let (key, value) = (record.key.map(Vec::from), record.value.map(Vec::from));
+    let key = record.key.map(Vec::from);
+    let value = record.value.map(Vec::from);
     QueueRecord { offset, deliveries: 0, timestamp_ms: record.timestamp, key, value, headers }
 }

@@ -75,7 +75,8 @@ impl Removal {
         finished.insert(&(Offset(0)..old_end));
         let mut has_queue = false;
         for queue in queues {
-            let (mut processed, mut next) = (OffsetSet::default(), Offset(0));
+            let mut processed = OffsetSet::default();
+            let mut next = Offset(0);
             for skipped in skipped_in_log(cx, queue).chain([old_end..old_end]) {
                 processed.insert(&(next..skipped.start));
                 next = skipped.end;
@@ -86,8 +87,8 @@ impl Removal {
 
         let first = finished.next_missing(Offset(0));
         // The cleaner has to read the whole partition. A few slow jobs in front of a large backlog do not repay that.
-        let (holes, kept) =
-            (finished.count() - first.0, cx.readable.end.0.saturating_sub(finished.count()));
+        let holes = finished.count() - first.0;
+        let kept = cx.readable.end.0.saturating_sub(finished.count());
         if !has_queue || holes == 0 || holes < kept / 2 {
             return 0;
         }

@@ -52,7 +52,8 @@ impl Window {
 
     /// With order by key, a quarter of the bytes is for the blocked records.
     pub fn set_limits(&mut self, end: Offset, bytes_max: usize) {
-        (self.end, self.bytes_max) = (end, bytes_max);
+        self.end = end;
+        self.bytes_max = bytes_max;
         if let Some(keys) = &mut self.keys {
             keys.set_limit(bytes_max / 4);
             self.bytes_max -= bytes_max / 4;

@@ -152,7 +152,8 @@ impl IdHandler<'_, '_> {
             return Ok(Answer::Later);
         }
         self.id.state.producer = self.next_producer();
-        (self.id.state.previous, self.id.state.timeout_ms) = (current, timeout_ms);
+        self.id.state.previous = current;
+        self.id.state.timeout_ms = timeout_ms;
         self.write();
         Ok(Answer::AfterCommit(changed(self.id.state.producer)))
     }
@@ -273,7 +274,8 @@ impl IdHandler<'_, '_> {
     fn decide(&mut self, outcome: TransactionOutcome, cause: Cause, raises_epoch: bool) {
         let producer = self.id.state.producer;
         let next = if raises_epoch { self.next_producer() } else { producer };
-        let (state, counts) = (&mut self.id.state, &mut *self.cx.counts);
+        let state = &mut self.id.state;
+        let counts = &mut *self.cx.counts;
         if let Some(transaction) = state.open.take() {
             assert!(state.ending.is_none(), "a decision is never replaced");
             state.ending = Some(Ending {
@@ -291,7 +293,8 @@ impl IdHandler<'_, '_> {
         if raises_epoch {
             state.previous = (cause != Cause::Successor).then_some(producer);
         }
-        (state.producer, state.last_end) = (next, Some(LastEnd { producer, outcome, cause, next }));
+        state.producer = next;
+        state.last_end = Some(LastEnd { producer, outcome, cause, next });
         self.write();
     }
 

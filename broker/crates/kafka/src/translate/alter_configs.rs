@@ -228,7 +228,8 @@ fn group_edits(
             (None, ConfigAction::Delete) => {}
             (None, ConfigAction::Set) => {
                 let quoted = shortened(name, QUOTED_BYTES_MAX);
-                let fixed = fixed_group_configs(broker).into_iter().find(|it| it.name == name);
+                let fixed =
+                    fixed_group_configs(broker).into_iter().find(|config| config.name == name);
                 let current = fixed.and_then(|config| config.value);
                 let current = current
                     .ok_or_else(|| invalid(&format!("no group config has the name {quoted}")))?;

@@ -159,7 +159,8 @@ pub(super) async fn consumer_group_describe(
             Ok(group) => {
                 described.group_state = group.state.into();
                 // Targets are computed at once, so they are never older than the group.
-                (described.group_epoch, described.assignment_epoch) = (group.epoch, group.epoch);
+                described.group_epoch = group.epoch;
+                described.assignment_epoch = group.epoch;
                 described.assignor_name = group.assignor.name().into();
                 let members = group.members.into_iter();
                 described.members = members.map(|member| describe_member(broker, member)).collect();

@@ -250,7 +250,8 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
         return Err(Failure::invalid_request("the name is not the id of the node that was asked"));
     };
 
-    let (settings, groups) = (broker.settings(), broker.identity().groups);
+    let settings = broker.settings();
+    let groups = broker.identity().groups;
     let replicas = view.state().new_topic_replicas();
     let listener = match node.host.contains(':') {
         true => format!("PLAINTEXT://[{}]:{}", node.host, node.port),

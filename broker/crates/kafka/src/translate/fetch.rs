@@ -103,7 +103,8 @@ pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchRespon
 /// Returns a response in which each partition has its place, and the partitions that exist.
 fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wanted>) {
     let view = broker.view();
-    let (mut responses, mut wanted) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut wanted = Vec::new();
     let mut seen = BTreeSet::new();
     for asked in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
         let topic = match broker.version() >= TOPIC_IDS_FROM {
@@ -132,7 +133,8 @@ fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wante
             partitions.push(answer);
         }
 
-        let (topic, topic_id) = (asked.topic.clone(), asked.topic_id);
+        let topic = asked.topic.clone();
+        let topic_id = asked.topic_id;
         responses.push(FetchResponseTopic { topic, topic_id, partitions });
     }
     (FetchResponse { responses, ..Default::default() }, wanted)
@@ -215,8 +217,10 @@ async fn read(
     let mut entries = broker.take_fetched().into_iter();
     let mut found = BTreeMap::new();
     for result in results {
-        let (mut batches, mut bytes) = (Vec::new(), 0);
-        let (mut has_records, mut end) = (false, None);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
+        let mut has_records = false;
+        let mut end = None;
         while bytes < result.bytes as usize
             && let Some(entry) = entries.next()
         {

@@ -79,10 +79,12 @@ async fn list(
         });
         regex.ok_or(KafkaError::INVALID_REGULAR_EXPRESSION)
     };
-    let (pattern, now) = (pattern.map(compile).transpose()?, broker.now().wall.0);
+    let pattern = pattern.map(compile).transpose()?;
+    let now = broker.now().wall.0;
 
     let is_wanted = |status: &TransactionStatus| {
-        let (states, producers) = (&request.state_filters, &request.producer_id_filters);
+        let states = &request.state_filters;
+        let producers = &request.producer_id_filters;
         (states.is_empty() || states.iter().any(|name| name == state_name(status.state)))
             && (producers.is_empty() || producers.contains(&status.producer.0.cast_signed()))
             && (request.duration_filter < 0

@@ -196,7 +196,7 @@ pub(super) async fn commit_offsets(
             topic
                 .partitions
                 .iter()
-                .map(|it| (it.partition_index, errors.next().unwrap_or(common_error))),
+                .map(|asked| (asked.partition_index, errors.next().unwrap_or(common_error))),
         )
     });
     TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() }

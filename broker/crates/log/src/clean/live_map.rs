@@ -34,7 +34,7 @@ impl LiveMap {
         let mut ahead = Vec::new();
         for part in &index.partitions {
             let (partition, points) = (PartitionId(part.partition), index.points_of(part));
-            let expired_end = partitions.get(partition).map_or(0, |it| it.expired_end());
+            let expired_end = partitions.get(partition).map_or(0, |known| known.expired_end());
             let ends = points.iter().skip(1).map(|next| next.offset).chain([part.next_offset]);
             let live = points.iter().zip(ends).filter(|(_, end)| *end > expired_end);
             ahead.extend(live.map(|(point, end_offset)| Stretch {
@@ -49,7 +49,8 @@ impl LiveMap {
 
     /// The reader has passed this entry.
     pub fn on_entry(&mut self, header: &EntryHeader) {
-        while let Some(stretch) = self.ahead.pop_if(|it| it.first_lsn < header.next_lsn()) {
+        while let Some(stretch) = self.ahead.pop_if(|stretch| stretch.first_lsn < header.next_lsn())
+        {
             self.open.insert(stretch.partition, stretch.end_offset);
         }
         let is_last =

@@ -122,12 +122,15 @@ impl CleanContext<'_, '_> {
 impl Cleaner {
     /// When [`Self::advance`] has something to do, if only time passes.
     pub fn deadline(&self) -> Option<Monotonic> {
-        self.rewrite.as_ref().filter(|it| it.can_continue()).map(|it| it.pace.resume_at)
+        self.rewrite
+            .as_ref()
+            .filter(|rewrite| rewrite.can_continue())
+            .map(|rewrite| rewrite.pace.resume_at)
     }
 
     /// The rewrite, if it waits for an entry from another replica.
     pub fn waiting_repair(&mut self) -> Option<&mut Rewrite> {
-        self.rewrite.as_deref_mut().filter(|it| it.missing_entry().is_some())
+        self.rewrite.as_deref_mut().filter(|rewrite| rewrite.missing_entry().is_some())
     }
 
     pub fn is_idle(&self) -> bool {
@@ -187,7 +190,8 @@ impl Cleaner {
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
         let Some(run) = run.filter(|_| !self.is_paused) else { return };
         if let Some(erasure) = &mut self.erasure {
-            let kept_bytes = candidates[run.clone()].iter().map(|it| it.kept_bytes).sum();
+            let kept_bytes =
+                candidates[run.clone()].iter().map(|candidate| candidate.kept_bytes).sum();
             erasure.on_rewrite(kept_bytes, cx.io.now.monotonic);
         }
         self.rewrite = Some(Box::new(Rewrite::new(cx, run)));
@@ -203,7 +207,7 @@ impl Cleaner {
             true => sealed.iter().find(|sealed| !sealed.parts.is_empty()),
             false => Some(oldest),
         };
-        decisive.is_some_and(|it| it.is_expired(cx.partitions))
+        decisive.is_some_and(|sealed| sealed.is_expired(cx.partitions))
             && !self.is_pinned(cx, oldest)
             && !cx.is_in_use(oldest)
     }
@@ -245,7 +249,8 @@ impl Cleaner {
 
     /// Decides whether a sealed segment is due for a rewrite.
     fn assess(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) -> Candidate {
-        let (sealed, now) = (&cx.segments.sealed[at], cx.io.now.monotonic);
+        let sealed = &cx.segments.sealed[at];
+        let now = cx.io.now.monotonic;
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
         let kept_bytes = kept_bytes(sealed, superseded.bytes);
@@ -254,7 +259,8 @@ impl Cleaner {
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
         let eighths_max = if self.is_space_low { 7 } else { 4 };
-        let is_erased = self.erasure.is_some_and(|it| it.is_due(sealed, cx.partitions, now));
+        let is_erased =
+            self.erasure.is_some_and(|erasure| erasure.is_due(sealed, cx.partitions, now));
         let is_urgent = superseded.is_strict || is_cheap || is_erased;
         let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
 
@@ -297,8 +303,8 @@ impl Cleaner {
     }
 
     fn begin_repair(&mut self, cx: &mut CleanContext<'_, '_>, lsn: Lsn, since: Monotonic) {
-        let is_target = |it: &SealedSegment| {
-            (it.first_lsn..it.end_lsn).contains(&lsn) && self.may_rewrite(cx, it)
+        let is_target = |sealed: &SealedSegment| {
+            (sealed.first_lsn..sealed.end_lsn).contains(&lsn) && self.may_rewrite(cx, sealed)
         };
         if let Some(at) = cx.segments.sealed.iter().position(is_target) {
             self.rewrite.insert(Box::new(Rewrite::new(cx, at..at + 1))).repair =

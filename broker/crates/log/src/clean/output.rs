@@ -99,7 +99,7 @@ impl Output {
         if self
             .open
             .as_ref()
-            .is_some_and(|it| it.len + bytes > COMMIT_BYTES || !it.has_room_for(bytes))
+            .is_some_and(|commit| commit.len + bytes > COMMIT_BYTES || !commit.has_room_for(bytes))
         {
             self.close_commit(memory);
         }

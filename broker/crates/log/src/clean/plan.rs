@@ -32,8 +32,9 @@ pub fn choose_run(
     segment_bytes: u64,
     is_space_low: bool,
 ) -> Option<Range<usize>> {
-    let due = all.iter().enumerate().filter(|(_, it)| it.readiness == Readiness::Due);
-    let (at, first) = due.min_by_key(|(_, it)| it.kept_bytes * 1024 / it.file_bytes)?;
+    let due = all.iter().enumerate().filter(|(_, candidate)| candidate.readiness == Readiness::Due);
+    let (at, first) =
+        due.min_by_key(|(_, candidate)| candidate.kept_bytes * 1024 / candidate.file_bytes)?;
 
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
@@ -53,7 +54,8 @@ pub fn choose_run(
         };
         let fits = is_wanted && kept + next.kept_bytes <= kept_max && read < 2 * segment_bytes;
         if fits {
-            (kept, total) = (kept + next.kept_bytes, total + next.file_bytes);
+            kept += next.kept_bytes;
+            total += next.file_bytes;
             read += if next.kept_bytes > 0 { next.file_bytes } else { 0 };
         }
         fits

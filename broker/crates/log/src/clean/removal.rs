@@ -96,7 +96,11 @@ impl Removals {
             Step::Closing => Step::Removing,
             Step::Renaming | Step::Removing => Step::Syncing,
             Step::Syncing => {
-                return self.queue.pop_front().filter(|it| it.is_reused).map(|it| it.spare);
+                return self
+                    .queue
+                    .pop_front()
+                    .filter(|removal| removal.is_reused)
+                    .map(|removal| removal.spare);
             }
         };
         self.order(common, io, step);

@@ -93,7 +93,7 @@ impl Source {
 
     /// Bytes to ask for in the next read.
     pub fn read_bytes(&self) -> u32 {
-        let is_sequential = self.unread.front().is_some_and(|it| it.start == self.read_end);
+        let is_sequential = self.unread.front().is_some_and(|range| range.start == self.read_end);
         if is_sequential { READ_BYTES } else { FIRST_READ_BYTES }
     }
 
@@ -143,7 +143,8 @@ impl Source {
                     Fate::Dropped => continue,
                     Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
                     Fate::Thinned(body) => {
-                        let (body_len, body_crc) = (body.len() as u32, crc32c(&body[4..]));
+                        let body_len = body.len() as u32;
+                        let body_crc = crc32c(&body[4..]);
                         output.push(
                             cx.io.memory,
                             &EntryHeader { body_len, body_crc, ..header },
@@ -197,7 +198,8 @@ impl Source {
                 !is_superseded
             });
             // The scan has skipped a batch that cannot be decoded, so none of its records is superseded.
-            let Some(thinned) = thinned.ok().filter(|it| it.len() <= BODY_BYTES_HARD) else {
+            let Some(thinned) = thinned.ok().filter(|thinned| thinned.len() <= BODY_BYTES_HARD)
+            else {
                 return Fate::Kept;
             };
             if let Pass::First { .. } = self.pass {

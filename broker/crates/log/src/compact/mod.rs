@@ -191,7 +191,8 @@ impl Compactor {
 
     /// Offsets that the cleaner removes from a partition. `None`: there are none.
     pub fn superseded(&self, partition: PartitionId) -> Option<&RoaringTreemap> {
-        Some(&self.partitions.get(&partition)?.findings.superseded).filter(|it| !it.is_empty())
+        Some(&self.partitions.get(&partition)?.findings.superseded)
+            .filter(|offsets| !offsets.is_empty())
     }
 
     pub fn superseded_bytes(&self, partition: PartitionId) -> u64 {
@@ -199,7 +200,10 @@ impl Compactor {
     }
 
     pub fn superseded_in(&self, lsns: Range<Lsn>) -> Superseded {
-        self.by_segment.range(lsns).map(|(_, it)| it).fold(Superseded::default(), Superseded::plus)
+        self.by_segment
+            .range(lsns)
+            .map(|(_, superseded)| superseded)
+            .fold(Superseded::default(), Superseded::plus)
     }
 
     /// The segment was dropped, or rewritten without its superseded records.
@@ -217,8 +221,10 @@ impl Compactor {
     /// This replica has completed all strict rounds up to the returned one.
     pub fn purged_round(&self, image: &UpkeepImage) -> u64 {
         let unfinished = image.compactions.iter().filter_map(|point| {
-            let purged =
-                self.partitions.get(&PartitionId(point.partition)).map_or(0, |it| it.purged_round);
+            let purged = self
+                .partitions
+                .get(&PartitionId(point.partition))
+                .map_or(0, |progress| progress.purged_round);
             (purged < point.strict_round).then_some(purged)
         });
         unfinished.min().unwrap_or(image.checkpoint_end)
@@ -235,7 +241,7 @@ impl Compactor {
         may_scan: bool,
     ) {
         if let Some(scan) =
-            self.scan.take_if(|it| matches!(it.state, ScanState::Done | ScanState::Failed))
+            self.scan.take_if(|scan| matches!(scan.state, ScanState::Done | ScanState::Failed))
             && let Some(progress) = self.partitions.get_mut(&scan.partition())
         {
             progress.on_scanned(*scan, log_first, now, config.ticks(COOLDOWN_TICKS));
@@ -440,7 +446,8 @@ impl Progress {
         match point.tombstones {
             Tombstones::None if self.findings.has_tombstones && is_new_period => {
                 point.tombstones = Tombstones::Purging { end: self.findings.end, round: at.round };
-                (point.strict_round, begins_round) = (at.round, true);
+                point.strict_round = at.round;
+                begins_round = true;
             }
             Tombstones::Purging { end, round } if self.purged_round.min(by_followers) >= round => {
                 point.tombstones = Tombstones::InGrace { end, since: at.time };
@@ -452,14 +459,16 @@ impl Progress {
                 if at.time >= since.saturating_add_unsigned(grace_ms) =>
             {
                 point.tombstone_end = point.tombstone_end.max(end);
-                (point.tombstones, begins_round) = (Tombstones::None, true);
+                point.tombstones = Tombstones::None;
+                begins_round = true;
             }
             // Tombstones in their grace begin it again.
             Tombstones::None | Tombstones::InGrace { .. }
                 if at.wants_purge(partition, purge_end) =>
             {
                 point.tombstones = Tombstones::Purging { end: purge_end, round: at.round };
-                (point.strict_round, begins_round) = (at.round, true);
+                point.strict_round = at.round;
+                begins_round = true;
             }
             _ => {}
         }

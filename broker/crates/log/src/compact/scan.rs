@@ -308,7 +308,8 @@ impl Scan {
         }
 
         let Ok(plain) = self.codec.unpack(body) else { return };
-        let (keys, findings) = (&mut self.keys, &mut self.findings);
+        let keys = &mut self.keys;
+        let findings = &mut self.findings;
 
         // A compressed record has no size of its own on disk. So each record gets a share of the entry's bytes.
         let weight = |record: &Record<'_>| {

@@ -167,7 +167,8 @@ impl Pair {
     /// Reads a pair from the front of `bytes`. `None` if it is incomplete or impossible.
     fn unpack(base: &KnownBatch, bytes: &mut &[u8]) -> Option<Self> {
         let producer = ProducerId(u64::from_le_bytes(take_array(bytes)?));
-        let (partition, epoch) = (PartitionId(take(bytes)?), take(bytes)?);
+        let partition = PartitionId(take(bytes)?);
+        let epoch = take(bytes)?;
         let latest = KnownBatch {
             base_offset: Offset(take(bytes)?),
             lsn: Lsn(base.lsn.0.wrapping_add_signed(unzigzag(take(bytes)?))),

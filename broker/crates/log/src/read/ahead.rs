@@ -81,17 +81,17 @@ impl Reads {
             return None;
         }
 
-        let is_passed = |it: &Span| {
-            it.partition == id
-                && it.offsets.end <= offset
-                && matches!(it.state, SpanState::Served { .. })
+        let is_passed = |span: &Span| {
+            span.partition == id
+                && span.offsets.end <= offset
+                && matches!(span.state, SpanState::Served { .. })
         };
         self.ahead.drop_spans(cx.io.memory, is_passed);
 
         // Several spans are in flight, so that the disk works while the consumer receives.
         let mut next = offset;
         for _ in 0..DEPTH {
-            let known = self.ahead.find(id, next).map(|it| it.offsets.end);
+            let known = self.ahead.find(id, next).map(|span| span.offsets.end);
             match known
                 .or_else(|| self.start_span(cx, partition, next..cold.end, bytes_max, &mut room))
             {
@@ -119,8 +119,9 @@ impl Reads {
         bytes_max: u32,
         room: &mut usize,
     ) -> Option<Offset> {
-        let (config, spans) = (&cx.common.config, &self.ahead.spans);
-        let held: usize = spans.iter().map(|it| it.slot_bytes).sum();
+        let config = &cx.common.config;
+        let spans = &self.ahead.spans;
+        let held: usize = spans.iter().map(|span| span.slot_bytes).sum();
         let free = (config.read_bytes_max / 2).saturating_sub(held).min(*room);
         if free == 0 || spans.len() == SPANS_MAX || 2 * self.jobs.len() >= reads_max(config) {
             return None;
@@ -161,8 +162,8 @@ impl Reads {
 
 impl ReadAhead {
     fn is_sequential(&self, partition: PartitionId, offset: Offset, now: Monotonic) -> bool {
-        let reaches = |it: &Span| {
-            it.partition == partition && (it.offsets.start..=it.offsets.end).contains(&offset)
+        let reaches = |span: &Span| {
+            span.partition == partition && (span.offsets.start..=span.offsets.end).contains(&offset)
         };
         // A slower consumer would let most of its spans expire.
         let is_recent = |at: Monotonic| now < at + Nanos(LIFETIME.0 / DEPTH as u64);
@@ -170,15 +171,17 @@ impl ReadAhead {
             || self
                 .read_ends
                 .iter()
-                .any(|it| (it.0, it.1) == (partition, offset) && is_recent(it.2))
+                .any(|&(id, end, at)| (id, end) == (partition, offset) && is_recent(at))
     }
 
     pub fn is_reading(&self, read: ReadId) -> bool {
-        self.spans.iter().any(|it| it.state == SpanState::Reading(read))
+        self.spans.iter().any(|span| span.state == SpanState::Reading(read))
     }
 
     fn find(&mut self, partition: PartitionId, offset: Offset) -> Option<&mut Span> {
-        self.spans.iter_mut().find(|it| it.partition == partition && it.offsets.contains(&offset))
+        self.spans
+            .iter_mut()
+            .find(|span| span.partition == partition && span.offsets.contains(&offset))
     }
 
     /// A read of a partition is done. Keeps the pieces if they are those of a span, and else returns them.
@@ -189,7 +192,7 @@ impl ReadAhead {
         selection: &PartitionSelection,
         pieces: Vec<Piece>,
     ) -> Option<Vec<Piece>> {
-        let Some(span) = self.spans.iter_mut().find(|it| it.state == SpanState::Reading(read))
+        let Some(span) = self.spans.iter_mut().find(|span| span.state == SpanState::Reading(read))
         else {
             if self.read_ends.len() == READS_MAX {
                 self.read_ends.pop_front();
@@ -219,7 +222,8 @@ impl ReadAhead {
             for piece in &span.pieces {
                 // The wanted entries of a piece are adjacent. `run` moves past the earlier ones, and then grows over
                 // them.
-                let (mut run, mut rest) = (Piece { len: 0, ..*piece }, memory.piece(*piece));
+                let mut run = Piece { len: 0, ..*piece };
+                let mut rest = memory.piece(*piece);
                 while let Ok(header) = EntryHeader::decode(rest) {
                     let len = header.entry_bytes() as u32;
                     if header.next_offset() <= next {
@@ -227,7 +231,9 @@ impl ReadAhead {
                     } else if header.base_offset > next || bytes > 0 && bytes + len > bytes_max {
                         break;
                     } else {
-                        (run.len, bytes, next) = (run.len + len, bytes + len, header.next_offset());
+                        run.len += len;
+                        bytes += len;
+                        next = header.next_offset();
                     }
                     rest = rest.get(len as usize..).unwrap_or_default();
                 }
@@ -248,17 +254,20 @@ impl ReadAhead {
 
     /// Drops the spans whose lifetime is over at `now`.
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
-        self.drop_spans(memory, |it| matches!(it.state, SpanState::Read { expires } | SpanState::Served { expires } if expires <= now));
+        self.drop_spans(memory, |span| match span.state {
+            SpanState::Read { expires } | SpanState::Served { expires } => expires <= now,
+            _ => false,
+        });
     }
 
     fn drop_spans(&mut self, memory: &mut dyn Memory, is_unwanted: impl Fn(&Span) -> bool) {
-        for mut span in self.spans.extract_if(.., |it| is_unwanted(it)) {
+        for mut span in self.spans.extract_if(.., |span| is_unwanted(span)) {
             release_all(memory, &mut span.pieces);
         }
     }
 
     /// Upper bound of the bytes of the spans that have been read.
     pub fn memory_bytes(&self) -> usize {
-        self.spans.iter().filter(|it| !it.pieces.is_empty()).map(|it| it.slot_bytes).sum()
+        self.spans.iter().filter(|span| !span.pieces.is_empty()).map(|span| span.slot_bytes).sum()
     }
 }

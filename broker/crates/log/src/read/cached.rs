@@ -61,7 +61,8 @@ pub fn read_lane<'a>(
     bytes_max: u32,
     pieces: &mut Vec<Piece>,
 ) -> LaneRead {
-    let (mut end, mut bytes) = (from, 0);
+    let mut end = from;
+    let mut bytes = 0;
     for commit in commits {
         // Such a commit has only local entries, which no other replica needs.
         if commit.end_lsn == commit.first_lsn {
@@ -73,7 +74,8 @@ pub fn read_lane<'a>(
         let whole = Piece { slot: commit.slot, start, len: commit.len - start };
         if commit.first_lsn == end && whole.len <= room {
             hand_out(memory, whole, pieces);
-            (end, bytes) = (commit.end_lsn, bytes + whole.len);
+            end = commit.end_lsn;
+            bytes += whole.len;
             continue;
         }
 

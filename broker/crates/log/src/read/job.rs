@@ -32,7 +32,8 @@ impl Reads {
         piece_bytes: u64,
     ) -> Option<ReadId> {
         let reads_max = reads_max(&cx.common.config);
-        let is_held_back = self.held_back.as_ref().is_some_and(|it| it.contains(&segment.sequence));
+        let is_held_back =
+            self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence));
         if self.jobs.len() >= reads_max || is_held_back && cx.common.failure.is_none() {
             self.has_refused = true;
             return None;
@@ -294,7 +295,9 @@ impl Reads {
         let Job { segment, target: Target::Partition(selection), .. } = &self.jobs[at] else {
             unreachable!("only a read of a partition looks for records");
         };
-        let (from, end_offset, sequence) = (selection.wanted(), selection.end(), segment.sequence);
+        let from = selection.wanted();
+        let end_offset = selection.end();
+        let sequence = segment.sequence;
 
         match end {
             Finding::Corrupt { to } => {
@@ -312,9 +315,9 @@ impl Reads {
                     unreachable!("only a search goes on")
                 };
                 let partition = cx.partitions.get(selection.partition());
-                match partition
-                    .and_then(|it| locate_time(cx.segments, it, from.max(it.log_start), time, lsn))
-                {
+                match partition.and_then(|partition| {
+                    locate_time(cx.segments, partition, from.max(partition.log_start), time, lsn)
+                }) {
                     Some((segment, selection)) => {
                         let job = &mut self.jobs[at];
                         job.cursor = SegmentCursor::new(
@@ -322,8 +325,9 @@ impl Reads {
                             segment.nonce,
                             segment.end_position,
                         );
-                        (job.segment, job.target, job.needs_index) =
-                            (segment, Target::Partition(selection), true);
+                        job.segment = segment;
+                        job.target = Target::Partition(selection);
+                        job.needs_index = true;
                         self.begin(cx, at);
                     }
                     None => self.finish_lookup(cx, at, Lookup::Found(None)),

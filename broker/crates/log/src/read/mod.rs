@@ -181,7 +181,8 @@ impl Reads {
             if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
                 return Read::MarkedLost { from: offset, to: lost.next.min(served_end) };
             }
-            let (cache, offsets) = (&cx.writer.cache, offset..served_end);
+            let cache = &cx.writer.cache;
+            let offsets = offset..served_end;
             let bytes =
                 cached::read_partition(cx.io.memory, cache, partition, offsets, bytes_max, pieces);
             if bytes == 0 {

@@ -56,7 +56,8 @@ pub fn locate(
     }
 
     // A binary search for the last part that begins at or below the offset. Segments without the partition are skipped.
-    let (mut range, mut last) = (0..segments.sealed.len(), None);
+    let mut range = 0..segments.sealed.len();
+    let mut last = None;
     while !range.is_empty() {
         let middle = range.start.midpoint(range.end);
         match (middle..range.end).find_map(|at| Some((at, segments.sealed[at].find(partition.id)?)))

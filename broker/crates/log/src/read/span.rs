@@ -35,14 +35,14 @@ impl SpanPlan {
     ) -> Option<Self> {
         let mut collected;
         let (points, bytes, all) =
-            match segments.active.as_ref().filter(|it| it.sequence == segment.sequence) {
+            match segments.active.as_ref().filter(|active| active.sequence == segment.sequence) {
                 Some(active) => {
                     // The active segment chains its points from the newest to the oldest, so they are collected and
                     // reversed.
                     let part = active.active_part(partition)?;
                     let ahead = active
                         .points_back(&part)
-                        .take_while(|it| it.offset > offsets.start.0)
+                        .take_while(|point| point.offset > offsets.start.0)
                         .count();
                     collected = active
                         .points_back(&part)
@@ -59,8 +59,9 @@ impl SpanPlan {
                 }
             };
 
-        let first = points.partition_point(|it| it.offset <= offsets.start.0).checked_sub(1)?;
-        let places = points[first..].iter().map(|it| (it.offset, it.position));
+        let first =
+            points.partition_point(|point| point.offset <= offsets.start.0).checked_sub(1)?;
+        let places = points[first..].iter().map(|point| (point.offset, point.position));
         let record_bytes = bytes.div_ceil(all.end.saturating_sub(all.start).max(1));
         Self::over(
             places.chain([(all.end, segment.end_position)]),
@@ -81,7 +82,7 @@ impl SpanPlan {
         let start = position - position % BLOCK_BYTES as u64;
         let mut plan = None;
         for (next_offset, next_position) in places {
-            let distance = next_position.checked_sub(position).filter(|it| *it > 0)?;
+            let distance = next_position.checked_sub(position).filter(|distance| *distance > 0)?;
             let own = next_offset.saturating_sub(offset).saturating_mul(record_bytes);
             // A large batch has a point of its own. Large batches of other partitions behind it are not read.
             let has_foreign_tail = own >= 2 * POINT_EVERY_BYTES
@@ -109,7 +110,7 @@ mod tests {
     fn plan(records: u64, distance_kib: u64) -> Option<(u64, u64)> {
         let places = (0..100).map(|n| (n * records, (n * distance_kib) << 10));
         SpanPlan::over(places, 1 << 10, Offset(u64::MAX), 1 << 20)
-            .map(|it| (it.end.0, it.file_bytes >> 10))
+            .map(|plan| (plan.end.0, plan.file_bytes >> 10))
     }
 
     #[test]

@@ -91,7 +91,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let mut epoch = 0;
     let mut has_ended = false;
     // Segment and number of the next commit, if none is lost.
-    let (mut expected_segment, mut expected_number) = (0, 0);
+    let mut expected_segment = 0;
+    let mut expected_number = 0;
     for Found { segment, commit } in found {
         let limit = limits[*segment];
         let next_lsn = next.unwrap_or(commit.first_lsn);
@@ -99,7 +100,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         let is_at_limit = commit.first_lsn == limit;
         let is_checkpoint_valid = commit.has_checkpoint && commit.is_whole();
         let number = if expected_segment == *segment { expected_number } else { 0 };
-        (expected_segment, expected_number) = (*segment, number.max(commit.number) + 1);
+        expected_segment = *segment;
+        expected_number = number.max(commit.number) + 1;
         if commit.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
             continue;
         }

@@ -70,7 +70,8 @@ impl<'a> Scan<'a> {
         let limit = self.limits[segment];
         let is_at_limit = commit.first_lsn == limit;
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
-        (self.expected_segment, self.expected_number) = (segment, number.max(commit.number) + 1);
+        self.expected_segment = segment;
+        self.expected_number = number.max(commit.number) + 1;
         if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
             return;
         }

@@ -151,7 +151,7 @@ impl Recovery {
             if let Some((before, end)) = last
                 && position == COMMITS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)
-                && !self.segments[before..segment].iter().any(|it| it.has_unreadable_tail)
+                && !self.segments[before..segment].iter().any(|found| found.has_unreadable_tail)
             {
                 return Some(segment - 1);
             }
@@ -166,7 +166,7 @@ impl Recovery {
         let first = self.segments.first().and_then(|first| first.header_bounds().supersedes);
         let ends = self.valid_commits().map(|(segment, _, lsns)| (lsns.end, segment));
         let (end, at) = ends.max().unwrap_or((first.unwrap_or_default(), 0));
-        end < durable_end && !self.segments[at..].iter().any(|it| it.has_unreadable_tail)
+        end < durable_end && !self.segments[at..].iter().any(|found| found.has_unreadable_tail)
     }
 
     /// Segment, position and LSNs of the commits that no later segment has superseded.

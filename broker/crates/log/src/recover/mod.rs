@@ -605,7 +605,7 @@ impl Recovery {
         // A rewritten segment also stands for the sequences of the segments that it has replaced.
         let last = self.segments.last().or(self.voided.last());
         let next_sequence = last.map_or(0, |last| {
-            last.header.and_then(|it| it.replaces_through).unwrap_or(last.sequence) + 1
+            last.header.and_then(|header| header.replaces_through).unwrap_or(last.sequence) + 1
         });
 
         let append_time = self.replay.time_last();
@@ -647,7 +647,11 @@ impl Recovery {
             epochs,
             append_time,
             producers,
-            upkeep: self.snapshot.as_ref().map_or(&self.replay.upkeep, |it| it.upkeep()).clone(),
+            upkeep: self
+                .snapshot
+                .as_ref()
+                .map_or(&self.replay.upkeep, |snapshot| snapshot.upkeep())
+                .clone(),
             transactions: std::mem::take(&mut self.replay.transactions),
             sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),
             // No new segment gets the sequence of a lost one.
@@ -666,7 +670,7 @@ impl Recovery {
     /// when the footer was written, and was not walked.
     fn gap(&self) -> Option<Gap> {
         let missing = self.decision.missing?;
-        let segment = self.segments.get(missing.segment).filter(|it| it.index.is_none())?;
+        let segment = self.segments.get(missing.segment).filter(|found| found.index.is_none())?;
         Some(Gap { sequence: segment.sequence, first: missing.first, end: missing.end })
     }
 }

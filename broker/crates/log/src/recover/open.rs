@@ -48,7 +48,8 @@ impl Recovery {
         cx: &mut RecoveryContext<'_, '_>,
         at: usize,
     ) -> Result<(), LogFailure> {
-        let (config, segment) = (&cx.common.config, &mut self.segments[at]);
+        let config = &cx.common.config;
+        let segment = &mut self.segments[at];
         match SegmentHeader::decode_blocks(self.reader.part(cx.io.memory)) {
             Ok(header) => {
                 let is_ours = header.lane == config.lane
@@ -116,7 +117,7 @@ impl Recovery {
                     index.points = Vec::new();
                     // A rewrite from the lane's time with one copy knows later offsets, which a replica may have to truncate.
                     let is_rewritten =
-                        segment.header.is_some_and(|it| it.replaces_through.is_some());
+                        segment.header.is_some_and(|header| header.replaces_through.is_some());
                     if is_rewritten && cx.common.config.replicated {
                         index.states = Vec::new();
                     }

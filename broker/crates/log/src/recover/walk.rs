@@ -207,7 +207,7 @@ impl Walker {
 
         // A misdirected commit may reach into the place of the next one. Following its entries would skip that commit.
         let is_misdirected =
-            CommitHeader::decode(bytes).is_some_and(|it| it.position != self.position);
+            CommitHeader::decode(bytes).is_some_and(|header| header.position != self.position);
         let behind = bytes.get(COMMIT_HEADER_BYTES..).filter(|_| !is_misdirected);
         match self.expected {
             Some(expected)

@@ -147,11 +147,13 @@ impl Repair {
             Next::Wrong => self.give_up(),
             Next::Whole { bytes } => {
                 self.stage = Stage::Writing;
-                let (file, position) = (self.target.file, rebuild.position());
+                let file = self.target.file;
+                let position = rebuild.position();
                 self.finder.go_on_behind(rebuild, bytes);
                 self.walker.go_on_at(position + bytes, rebuild.end());
                 // The disk order now owns the slot.
-                (self.new, self.new_bytes) = (None, 0);
+                self.new = None;
+                self.new_bytes = 0;
                 cx.common.counters.bytes_repaired += bytes;
                 cx.reads.forget_places(self.target.sequence);
                 let written = position..position + bytes;

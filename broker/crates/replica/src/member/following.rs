@@ -13,7 +13,8 @@ impl Replica {
     /// Asks the leader to send entries from the end of this log on.
     pub(super) fn request_entries(&mut self, log: &impl LaneLog) {
         let ReplicaRole::Following(follower) = &mut self.role else { return };
-        let (next, durable) = (log.next_lsn(), log.durable_from(follower.committed));
+        let next = log.next_lsn();
+        let durable = log.durable_from(follower.committed);
         let disk = log.disk_state();
         follower.requested_from = Some(next);
         follower.acked = durable;
@@ -104,7 +105,8 @@ impl Replica {
     /// The acknowledgment that this follower owes its leader. `None` if nothing has changed since the last one.
     pub fn poll_ack(&mut self, log: &impl LaneLog) -> Option<(BrokerId, Epoch, LaneMessage)> {
         let ReplicaRole::Following(follower) = &mut self.role else { return None };
-        let (received, durable) = (log.next_lsn(), log.durable_from(follower.committed));
+        let received = log.next_lsn();
+        let durable = log.durable_from(follower.committed);
         let disk = log.disk_state();
         let is_memory_ack_due = follower.wants_memory_acks && received > follower.acked_received;
         let is_changed = disk != follower.reported_disk;

@@ -19,18 +19,18 @@ impl Replica {
             leader.last_report = None;
             return;
         }
-        let keep_up = leader.followers.iter().filter(|it| it.caught_up_since.is_some());
-        let keep_up: Vec<BrokerId> = keep_up.map(|it| it.broker).collect();
+        let keep_up = leader.followers.iter().filter(|follower| follower.caught_up_since.is_some());
+        let keep_up: Vec<BrokerId> = keep_up.map(|follower| follower.broker).collect();
         let is_old = |at: Monotonic| at + Nanos(PROGRESS_REPORT_NS) <= now;
         if leader.last_report.as_ref().is_some_and(|(at, known)| !is_old(*at) && *known == keep_up)
         {
             return;
         }
         leader.last_report = Some((now, keep_up));
-        let follower = |it: &crate::Progress| FollowerProgress {
-            broker: it.broker,
-            durable: it.durable,
-            is_caught_up: it.caught_up_since.is_some(),
+        let follower = |progress: &crate::Progress| FollowerProgress {
+            broker: progress.broker,
+            durable: progress.durable,
+            is_caught_up: progress.caught_up_since.is_some(),
         };
         let followers = leader.followers.iter().map(follower).collect();
         let (epoch, end) = (leader.epoch, log.next_lsn());

@@ -70,9 +70,9 @@ impl Replica {
             leader.append_pause = AppendPause::None;
         }
         let epoch = leader.epoch;
-        let are_caught_up = self.target_replicas_meet(|it| it.is_durably_caught_up);
+        let are_caught_up = self.target_replicas_meet(|follower| follower.is_durably_caught_up);
         let transfer = self.transfer_in(epoch);
-        match transfer.filter(|it| self.transfer_reported == Some(it.number)) {
+        match transfer.filter(|transfer| self.transfer_reported == Some(transfer.number)) {
             // The first report may have been lost. Appends stay paused until the outcome is known.
             Some(Transfer { number, .. }) => {
                 self.report_ready(epoch, number);
@@ -91,8 +91,9 @@ impl Replica {
     fn target_replicas_meet(&self, condition: impl Fn(&Progress) -> bool) -> bool {
         let ReplicaRole::Leading(leader) = &self.role else { return false };
         let LaneView { target_replicas, members, .. } = &self.view;
-        let meets =
-            |id: &BrokerId| leader.followers.iter().any(|it| it.broker == *id && condition(it));
+        let meets = |id: &BrokerId| {
+            leader.followers.iter().any(|follower| follower.broker == *id && condition(follower))
+        };
         let mut joining = target_replicas.iter().filter(|id| !members.contains(id));
         let count = 1 + target_replicas.iter().filter(|id| meets(id)).count();
         !target_replicas.is_empty() && joining.all(meets) && count > target_replicas.len() / 2
@@ -104,9 +105,13 @@ impl Replica {
         let Some(Transfer { to, number }) = self.transfer_in(leader.epoch) else { return };
         let end = log.next_lsn();
         let has_all = match self.view.target_replicas.is_empty() {
-            true => leader.followers.iter().any(|it| it.broker == to && it.durable == end),
+            true => leader
+                .followers
+                .iter()
+                .any(|follower| follower.broker == to && follower.durable == end),
             false => {
-                leader.append_pause.is_active() && self.target_replicas_meet(|it| it.durable == end)
+                leader.append_pause.is_active()
+                    && self.target_replicas_meet(|follower| follower.durable == end)
             }
         };
         let is_reported = self.transfer_reported == Some(number);
@@ -125,7 +130,8 @@ impl Replica {
     /// Proposes caught-up followers as leaders, if this replica should not lead.
     pub(super) fn offer_transfer(&mut self) {
         let ReplicaRole::Leading(leader) = &self.role else { return };
-        let (epoch, is_draining) = (leader.epoch, self.is_draining);
+        let epoch = leader.epoch;
+        let is_draining = self.is_draining;
         let must_not_lead = is_draining || self.is_switching_disk || leader.is_disk_full;
         // Giving up the leadership is more urgent than a reassignment that is waiting for its learners.
         let is_urgent = must_not_lead && self.is_awaiting_learners();
@@ -134,14 +140,14 @@ impl Replica {
         }
 
         let is_follower = |id: &BrokerId, condition: fn(&Progress) -> bool| {
-            leader.followers.iter().any(|it| it.broker == *id && condition(it))
+            leader.followers.iter().any(|follower| follower.broker == *id && condition(follower))
         };
-        let has_room = |id: &BrokerId| is_follower(id, |it| !it.disk.is_full());
+        let has_room = |id: &BrokerId| is_follower(id, |follower| !follower.disk.is_full());
         let mut candidates = self.view.members.clone();
         if must_not_lead {
             // Followers with free disk space come first. Followers with a full disk qualify only if the broker is
             // draining.
-            candidates.retain(|id| is_follower(id, |it| it.caught_up_since.is_some()));
+            candidates.retain(|id| is_follower(id, |follower| follower.caught_up_since.is_some()));
             candidates.retain(|id| is_draining || has_room(id));
             candidates.sort_by_key(|id| !has_room(id));
         } else {

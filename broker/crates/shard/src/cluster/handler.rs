@@ -336,7 +336,8 @@ impl ControllerHandler<'_> {
         // The request stays in the queue until it is proposed or answered, since it may have to wait.
         let next = requests.queue.front().filter(|_| !group.records.are_waiting());
         let Some((requester, change)) = next else { return Progress::Wait };
-        let (requester, change) = (*requester, change.clone());
+        let requester = *requester;
+        let change = change.clone();
         let command = self.controller.command_of(cx.config, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {

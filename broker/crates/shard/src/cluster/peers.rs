@@ -77,7 +77,7 @@ impl ControllerHandler<'_> {
             return Received::Done;
         };
 
-        match self.controller.rejoin.as_mut().map(|it| it.on_message(cx.config, &message)) {
+        match self.controller.rejoin.as_mut().map(|rejoin| rejoin.on_message(cx.config, &message)) {
             None => {}
             Some(RejoinStep::Ignore) => return Received::Done,
             Some(RejoinStep::Request(request)) => {
@@ -197,7 +197,7 @@ impl ControllerHandler<'_> {
         // broker's own record is left out: the receiver would answer it with records again, without end.
         let members = self.controller.members();
         if !members.is_some_and(|members| members.is_voter(member_id(from))) {
-            let is_other = |it: &&BrokerRecord| it.id != from && it.id != cx.config.broker;
+            let is_other = |other: &&BrokerRecord| other.id != from && other.id != cx.config.broker;
             let others: Vec<BrokerRecord> = state.brokers().filter(is_other).cloned().collect();
             for other in others {
                 self.send_record(cx, from, other);

@@ -97,7 +97,9 @@ impl Records {
                 }
             };
             self.appended.push_back((lsn, number));
-            if let Some(checkpoint) = self.checkpoint.as_mut().filter(|it| it.first == number) {
+            if let Some(checkpoint) =
+                self.checkpoint.as_mut().filter(|checkpoint| checkpoint.first == number)
+            {
                 checkpoint.first_lsn = Some(lsn);
             }
         }
@@ -112,8 +114,11 @@ impl Records {
             durable = Some(number);
         }
         let through = durable?;
-        let is_complete = |it: &mut Checkpoint| it.first_lsn.is_some() && it.last <= through;
-        let needed_from = self.checkpoint.take_if(is_complete).and_then(|it| it.first_lsn);
+        let is_complete = |checkpoint: &mut Checkpoint| {
+            checkpoint.first_lsn.is_some() && checkpoint.last <= through
+        };
+        let needed_from =
+            self.checkpoint.take_if(is_complete).and_then(|checkpoint| checkpoint.first_lsn);
         Some(Durable { through, needed_from })
     }
 

@@ -188,7 +188,7 @@ impl Controller {
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
         let own = own_record(config);
-        let is_first = |it: &&BrokerRecord| first.iter().any(|(id, _)| *id == it.id);
+        let is_first = |broker: &&BrokerRecord| first.iter().any(|(id, _)| *id == broker.id);
         let brokers: Vec<&BrokerRecord> = match config.is_clustered() {
             // A broker without a cluster is not registered.
             false => vec![&own],

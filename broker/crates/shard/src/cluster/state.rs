@@ -506,7 +506,7 @@ impl Controller {
             *id != self.me && is_able && supervisor.failover.brokers.is_reachable(*id, now)
         };
         let mut others: Vec<BrokerId> =
-            state.brokers().map(|it| it.id).filter(could_lead).collect();
+            state.brokers().map(|broker| broker.id).filter(could_lead).collect();
         let is_draining = |id: &BrokerId| state.is_draining(*id);
         // A draining broker is a candidate only if no other one can take the leadership, and this one has to give it
         // up.

@@ -71,7 +71,10 @@ pub(crate) fn cluster_status(
         },
         is_draining: state.is_draining(record.id),
         kafka: cx.view.kafka_addresses(record.id).unwrap_or_default(),
-        disks: disks(record, replication.and_then(|it| it.usage.reported_disks(state, record.id))),
+        disks: disks(
+            record,
+            replication.and_then(|status| status.usage.reported_disks(state, record.id)),
+        ),
         cluster_version: record.cluster_version,
     };
 
@@ -88,7 +91,8 @@ pub(crate) fn cluster_status(
 
     let brokers: Vec<BrokerStatus> = state.brokers().chain(alone).map(broker).collect();
     let rest = state.lanes().get(lanes_after.0 as usize..).unwrap_or_default();
-    let (mut lanes, mut bytes) = (Vec::new(), broker_bytes(&brokers));
+    let mut lanes = Vec::new();
+    let mut bytes = broker_bytes(&brokers);
     for lane in rest {
         bytes += lane_bytes(lane);
         if bytes > cx.config.frame_bytes_max {
@@ -130,12 +134,12 @@ fn files(lane: &LaneRecord, replica: &LaneReplica, usage: Option<&Usage>) -> Rep
     let disk_move = lane.disk_move.filter(|disk_move| disk_move.broker == replica.broker);
     ReplicaFiles {
         disk: replica.directory.0,
-        bytes: reported.map(|it| it.bytes),
+        bytes: reported.map(|files| files.bytes),
         moving_to_disk: disk_move.map(|disk_move| disk_move.to.0),
-        moved_bytes: disk_move.and(reported).map_or(0, |it| it.moved_bytes),
+        moved_bytes: disk_move.and(reported).map_or(0, |files| files.moved_bytes),
         erasing_bytes: usage
             .and_then(|usage| usage.erasure(lane, replica.broker))
-            .map(|it| it.bytes_left),
+            .map(|files| files.bytes_left),
     }
 }
 
@@ -147,8 +151,8 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
     let is_serving = progress.is_some() || !lane.is_replicated();
 
     let replica = |replica: &LaneReplica| {
-        let (broker, files) =
-            (replica.broker, files(lane, replica, replication.map(|it| &it.usage)));
+        let broker = replica.broker;
+        let files = files(lane, replica, replication.map(|status| &status.usage));
         if leader == Some(broker) {
             let behind = is_serving.then_some(0);
             return ReplicaStatus { broker, behind, is_caught_up: is_serving, files };

@@ -292,7 +292,8 @@ impl Searching {
         bytes_left: &mut usize,
     ) -> Progress {
         *bytes_left = bytes_left.saturating_sub(CALL_BYTES);
-        let (log, partition) = (lane.log_mut(), self.answer.partition);
+        let log = lane.log_mut();
+        let partition = self.answer.partition;
         let lookup = match &mut self.search {
             Search::Done => return Progress::Continues,
             Search::AppendTime { start, time } => {
@@ -305,7 +306,8 @@ impl Searching {
                 return Progress::Corrupt;
             }
             Search::Timestamp(search) => {
-                let (start, mut pieces) = (search.filter().offsets.start, Vec::new());
+                let start = search.filter().offsets.start;
+                let mut pieces = Vec::new();
                 let read = log.read(&mut cx.io(), (partition, 0), start, READ_BYTES, &mut pieces);
                 *bytes_left =
                     bytes_left.saturating_sub(search.on_read(cx.memory, codec, read, &pieces));

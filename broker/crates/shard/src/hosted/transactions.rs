@@ -367,8 +367,10 @@ impl CoordinatorsHandler<'_> {
         let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
         if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
             // Timeouts and expiry wait while the log refuses appends.
-            let is_writable =
-                home.host.serving().is_some_and(|it| it.appender.refusal(it.journal).is_none());
+            let is_writable = home
+                .host
+                .serving()
+                .is_some_and(|serving| serving.appender.refusal(serving.journal).is_none());
             for parked in std::mem::take(&mut home.parked) {
                 self.execute(cx, partition, parked);
             }

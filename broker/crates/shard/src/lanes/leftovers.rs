@@ -92,7 +92,8 @@ impl Leftovers {
         cx: &mut Cx<'_>,
         disposal_of: impl Fn(&Cx<'_>, LaneFolder) -> Disposal,
     ) -> bool {
-        let (now, grace) = (cx.now.monotonic, grace(cx));
+        let now = cx.now.monotonic;
+        let grace = grace(cx);
         let mut due = None;
         for (folder, unused_since) in &mut self.folders {
             let disposal = disposal_of(cx, *folder);

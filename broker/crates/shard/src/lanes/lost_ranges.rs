@@ -25,7 +25,9 @@ impl LostRanges {
     /// Forgets the ranges that have expired or were deleted, and returns the rest.
     pub fn faults(&mut self, log: &Log) -> impl Iterator<Item = Fault> {
         if log.is_recovered() {
-            self.0.retain(|id, lost| log.partition(*id).is_some_and(|it| it.log_start < lost.end));
+            self.0.retain(|id, lost| {
+                log.partition(*id).is_some_and(|bounds| bounds.log_start < lost.end)
+            });
         }
         self.0.iter().map(|(&partition, lost)| Fault::RecordsLost {
             partition,

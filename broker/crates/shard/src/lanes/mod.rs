@@ -95,7 +95,7 @@ impl Lanes {
     /// Whether this data directory has failed, or the broker no longer has it.
     pub fn is_unusable(&self, config: &ShardConfig, directory: DirectoryId) -> bool {
         self.failed_directories.contains(&directory)
-            || config.present_directories().all(|it| it != directory)
+            || config.present_directories().all(|present| present != directory)
     }
 
     /// Closes the vote files of removed lanes, as soon as no write to them is in flight.

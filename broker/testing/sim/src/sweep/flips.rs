@@ -305,7 +305,9 @@ fn locate(bytes: &[u8]) -> Vec<Located> {
         match entry {
             Some(header) => {
                 let end = at + header.entry_bytes();
-                let (lsn, kind, is_local) = (header.lsn, header.kind, header.is_local());
+                let lsn = header.lsn;
+                let kind = header.kind;
+                let is_local = header.is_local();
                 located.push(Located { bytes: at as u64..end as u64, lsn, kind, is_local });
                 at = end;
             }

@@ -37,7 +37,8 @@ impl RaftNode {
     /// per reply.
     fn hold_heartbeat_replies(&mut self) {
         let Some(last) = self.disk.in_flight.back_mut() else { return };
-        let is_reply = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        let is_reply =
+            |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
         if !self.raw.raft.msgs.iter().all(is_reply) {
             return;
         }
@@ -48,8 +49,8 @@ impl RaftNode {
             return;
         }
         for reply in replies.iter().map(convert::message_from_crate) {
-            last.messages.retain(|it| {
-                it.to != reply.to || !matches!(it.body, PeerBody::HeartbeatReply { .. })
+            last.messages.retain(|held| {
+                held.to != reply.to || !matches!(held.body, PeerBody::HeartbeatReply { .. })
             });
             last.messages.push(reply);
         }

@@ -192,13 +192,15 @@ impl ClassicHandler<'_> {
         if classic.has_members() {
             classic.phase = Phase::Completing;
         } else {
-            (classic.phase, classic.unstable_since) = (Phase::Empty, None);
+            classic.phase = Phase::Empty;
+            classic.unstable_since = None;
         }
 
         let deadline = now + classic.rebalance_timeout();
         for id in classic.ids_where(|_| true) {
             let member = classic.member(&id);
-            (member.assignment, member.is_new) = (Opaque::default(), false);
+            member.assignment = Opaque::default();
+            member.is_new = false;
             let step = std::mem::replace(&mut member.step, Step::MustSync { deadline });
             if let Step::Joining(caller) = step {
                 member.renew_session(now);

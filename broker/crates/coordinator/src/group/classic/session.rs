@@ -69,7 +69,8 @@ impl ClassicHandler<'_> {
                 member.assignment = data;
             }
         }
-        (classic.phase, classic.unstable_since) = (Phase::Stable, None);
+        classic.phase = Phase::Stable;
+        classic.unstable_since = None;
         let ids: Vec<_> = classic.members.keys().cloned().collect();
         for id in ids {
             let member = classic.member(&id);

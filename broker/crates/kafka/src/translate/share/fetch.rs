@@ -100,7 +100,7 @@ async fn fetch(
     let epoch = request.share_session_epoch;
     let mut exchange = SessionRequest::begin(broker, request.group_id, request.member_id, epoch)?;
     let has_acks = |topic: &ShareRequestTopic| {
-        topic.partitions.iter().any(|it| !it.acknowledgement_batches.is_empty())
+        topic.partitions.iter().any(|asked| !asked.acknowledgement_batches.is_empty())
     };
     if epoch == OPEN && request.topics.iter().any(has_acks) {
         exchange.session.lock().close();
@@ -111,7 +111,9 @@ async fn fetch(
         let mut session = exchange.session.lock();
         for topic in &request.topics {
             let name = |index| TopicPartition { topic: topic.topic_id, index };
-            session.wanted().extend(topic.partitions.iter().map(|it| name(it.partition_index)));
+            session
+                .wanted()
+                .extend(topic.partitions.iter().map(|asked| name(asked.partition_index)));
         }
         for topic in &request.forgotten_topics_data {
             for &index in &topic.partitions {
@@ -197,7 +199,8 @@ impl<'a> SessionRequest<'a> {
         member: Option<String>,
         epoch: i32,
     ) -> Result<Self, GroupFailure> {
-        let (group, member) = (group.unwrap_or_default(), member.unwrap_or_default());
+        let group = group.unwrap_or_default();
+        let member = member.unwrap_or_default();
         check_group(broker, Operation::Read, &group)?;
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&member.len()) {
             return Err(invalid_request("a member id has 1 to 249 bytes"));
@@ -213,7 +216,8 @@ impl<'a> SessionRequest<'a> {
         })?;
 
         let (names, leasable, acks, answers) = Default::default();
-        let (worker, is_closing) = (worker_of(&member), epoch == CLOSE);
+        let worker = worker_of(&member);
+        let is_closing = epoch == CLOSE;
         Ok(Self {
             broker,
             session,
@@ -242,7 +246,8 @@ impl<'a> SessionRequest<'a> {
 
     async fn add_acks(&mut self, topics: &[ShareRequestTopic]) {
         for topic in topics {
-            for asked in topic.partitions.iter().filter(|it| !it.acknowledgement_batches.is_empty())
+            for asked in
+                topic.partitions.iter().filter(|asked| !asked.acknowledgement_batches.is_empty())
             {
                 let name = TopicPartition { topic: topic.topic_id, index: asked.partition_index };
                 let is_repeated = self.answers.insert(name, PartitionResponse::default()).is_some();
@@ -484,7 +489,8 @@ impl<'a> SessionRequest<'a> {
         // The records are counted already, and the batches and the response each have a copy.
         self.broker.reserve(records.map(QueueRecord::heap_bytes).sum()).await;
 
-        let (view, mut session) = (self.broker.view(), self.session.lock());
+        let view = self.broker.view();
+        let mut session = self.session.lock();
         let mut response = ShareFetchResponse {
             acquisition_lock_timeout_ms: session.lease_ms().cast_signed(),
             ..Default::default()

@@ -277,7 +277,8 @@ pub async fn delete_share_group_offsets(
                 Err(failure) => Some(failure),
             };
             let (error_code, error_message) = error_of(failure);
-            let (topic_name, topic_id) = (asked.topic_name.clone(), uuid_of(broker, topic));
+            let topic_name = asked.topic_name.clone();
+            let topic_id = uuid_of(broker, topic);
             responses.push(DeleteShareGroupOffsetsResponseTopic {
                 topic_name,
                 topic_id,

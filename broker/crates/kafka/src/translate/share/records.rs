@@ -20,7 +20,9 @@ const NO_LEADER_EPOCH: i32 = -1;
 /// Returns the acknowledgments of one partition, divided so that each part fits one fetch. `None` if they are invalid.
 pub fn queue_acks(batches: &[AcknowledgementBatch]) -> Option<Vec<Vec<QueueAck>>> {
     let mut parts: Vec<Vec<QueueAck>> = Vec::new();
-    let (mut next_offset, mut offset_count, mut ack_count) = (0, 0, 0);
+    let mut next_offset = 0;
+    let mut offset_count = 0;
+    let mut ack_count = 0;
     for AcknowledgementBatch { first_offset, last_offset, acknowledge_types } in batches {
         if *first_offset < next_offset || last_offset < first_offset {
             return None;
@@ -88,9 +90,11 @@ pub fn encode_batches(records: &[QueueRecord]) -> Vec<u8> {
     let mut base = Offset(0);
     for record in records {
         let headers = record.headers.iter();
-        let headers: Vec<_> =
-            headers.map(|it| Header { name: &it.name, value: it.value.as_deref() }).collect();
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let headers: Vec<_> = headers
+            .map(|header| Header { name: &header.name, value: header.value.as_deref() })
+            .collect();
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         let new = NewRecord { timestamp: record.timestamp_ms, key, value, headers: &headers };
         let is_next =
             !builder.is_empty() && base.advance(builder.record_count().into()) == record.offset;

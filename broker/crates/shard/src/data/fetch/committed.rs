@@ -23,13 +23,14 @@ pub fn select(
     first: usize,
     bytes: u32,
 ) -> (u32, Vec<AbortedRange>) {
-    let (stable_end, transactions) =
-        (log.stable_end(partition, bounds.committed_end), log.transactions());
+    let stable_end = log.stable_end(partition, bounds.committed_end);
+    let transactions = log.transactions();
     if stable_end == bounds.committed_end && !transactions.has_aborted(partition) {
         return (bytes, Vec::new());
     }
 
-    let (mut kept_bytes, mut aborted) = (0, Vec::<AbortedRange>::new());
+    let mut kept_bytes = 0;
+    let mut aborted = Vec::<AbortedRange>::new();
     for at in first..pieces.len() {
         let mut rest = memory.piece(pieces[at]);
         while let Ok(header) = EntryHeader::decode(rest) {

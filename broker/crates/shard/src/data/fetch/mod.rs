@@ -265,10 +265,12 @@ impl FetchHandler<'_> {
         planned: &PlannedRead,
     ) -> Option<ReadStep> {
         let &PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes } = planned;
-        let (job, target) = (self.fetches.jobs.get_mut(id)?, &mut self.lanes[lane]);
+        let job = self.fetches.jobs.get_mut(id)?;
+        let target = &mut self.lanes[lane];
         let read_ahead_bytes = cx.room().saturating_sub(buffer_bytes) / 4;
         let first_piece = job.pieces.len();
-        let (io, partition) = (&mut cx.io(), (wanted.partition, log_index));
+        let io = &mut cx.io();
+        let partition = (wanted.partition, log_index);
         let ahead = target.log_mut().read_ahead(
             io,
             partition,
@@ -318,7 +320,8 @@ impl FetchHandler<'_> {
         bounds: PartitionBounds,
     ) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
-        let (partition, role) = (job.fetch.partitions[job.found.len()].partition, job.read_role);
+        let partition = job.fetch.partitions[job.found.len()].partition;
+        let role = job.read_role;
 
         match read {
             Read::Ready { bytes } => {
@@ -503,7 +506,8 @@ impl FetchHandler<'_> {
 
         cx.counters.fetch_waits += 1;
         job.waiting = FetchWait::Commit;
-        let (deadline, waiter) = (job.deadline, Waiter { fetch: id, wait_number: job.wait_number });
+        let deadline = job.deadline;
+        let waiter = Waiter { fetch: id, wait_number: job.wait_number };
         if !is_planted(Bug::LongPollForgotten) {
             self.fetches.deadlines.insert((deadline, id));
         }

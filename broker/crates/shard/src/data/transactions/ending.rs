@@ -140,16 +140,16 @@ impl ParticipantHandler<'_> {
         decision: Decision,
     ) -> Result<(), Halt> {
         let Decision { producer, outcome, decided_end, .. } = decision;
-        let (lane, number) =
-            (&mut self.lanes[lane], TransactionNumber::Coordinated(decision.number));
+        let lane = &mut self.lanes[lane];
+        let number = TransactionNumber::Coordinated(decision.number);
         // Rule 3: a repeated decision must not end the producer's next transaction.
         let transaction = lane
             .log()
             .transactions()
             .get(producer)
             .filter(|transaction| transaction.has_number(number));
-        let (is_here, has_end) =
-            (transaction.is_some(), transaction.is_some_and(|it| it.outcome.is_some()));
+        let is_here = transaction.is_some();
+        let has_end = transaction.is_some_and(|found| found.outcome.is_some());
 
         // Rule 2: a deposed leader may see nothing open although its successor has records. Only a commit shows that it leads.
         if !has_end && (is_here || !is_planted(Bug::ConfirmedWithoutEnd)) {

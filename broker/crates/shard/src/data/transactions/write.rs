@@ -151,7 +151,7 @@ impl ParticipantHandler<'_> {
             let CheckedBatch { producer, is_transactional, .. } =
                 checked.map_err(|error| batch_refusal(cx, Dialect::Native, error))?;
             if !is_transactional
-                || producer.map(|it| (it.producer, it.epoch))
+                || producer.map(|info| (info.producer, info.epoch))
                     != Some((write.producer.id, write.producer.epoch))
             {
                 return Err(FOREIGN_BATCH);
@@ -228,7 +228,8 @@ impl ParticipantHandler<'_> {
                         AtomicHistory::New => {}
                     }
 
-                    let (number, deadline) = (TransactionNumber::Atomic(number), cx.now.wall);
+                    let number = TransactionNumber::Atomic(number);
+                    let deadline = cx.now.wall;
                     append_entry(
                         cx,
                         &mut self.lanes[lane],
@@ -293,7 +294,8 @@ impl ParticipantHandler<'_> {
         while let Some(&TransactionAcceptance { partition, .. }) = job.rest.acceptances.last() {
             let first =
                 job.rest.acceptances.partition_point(|acceptance| acceptance.partition < partition);
-            let (acceptances, mut staged) = (&job.rest.acceptances[first..], 0);
+            let acceptances = &job.rest.acceptances[first..];
+            let mut staged = 0;
             // The queues are loaded first, so that the `Enlist` is not repeated while they load.
             self.queues().change_for_transaction(cx, partition, true, |_, _| {})?;
             append_entry(

@@ -128,7 +128,8 @@ pub fn execute_kafka(
         home.serving().ok_or(LOADING)?;
 
     // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
-    let (mut renewed_epoch, mut has_settings) = (None, false);
+    let mut renewed_epoch = None;
+    let mut has_settings = false;
     if let Some(heartbeat) = request.heartbeat() {
         cx.counters.group_heartbeats += 1;
         renewed_epoch = Some(heartbeat.epoch).filter(|epoch| *epoch > 0);

@@ -295,7 +295,8 @@ impl QueuesHandler<'_> {
         subject: Subject,
         request: QueueRequest,
     ) -> Result<(), Refusal> {
-        let (partition, now) = (request.partition(), cx.now.monotonic);
+        let partition = request.partition();
+        let now = cx.now.monotonic;
         if self.groups.is_home(partition) {
             return Err(INTERNAL_TOPIC);
         }

@@ -117,7 +117,8 @@ impl PartitionQueuesHandler<'_> {
         let refused = queue.acknowledge(&mut self.context, worker, &fetch.acks);
         cx.counters.queue_acks_refused += refused.positions.len() as u64;
 
-        let (connection, lost) = (connection_of(cx, caller), fetch.lost_start..fetch.lost_end);
+        let connection = connection_of(cx, caller);
+        let lost = fetch.lost_start..fetch.lost_end;
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
             queue.on_replies_lost(&mut self.context, worker, lost);
@@ -142,7 +143,8 @@ impl PartitionQueuesHandler<'_> {
         }
 
         let &QueueFetch { number, holds_isolated, records_max, bytes_max, .. } = fetch;
-        let (fetcher, arrived_at) = (Fetcher { worker, number, holds_isolated }, cx.now.monotonic);
+        let fetcher = Fetcher { worker, number, holds_isolated };
+        let arrived_at = cx.now.monotonic;
         waiters.add_fetch(Fetch {
             caller,
             connection,
@@ -184,7 +186,8 @@ impl PartitionQueuesHandler<'_> {
     }
 
     fn configure(&mut self, cx: &Cx<'_>, subject: &Subject, request: QueueConfigure) -> Executed {
-        let (context, queues) = (&mut self.context, &mut self.state.queues);
+        let context = &mut self.context;
+        let queues = &mut self.state.queues;
         let settings = request.settings.unwrap_or_default();
         let topic = cx.view.state().topic_of(context.partition);
         if topic.is_some_and(|topic| *topic.name == settings.dead_letter_topic) {
@@ -266,7 +269,8 @@ impl PartitionQueuesHandler<'_> {
         if request.replay || request.restart {
             self.state.deleted.forget(context.journal, &name);
         }
-        let (earlier, owner) = (self.state.deleted.take(&name), subject.clone());
+        let earlier = self.state.deleted.take(&name);
+        let owner = subject.clone();
         let mut queue = Queue::create(context, Arc::clone(&name), earlier, settings, owner, start);
         queue.skip_removed(context.journal, &self.state.removal);
         let mut active = ActiveQueue::new(queue);

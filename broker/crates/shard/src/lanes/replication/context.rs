@@ -144,6 +144,8 @@ pub fn view_of(record: &LaneRecord) -> LaneView {
         members: record.replicas.iter().map(|replica| replica.broker).collect(),
         previous_set_counts: record.previous_replicas.is_some(),
         target_replicas: target_replicas.iter().map(|replica| replica.broker).collect(),
-        transfer: record.transfer.map(|it| Transfer { to: it.to, number: it.number }),
+        transfer: record
+            .transfer
+            .map(|transfer| Transfer { to: transfer.to, number: transfer.number }),
     }
 }

@@ -79,8 +79,9 @@ impl Lane {
     pub fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let follower = context.replica().and_then(Replica::follower);
-        let is_from_leader =
-            follower.is_some_and(|it| it.leader == entries.from && it.epoch == entries.epoch);
+        let is_from_leader = follower.is_some_and(|follower| {
+            follower.leader == entries.from && follower.epoch == entries.epoch
+        });
         let may_use_reserve = entries.append.may_use_reserve;
         if !is_from_leader || context.inbox.may_use_reserve == may_use_reserve {
             return false;
@@ -153,7 +154,7 @@ impl Lane {
         let len = rest.piece.len as usize;
         let Some(context) = self.replica_context.as_mut().filter(|_| len > 0) else { return };
         let inbox = &mut context.inbox;
-        let held: usize = inbox.held.iter().map(|it| it.piece.len as usize).sum();
+        let held: usize = inbox.held.iter().map(|held| held.piece.len as usize).sum();
         let held_max = if self.log.is_disk_full() { 0 } else { 2 * REPLICATION_WINDOW_BYTES };
         // One message is always held. Otherwise a large one would be sent again and again.
         if held > 0 && held + len > held_max {
@@ -196,10 +197,14 @@ impl Lane {
 
     /// The leader has sent its log starts, since this follower's disk is full.
     pub fn on_log_starts(&mut self, from: BrokerId, epoch: Epoch, cleanable_end: Lsn, body: &[u8]) {
-        let Some(replica) = self.replica_context.as_ref().and_then(|it| it.replica()) else {
+        let Some(replica) = self.replica_context.as_ref().and_then(|context| context.replica())
+        else {
             return;
         };
-        if replica.follower().is_some_and(|it| it.leader == from && it.epoch == epoch) {
+        if replica
+            .follower()
+            .is_some_and(|follower| follower.leader == from && follower.epoch == epoch)
+        {
             self.log.set_committed(replica.committed(&self.log));
             self.log.adopt_log_starts(body, cleanable_end);
         }
@@ -209,9 +214,9 @@ impl Lane {
     pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(round) = self.log.purged_round() else { return };
         if let Some(leader) = self.leader() {
-            let lowest = leader.followers.iter().map(|it| it.purged_round).min();
+            let lowest = leader.followers.iter().map(|follower| follower.purged_round).min();
             self.log.set_purged_by_followers(lowest.unwrap_or(round));
-        } else if let Some(follower) = self.replica_mut().and_then(|it| it.follower()) {
+        } else if let Some(follower) = self.replica_mut().and_then(|replica| replica.follower()) {
             let (to, epoch) = (follower.leader, follower.epoch);
             self.send_message(cx, connections, to, epoch, &LaneMessage::Purged { round }, &[]);
         }
@@ -233,7 +238,7 @@ impl Lane {
         replica.on_contact(from, cx.now.monotonic);
 
         let snapshot = LaneSnapshot::read(self.id, cx.memory.piece(payload));
-        match snapshot.filter(|it| it.first() == first && it.epoch() <= epoch) {
+        match snapshot.filter(|snapshot| snapshot.first() == first && snapshot.epoch() <= epoch) {
             Some(snapshot) => {
                 let is_accepted = replica.on_snapshot(from, epoch, first, end, &self.log);
                 if is_accepted {

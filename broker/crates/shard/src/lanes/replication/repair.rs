@@ -76,7 +76,7 @@ impl Repair {
     /// Whether a repair may succeed soon, so that a consumer should try again. True for at most `REPAIR_RETRY_NS_MAX`
     /// after the first request: the repair may have to wait for a broker that is down.
     pub fn may_succeed_soon(&self, now: Monotonic) -> bool {
-        let has_time = |it: &MissingEntry| now < it.since + Nanos(REPAIR_RETRY_NS_MAX);
+        let has_time = |missing: &MissingEntry| now < missing.since + Nanos(REPAIR_RETRY_NS_MAX);
         self.missing.as_ref().is_none_or(has_time)
     }
 }
@@ -131,7 +131,7 @@ impl Lane {
         }
 
         // An old miss proves nothing: that replica may have repaired its own copy since.
-        missing.misses.retain(|it| now < it.received_at + Nanos(REPAIR_MISS_VALID_NS));
+        missing.misses.retain(|miss| now < miss.received_at + Nanos(REPAIR_MISS_VALID_NS));
         let lsn = missing.lsn;
         let unanswered: Vec<_> =
             others.iter().copied().filter(|other| !missing.has_missed(*other)).collect();
@@ -177,7 +177,7 @@ impl Lane {
     fn give_up_entry(&mut self, cx: &mut Cx<'_>) {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =
-            missing.misses.iter().filter(|it| it.had_it).map(|it| it.broker).collect();
+            missing.misses.iter().filter(|miss| miss.had_it).map(|miss| miss.broker).collect();
         let was_committed = missing.lsn < self.log.committed_end() || self.is_quorum(cx, &had_it);
         if was_committed && !missing.has_other_version {
             self.mark_entry_lost(cx, &missing);
@@ -238,7 +238,7 @@ impl Lane {
             let known = self.log.missing_entry().and_then(|(_, header)| header);
             let epoch = known.map(|header| header.epoch).or(self.log.epoch_of(lsn));
             let is_version = EntryHeader::decode(cx.memory.piece(entry))
-                .is_ok_and(|it| Some(it.epoch) == epoch || it.kind == EntryKind::Gap);
+                .is_ok_and(|header| Some(header.epoch) == epoch || header.kind == EntryKind::Gap);
             if let Some(missing) = self.repair().and_then(|repair| repair.missing.as_mut()) {
                 missing.has_other_version |= is_version;
             }
@@ -321,7 +321,7 @@ impl Lane {
         pieces: Vec<Piece>,
     ) -> Option<Vec<Piece>> {
         let found = self.repair().and_then(|repair| {
-            let at = repair.reads.iter().position(|it| it.read == read)?;
+            let at = repair.reads.iter().position(|pending| pending.read == read)?;
             Some(repair.reads.swap_remove(at))
         });
         let Some(RepairRead { to, lsn, was_unreadable, .. }) = found else { return Some(pieces) };

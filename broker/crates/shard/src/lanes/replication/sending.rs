@@ -69,7 +69,7 @@ impl Lane {
     pub fn has_entries_to_send(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let end = self.log.sendable_end();
-        leader.followers.iter().any(|it| it.sent < end && it.sendable_bytes() > 0)
+        leader.followers.iter().any(|follower| follower.sent < end && follower.sendable_bytes() > 0)
     }
 
     /// Sends missing entries to the lane's followers, as far as their windows allow.
@@ -98,12 +98,16 @@ impl Lane {
         let (epoch, Some(follower)) = (leader.epoch, leader.followers.get(at)) else {
             return Next::Wait;
         };
-        let (to, from, window) = (follower.broker, follower.sent, follower.sendable_bytes());
+        let to = follower.broker;
+        let from = follower.sent;
+        let window = follower.sendable_bytes();
 
         let shard = peer_shard(cx, to, self.id);
         if window == 0
             || shard.is_none_or(|shard| !connections.has_peer_room(to, shard))
-            || self.follower_reads().is_some_and(|reads| reads.iter().any(|it| it.to == to))
+            || self
+                .follower_reads()
+                .is_some_and(|reads| reads.iter().any(|pending| pending.to == to))
         {
             return Next::Wait;
         }
@@ -160,7 +164,7 @@ impl Lane {
 
     fn take_follower_read(&mut self, read: ReadId) -> Option<FollowerRead> {
         let reads = self.follower_reads()?;
-        let at = reads.iter().position(|it| it.read == read)?;
+        let at = reads.iter().position(|pending| pending.read == read)?;
         Some(reads.swap_remove(at))
     }
 
@@ -184,7 +188,7 @@ impl Lane {
         let expected =
             self.take_follower_read(read).and_then(|FollowerRead { to, epoch, .. }| {
                 let leader = self.leader().filter(|leader| leader.epoch == epoch)?;
-                let follower = leader.followers.iter().find(|it| it.broker == to)?;
+                let follower = leader.followers.iter().find(|follower| follower.broker == to)?;
                 Some((to, epoch, follower.expected_read(first)?))
             });
 
@@ -306,9 +310,10 @@ pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connect
     let mut peers = BTreeSet::new();
     for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {
         let Some(record) = cx.view.lane(lane.id) else { continue };
-        let others = record.replicas.iter().filter(|it| it.broker != cx.config.broker);
-        peers
-            .extend(others.filter_map(|it| Some((it.broker, peer_shard(cx, it.broker, lane.id)?))));
+        let others = record.replicas.iter().filter(|replica| replica.broker != cx.config.broker);
+        peers.extend(others.filter_map(|replica| {
+            Some((replica.broker, peer_shard(cx, replica.broker, lane.id)?))
+        }));
     }
     let heartbeat = LaneMessage::Heartbeat.encode(LaneId::METADATA, Epoch(0));
     for (broker, shard) in peers {
