@@ -103,7 +103,8 @@ fn only_wire_and_cluster_name_a_kind_of_frame() {
     assert!(naming.is_empty(), "handlers must not know frames: {naming:?}");
 }
 
-/// Returns the first line and the length of each function, as rustfmt lays them out.
+/// Returns the first line of each function and its number of code lines, as rustfmt lays them out. Blank lines and
+/// comments do not count, so that the limit never argues against an explanation.
 fn functions(text: &str) -> Vec<(&str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -118,7 +119,11 @@ fn functions(text: &str) -> Vec<(&str, usize)> {
             line.strip_prefix(indent)
                 .is_some_and(|rest| !rest.starts_with(' ') && rest.ends_with(['}', ';']))
         };
-        found.extend(lines[start..].iter().position(is_last).map(|last| (line.trim(), last + 1)));
+        let Some(last) = lines[start..].iter().position(is_last) else { continue };
+
+        let trimmed = lines[start..=start + last].iter().map(|line| line.trim());
+        let code_lines = trimmed.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+        found.push((line.trim(), code_lines));
     }
     found
 }
@@ -141,4 +146,10 @@ fn scan_measures_functions_with_and_without_a_body() {
     let text =
         "trait T {\n    fn a(\n    );\n    pub fn b() {\n        if x {\n        }\n    }\n}\n";
     assert_eq!(functions(text), [("fn a(", 2), ("pub fn b() {", 4)]);
+}
+
+#[test]
+fn scan_counts_neither_blank_lines_nor_comments() {
+    let text = "fn a() {\n    b(); // why\n\n    // why\n    c();\n}\n";
+    assert_eq!(functions(text), [("fn a() {", 4)]);
 }
