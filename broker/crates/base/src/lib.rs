@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod codec;
+mod invariant;
 pub mod io;
 pub mod lane_log;
 pub mod limits;

@@ -565,3 +565,9 @@ pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 pub fn is_planted(bug: Bug) -> bool {
     cfg!(debug_assertions) && PLANTED.get() == bug
 }
+
+/// Whether `invariant!` checks its condition: with debug assertions, while no bug is planted.
+#[inline]
+pub fn are_invariants_checked() -> bool {
+    cfg!(debug_assertions) && PLANTED.get() == Bug::None
+}

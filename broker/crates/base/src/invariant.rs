@@ -1,0 +1,36 @@
+//! Assertions about the broker's own state, which cost nothing in a release.
+
+/// Like `debug_assert!`, but off while any bug is planted.
+///
+/// A planted bug proves that a checker notices its consequences. If an assertion stopped the run first, the checker
+/// would stay unproven.
+///
+/// The condition must be cheap and free of effects. No client, peer or byte from a disk may be able to make it false.
+#[macro_export]
+macro_rules! invariant {
+    ($($assertion:tt)+) => {
+        if $crate::planted::are_invariants_checked() {
+            assert!($($assertion)+);
+        }
+    };
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use crate::planted::{self, Bug};
+
+    fn check(flushed: u64, written: u64) {
+        invariant!(flushed <= written, "a flush follows its write");
+    }
+
+    #[test]
+    #[should_panic(expected = "a flush follows its write")]
+    fn violated_invariant_panics() {
+        check(2, 1);
+    }
+
+    #[test]
+    fn violation_is_left_to_the_checkers_while_a_bug_is_planted() {
+        planted::with(Bug::AckBeforeFlush, || check(2, 1));
+    }
+}
