@@ -6,6 +6,7 @@
 //!
 //! One round is open at a time. Requests that arrive meanwhile share the next one.
 
+use corelog_base::invariant;
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 /// The round that a request waits for.
@@ -70,6 +71,7 @@ impl Confirmation {
         };
         let is_completed = self.open.take_if(is_complete).is_some();
         self.completed += u64::from(is_completed);
+        invariant!(self.completed <= self.wanted, "a round begins only for a request");
         is_completed
     }
 

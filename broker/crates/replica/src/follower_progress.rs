@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;
 use corelog_base::limits::{
@@ -261,6 +262,7 @@ impl InFlight {
             self.messages.pop_front();
             self.bytes -= bytes as usize;
         }
+        invariant!(!self.is_empty() || self.bytes == 0, "an idle follower has its whole window");
     }
 
     fn clear(&mut self) {

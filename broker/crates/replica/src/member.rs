@@ -26,6 +26,7 @@ mod transfer;
 
 use std::collections::VecDeque;
 
+use corelog_base::invariant;
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::{LaneLog, Resume};
 use corelog_base::planted::{Bug, is_planted};
@@ -471,12 +472,19 @@ impl Replica {
     }
 
     fn store(&mut self, vote: Vote) {
+        invariant!(self.pending_vote.is_none(), "one vote is written at a time");
+        invariant!(vote.promised >= self.vote.promised, "a promise is never taken back");
+        invariant!(vote.accepted >= self.vote.accepted);
+
         self.pending_vote = Some(vote);
         self.orders.push_back(Order::StoreVote(vote));
     }
 
     /// Tells the controller how much of the log this replica has. The controller appoints a leader by these answers.
     fn answer_fence(&mut self, log: &impl LaneLog) {
+        invariant!(self.pending_vote.is_none(), "only a durable promise is reported");
+        invariant!(matches!(self.role, ReplicaRole::Fenced));
+
         let readable_end = log.readable_end();
         // The epoch of an unreadable entry is unknown. It is at most the last epoch in which this replica took entries.
         let unreadable =
@@ -498,6 +506,9 @@ impl Replica {
     /// Starts to lead the promised epoch, for which this replica was appointed, or declines: rules 10 to 12 of the
     /// model.
     fn become_leader(&mut self, position: Position, log: &impl LaneLog, now: Monotonic) {
+        invariant!(self.is_log_open);
+        invariant!(self.view.epoch == self.vote.promised);
+
         let epoch = self.vote.promised;
 
         // A leader never resumes an epoch. After a crash it may lack entries that it has sent, and would use their LSNs
@@ -550,6 +561,9 @@ impl Replica {
 
     /// Starts to follow the announced leader: truncates the log where it differs, and records the epoch as accepted.
     fn become_follower(&mut self, leader: LeaderAnnounce, log: &impl LaneLog, now: Monotonic) {
+        invariant!(self.is_log_open);
+        invariant!(leader.epoch == self.vote.promised);
+
         let accepted = self.accepted(log);
         if is_planted(Bug::AckBeforeLogComparison) && !log.is_dormant() {
             self.role = ReplicaRole::Following(Follower::new(&leader));
@@ -589,13 +603,17 @@ impl Replica {
 
     /// Completes the role transition: its record is durable.
     fn complete_transition(&mut self, log: &impl LaneLog, now: Monotonic) {
+        invariant!(self.pending_vote.is_none(), "a role begins only with a durable vote");
+
         match std::mem::replace(&mut self.role, ReplicaRole::Fenced) {
             ReplicaRole::Transitioning(NextRole::Lead(epoch)) => {
+                invariant!(epoch == self.vote.promised);
                 let leader = Leader::new(epoch, self.me, &self.view.members, now);
                 self.role = ReplicaRole::Leading(leader);
                 self.orders.push_back(Order::AppendEpochStart(epoch));
             }
             ReplicaRole::Transitioning(NextRole::Follow(leader)) => {
+                invariant!(leader.epoch == self.vote.promised);
                 self.role = ReplicaRole::Following(Follower::new(&leader));
                 self.request_entries(log);
             }

@@ -1,5 +1,6 @@
 //! Steps of a replica that follows: it accepts entries from its leader, acknowledges them, and may serve consumers.
 
+use corelog_base::invariant;
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::LaneLog;
 use corelog_base::planted::{Bug, is_planted};
@@ -105,6 +106,9 @@ impl Replica {
     /// The acknowledgment that this follower owes its leader. `None` if nothing has changed since the last one.
     pub fn poll_ack(&mut self, log: &impl LaneLog) -> Option<(BrokerId, Epoch, LaneMessage)> {
         let ReplicaRole::Following(follower) = &mut self.role else { return None };
+        invariant!(follower.epoch == self.vote.promised);
+        invariant!(self.pending_vote.is_none(), "a new promise ends the acknowledgments");
+
         let received = log.next_lsn();
         let durable = log.durable_from(follower.committed);
         let disk = log.disk_state();

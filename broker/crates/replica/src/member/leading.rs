@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::LaneLog;
 use corelog_base::limits::{QUORUM_LOST_AFTER_NS, REPLICATION_STALL_NS};
@@ -29,6 +30,9 @@ impl Replica {
     /// Announces this leader to followers that have not confirmed their position, and to those whose disk was full.
     pub(super) fn announce_leadership(&mut self, log: &impl LaneLog, now: Monotonic) {
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
+        invariant!(leader.epoch == self.vote.promised);
+        invariant!(self.pending_vote.is_none(), "a new promise ends the leadership");
+
         if leader.epoch_start.is_none() {
             return;
         }
@@ -72,6 +76,7 @@ impl Replica {
 
         let memory_end = leader.quorum_memory_end;
         if leader.advance_commit(log.durable_from(leader.committed), log.next_lsn()) {
+            invariant!(leader.epoch_start.is_some_and(|start| start < leader.committed));
             self.orders.push_back(Order::Commit(leader.committed));
             if leader.start_serving() {
                 self.orders.push_back(Order::StartServing(leader.epoch));
