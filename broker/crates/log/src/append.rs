@@ -3,6 +3,7 @@
 //!
 //! No allocation per append or commit in steady state: slots come from the pool, and lists are reused.
 
+use corelog_base::invariant;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BODY_BYTES_HARD;
@@ -248,6 +249,7 @@ impl Log {
         else {
             unreachable!("an entry is in a commit, and that in a segment");
         };
+        invariant!(header.next_lsn() == commit.end_lsn(), "the entry is the last of its commit");
 
         active.note(header);
         let body = commit.body(memory, header, start);
@@ -280,6 +282,7 @@ impl Log {
             // A marker makes a whole transaction readable, so it ends every long poll.
             let bytes = if BatchFlags::of(body).is_control() { u32::MAX } else { bytes as u32 };
             let lsn = header.lsn;
+            invariant!(self.replica.uncommitted.back().is_none_or(|last| last.lsn <= lsn));
             self.replica.uncommitted.push_back(Uncommitted { lsn, at, next, bytes });
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_protocol::ids::{Lsn, Offset};
 
@@ -54,6 +55,11 @@ impl TailCache {
     }
 
     pub fn push(&mut self, commit: CachedCommit) {
+        invariant!(
+            self.commits.back().is_none_or(|last| last.end_lsn == commit.first_lsn),
+            "the cache has no gaps"
+        );
+
         self.bytes += commit.capacity;
         self.commits.push_back(commit);
     }
@@ -86,6 +92,7 @@ impl TailCache {
         let commit = self.commits.pop_front()?;
         self.first += 1;
         self.bytes -= commit.capacity;
+        invariant!(!self.commits.is_empty() || self.bytes == 0);
         Some(commit)
     }
 

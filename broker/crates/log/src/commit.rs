@@ -2,6 +2,7 @@
 //! Direct I/O writes whole blocks, and a block with durable bytes is never written again. So each commit is padded to
 //! the end of its last block. This module knows nothing of files.
 
+use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
@@ -151,6 +152,7 @@ impl OpenCommit {
 
     /// Adds the header of the entry whose body was just copied. Returns where the entry starts in the slot.
     pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> usize {
+        invariant!(self.len + header.entry_bytes() <= self.capacity, "`make_room` comes first");
         let start = self.len;
         let bytes = header.encode();
         memory.bytes_mut(self.slot)[start..start + ENTRY_HEADER_BYTES].copy_from_slice(&bytes);
@@ -192,7 +194,7 @@ impl OpenCommit {
     /// Offers all entries so far to the followers, if a client waits for that.
     pub fn extend_offer(&mut self) {
         if self.offer.is_due {
-            let end = (Lsn(self.first_lsn.0 + u64::from(self.lsn_count)), self.len);
+            let end = (self.end_lsn(), self.len);
             self.offer = Offer { end, previous_end: self.offer.end, is_due: false };
         }
     }
@@ -206,6 +208,11 @@ impl OpenCommit {
         let (lsn, position) = self.offer.previous_end;
         let start = if from >= lsn { position } else { COMMIT_HEADER_BYTES };
         Piece::new(self.slot, start, self.offer.end.1 - start)
+    }
+
+    /// LSN behind the last entry.
+    pub fn end_lsn(&self) -> Lsn {
+        Lsn(self.first_lsn.0 + u64::from(self.lsn_count))
     }
 
     /// Size on disk, in whole blocks.

@@ -17,6 +17,7 @@
 //! later writes  Writing ─ Flushing
 //! ```
 
+use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Slot;
 use corelog_base::io::time::Monotonic;
@@ -145,6 +146,8 @@ impl ManifestFile {
     }
 
     fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, order: DiskOrder) {
+        invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one order at a time");
+
         self.step = step;
         common.order(io, Purpose::Manifest, order);
     }

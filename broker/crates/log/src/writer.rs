@@ -1,6 +1,7 @@
 //! Writes commits. The open commit gathers entries until it is written. A written commit stays in the pipeline until a
 //! flush has made it durable, and in the tail cache for readers.
 
+use corelog_base::invariant;
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
@@ -117,6 +118,9 @@ impl Writer {
         let Some(commit) = self.open.take() else { return };
         let Some(active) = &mut segments.active else { unreachable!("a commit is in a segment") };
         assert_eq!(commit.position, active.position);
+        invariant!(commit.number == self.cache.next_number());
+        invariant!(tail.durable_end <= commit.first_lsn, "no entry is durable before its write");
+        invariant!(commit.end_lsn() == tail.next_lsn, "the open commit ends the log");
 
         // The header records the durable end. Recovery tells corruption from a torn tail by it.
         let durable_end = match is_planted(Bug::DurableEndTooHigh) {
@@ -130,6 +134,7 @@ impl Writer {
         let position = commit.position;
         let slot = commit.slot;
         active.position += disk_bytes as u64;
+        invariant!(active.position <= active.file_bytes, "a commit stays inside its segment");
         active.commits += 1;
         common.counters.commits += 1;
         common.counters.bytes_data += commit.len as u64;
@@ -187,6 +192,9 @@ impl Writer {
         partitions: &mut Partitions,
     ) {
         while let Some(durable) = self.pipeline.pop_durable() {
+            invariant!(tail.durable_end <= durable.end_lsn, "commits become durable in order");
+            invariant!(durable.end_lsn <= tail.next_lsn);
+
             common.counters.commits_durable += 1;
             let reaches_further = durable.end_lsn > tail.durable_end;
             tail.durable_end = tail.durable_end.max(durable.end_lsn);
@@ -194,10 +202,12 @@ impl Writer {
             let Some(commit) = self.cache.get_mut(durable.number) else {
                 unreachable!("a commit stays cached until it is durable");
             };
+            invariant!(!commit.durable);
             commit.durable = true;
             if let Some(active) = &mut segments.active
                 && active.sequence == commit.sequence
             {
+                invariant!(commit.end_position <= active.position);
                 active.durable_position = active.durable_position.max(commit.end_position);
             }
 
