@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corelog_base::codec::DecodeError;
+use corelog_base::invariant;
 use corelog_base::io::time::Wall;
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::ids::Offset;
@@ -99,6 +100,7 @@ impl<R: JournalRecord> Journal<R> {
             self.own_bytes -= record.own_bytes();
         }
         if self.queue.is_empty() {
+            invariant!(self.own_bytes == 0);
             self.queue.shrink_to(64);
         }
     }

@@ -17,6 +17,7 @@
 
 use std::ops::Range;
 
+use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::offset_set::word_of;
 use corelog_base::planted::{Bug, is_planted};
@@ -158,6 +159,7 @@ impl Queue {
                 break;
             };
             self.leases.insert(offset, lease);
+            invariant!(self.leases.count() <= self.settings().leases_max as usize);
             push_range(&mut ranges, offset..offset.next());
             let deliveries = self.progress.deliveries(offset).saturating_add(1);
             records.push(QueueRecord { deliveries, ..record });

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
@@ -107,6 +108,7 @@ impl Leases {
             self.expiries.remove(&Expiry { at, offset });
         }
         self.expiries.insert(Expiry { at: until, offset });
+        invariant!(self.expiries.len() <= self.held.len(), "a lease has one deadline");
     }
 
     /// Postpones all deadlines by this time.
@@ -125,6 +127,8 @@ impl Leases {
             }
             self.holdings.remove(&lease);
         }
+        invariant!(self.expiries.len() <= self.held.len(), "a deadline ends with its lease");
+        invariant!(self.holdings.0.len() <= self.held.len(), "a holding ends with its last lease");
     }
 
     /// The records that a worker has got with these fetches, and still holds.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use corelog_base::invariant;
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::Record;
@@ -137,6 +138,7 @@ impl Window {
         self.bytes += record.heap_bytes();
         self.order.insert(rank);
         self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
+        invariant!(self.order.len() == self.records.len(), "a record has one rank");
         self.trim();
     }
 
@@ -178,6 +180,8 @@ impl Window {
         let WaitingRecord { due, record } = self.records.remove(&offset)?;
         self.order.remove(&Rank { due, offset });
         self.bytes -= record.heap_bytes();
+        invariant!(self.order.len() == self.records.len(), "a rank leaves with its record");
+        invariant!(!self.records.is_empty() || self.bytes == 0);
         Some(record)
     }
 

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, Opaque};
+use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 
@@ -190,6 +191,7 @@ impl ClassicHandler<'_> {
         classic.generation = classic.generation.checked_add(1).unwrap_or(1);
         classic.protocol = classic.vote();
         if classic.has_members() {
+            invariant!(classic.members.get(&classic.leader).is_some_and(Member::has_joined));
             classic.phase = Phase::Completing;
         } else {
             classic.phase = Phase::Empty;
