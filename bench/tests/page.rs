@@ -86,15 +86,18 @@ fn nothing_is_wider_than_the_window() {
     let folder = tempfile::tempdir().unwrap();
     let page = report(folder.path());
     let text = std::fs::read_to_string(&page).unwrap();
-    let probe = "<script>document.documentElement.dataset.over = document.documentElement.scrollWidth - innerWidth;</script></body>";
+    let probe = "<script>document.documentElement.dataset.over = \
+        document.documentElement.scrollWidth - innerWidth;</script></body>";
     let probed = folder.path().join("probed.html");
     std::fs::write(&probed, text.replace("</body>", probe)).unwrap();
     // Chromium's windows are at least 500 pixels wide, so the page is in a frame.
     for width in [1280, 400] {
         let frame = folder.path().join("frame.html");
         let html = format!(
-            "<body style='margin:0'><iframe id='f' src='probed.html' style='border:0;width:{width}px;height:900px'></iframe><script>\
-             f.onload = () => {{ document.body.dataset.over = f.contentDocument.documentElement.dataset.over; }};</script></body>"
+            "<body style='margin:0'><iframe id='f' src='probed.html' \
+             style='border:0;width:{width}px;height:900px'></iframe><script>f.onload = () => {{ \
+             document.body.dataset.over = f.contentDocument.documentElement.dataset.over; \
+             }};</script></body>"
         );
         std::fs::write(&frame, html).unwrap();
         let output = chromium(&[

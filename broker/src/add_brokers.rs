@@ -101,7 +101,12 @@ impl Plan {
         for (number, address) in brokers.iter().skip(known).cloned() {
             let folder = request.folder.join(format!("broker-{number}"));
             if folder.symlink_metadata().is_ok() {
-                return Err(ConfigError(format!("{} exists, and may hold a broker's data: write the new folders elsewhere with --folder.", folder.display())).into());
+                return Err(ConfigError(format!(
+                    "{} exists, and may hold a broker's data: write \
+                    the new folders elsewhere with --folder.",
+                    folder.display()
+                ))
+                .into());
             }
             let config_text = joining_text(&config_text, &config, number, &address, &folder);
             check(&config_text, request.config)?;
@@ -160,7 +165,10 @@ fn with_first_broker(text: &str, config: &Config, address: &str) -> Result<Strin
     let data = config.data.first().map_or(Path::new(""), PathBuf::as_path);
     let id = cluster_of(data)?.ok_or_else(|| {
         let path = data.display();
-        ConfigError(format!("No broker has run with the data directory {path}: name the right one with --data, or create a new cluster with `corelogd init`."))
+        ConfigError(format!(
+            "No broker has run with the data directory {path}: name the right one \
+            with --data, or create a new cluster with `corelogd init`."
+        ))
     })?;
     let listen = listen_for(address);
     let is_reachable = config.listen.port() == listen.port()
@@ -183,7 +191,8 @@ fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), Conf
     };
     match brokers.iter().find(|known| known.0 == number || known.1 == address) {
         Some((number, address)) => Err(ConfigError(format!(
-            "{host} clashes with {number}@{address} in `cluster.brokers`: choose another number or address, or take a removed broker out of that list."
+            "{host} clashes with {number}@{address} in `cluster.brokers`: choose another number \
+             or address, or take a removed broker out of that list."
         ))),
         None => Ok((number, address)),
     }
@@ -206,7 +215,8 @@ fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder:
     text = with_settings(&text, "cluster", &own);
     for (table, listen_setting) in [("kafka", config.kafka.listen), ("admin", config.admin.listen)]
     {
-        let is_of_host = matches!(listen_setting, Listen::At(at) if listen.ip().is_loopback() || !at.ip().is_unspecified() && !at.ip().is_loopback());
+        let is_of_host = matches!(listen_setting, Listen::At(at)
+            if listen.ip().is_loopback() || !at.ip().is_unspecified() && !at.ip().is_loopback());
         if is_of_host {
             text = with_settings(&text, table, &[("listen", None)]);
         }
@@ -224,12 +234,16 @@ fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder:
 fn check(text: &str, file: &Path) -> Result<(), ConfigError> {
     let file = file.display();
     let config = Config::parse(text).map_err(|ConfigError(why)| {
-        ConfigError(format!("Cannot change {file}: write each list in it on one line, and its tables with headings. {why}"))
+        ConfigError(format!(
+            "Cannot change {file}: write each list in it on one line, and its \
+            tables with headings. {why}"
+        ))
     })?;
     config.check_security().map_err(|ConfigError(why)| match config.has_key() {
         true => ConfigError(why),
         false => ConfigError(format!(
-            "Brokers on several hosts need a cluster key: run `corelogd init --config {file}` first, or set `insecure = true` in its [security]."
+            "Brokers on several hosts need a cluster key: run `corelogd init --config {file}` \
+             first, or set `insecure = true` in its [security]."
         )),
     })
 }

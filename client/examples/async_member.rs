@@ -12,7 +12,9 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
                 _ = &mut shutdown => return Ok(member.close().await?),
                 order = member.recv() => match order {
                     Ok(order) => println!("mailed {}", String::from_utf8_lossy(order.value().unwrap_or_default())),
-                    Err(failure) if matches!(failure.error, corelog::Error::Unreachable { .. }) => eprintln!("still trying: {failure}"),
+                    Err(failure) if matches!(failure.error, corelog::Error::Unreachable { .. }) => {
+                        eprintln!("still trying: {failure}")
+                    }
                     Err(failure) => return Err(failure.into()),
                 },
             }

@@ -56,7 +56,8 @@ pub enum Error {
     LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset, cause: LeaseEnd },
     /// A worker has chosen settings, and its queue exists with others. The text lists the differences.
     #[error(
-        "the queue exists with other settings ({0}): change the queue with `corelog queue alter`, or the worker's config"
+        "the queue exists with other settings ({0}): change the queue with `corelog queue alter`, \
+         or the worker's config"
     )]
     QueueSettingsDiffer(Box<str>),
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
@@ -119,7 +120,8 @@ pub enum Error {
         committed_end: Offset,
     },
     /// Retention or a trim has deleted these offsets (end excluded) before a group read them. Its member continues by itself.
-    #[error("offsets {first} to {} were deleted before the group read them; reading continues behind them", .end.0.saturating_sub(1))]
+    #[error("offsets {first} to {} were deleted before the group read them; reading continues \
+        behind them", .end.0.saturating_sub(1))]
     RecordsLost { first: Offset, end: Offset },
     /// The broker's copy of this range (end excluded) is corrupt. Reads may continue at `end`.
     #[error("offsets {first}..{end} are corrupt on the broker")]

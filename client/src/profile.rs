@@ -146,7 +146,8 @@ impl Profile {
             (has_key || has_credential).then_some(path).into_iter().chain(token_file);
         let exposed = secret_files.find(|file| is_readable_by_all(file))?.display();
         Some(format!(
-            "every user of this host may read the secret in {exposed}: set its mode to 0600, or `defaultMode: 0440` in Kubernetes"
+            "every user of this host may read the secret in {exposed}: set its mode to 0600, or \
+             `defaultMode: 0440` in Kubernetes"
         ))
     }
 

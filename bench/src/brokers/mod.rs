@@ -175,7 +175,8 @@ impl Brokers {
         for (at, node) in self.nodes.iter_mut().enumerate() {
             ensure!(
                 node.config.kafka.nodes == NodeLayout::Brokers,
-                "`kafka.nodes`: the bench reserves one port per broker; start the brokers yourself, and name them with --broker"
+                "`kafka.nodes`: the bench reserves one port per broker; start the brokers \
+                 yourself, and name them with --broker"
             );
             node.config.kafka.listen = Listen::At(ports.address(at));
         }

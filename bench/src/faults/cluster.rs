@@ -109,8 +109,9 @@ fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{} faults.", faults.len());
     if is_good {
         println!(
-            "Proved: every record that a quorum's disks acknowledged is there, once, in order and at its offset, on two disks at least, \
-             and the same on each. What a consumer read has not changed. Nothing is there that was not sent."
+            "Proved: every record that a quorum's disks acknowledged is there, once, in order and \
+             at its offset, on two disks at least, and the same on each. What a consumer read has \
+             not changed. Nothing is there that was not sent."
         );
     }
     Ok(is_good)

@@ -120,7 +120,8 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
     }
     print!("\n{table}");
     println!(
-        "\n{} records held; the consumer read {} during the run; {} on {} disks, which lack {}; {} in uncommitted tails.",
+        "\n{} records held; the consumer read {} during the run; {} on {} disks, which lack {}; \
+         {} in uncommitted tails.",
         count(result.held),
         count(result.consumed),
         count(result.on_disks),

@@ -58,7 +58,8 @@ pub fn run(arguments: &Arguments, folder: &Path, gib: f64) -> Result<bool> {
     let recovery = begin.elapsed();
     let is_met = recovery < RECOVERY_MAX;
     println!(
-        "{:.2} GiB of segments: answers a hello after {} ms, first durable acknowledgment after {} ms; {}. The bound of {} s is {}.",
+        "{:.2} GiB of segments: answers a hello after {} ms, first durable acknowledgment after \
+         {} ms; {}. The bound of {} s is {}.",
         held / GIB,
         start.as_millis(),
         recovery.as_millis(),

@@ -54,34 +54,39 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let history = History::new(seed, &streams).promising(Durability::is_durable);
     let mut random = Random::new(seed);
     let mut longest = Duration::ZERO;
-    let ((), finished) = Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
-        for cycle in 1..=arguments.cycles {
-            let delay = KILL_MS.start + random.below(KILL_MS.end - KILL_MS.start);
-            wait_for_service(run, &mut brokers, &[((0, 0), Durability::QuorumDurable)])?;
-std::thread::sleep(Duration::from_millis(delay));
-let in_flight = run.in_flight();
-brokers.kill(0)?;
-            println!(
-                "cycle {cycle:>4}: killed {delay:>3} ms after the first acknowledgment with {in_flight} records in flight; {} acknowledged so far",
-                thousands(run.results().totals.acknowledged as f64)
-            );
-let shards = 1 + cycle as usize % 2;
-brokers.config_mut(0).shards = shards;
-let start = brokers.start(0)?;
-            longest = longest.max(start);
-            println!("             started with {shards} shard(s) in {} ms", start.as_millis());
-        }
-        let all: Vec<_> =
-            scenario.partitions().into_iter().map(|at| (at, Durability::QuorumDurable)).collect();
-        wait_for_service(run, &mut brokers, &all).map(drop)
-    })?;
+    let ((), finished) =
+        Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
+            for cycle in 1..=arguments.cycles {
+                let delay = KILL_MS.start + random.below(KILL_MS.end - KILL_MS.start);
+                wait_for_service(run, &mut brokers, &[((0, 0), Durability::QuorumDurable)])?;
+                std::thread::sleep(Duration::from_millis(delay));
+                let in_flight = run.in_flight();
+                brokers.kill(0)?;
+                println!(
+                    "cycle {cycle:>4}: killed {delay:>3} ms after the first acknowledgment with \
+                 {in_flight} records in flight; {} acknowledged so far",
+                    thousands(run.results().totals.acknowledged as f64)
+                );
+                let shards = 1 + cycle as usize % 2;
+                brokers.config_mut(0).shards = shards;
+                let start = brokers.start(0)?;
+                longest = longest.max(start);
+                println!("             started with {shards} shard(s) in {} ms", start.as_millis());
+            }
+            let all: Vec<_> = scenario
+                .partitions()
+                .into_iter()
+                .map(|at| (at, Durability::QuorumDurable))
+                .collect();
+            wait_for_service(run, &mut brokers, &all).map(drop)
+        })?;
     let (result, failures) = examine(&driver, &mut brokers, finished, |step| println!("{step}"))?;
     let is_good = report(&result, &failures);
     println!("{} cycles; longest start {} ms.", arguments.cycles, longest.as_millis());
     if is_good {
         println!(
-            "Proved: every record acknowledged durable is there, byte for byte, once, in order and at its offset; what a consumer \
-             read has not changed."
+            "Proved: every record acknowledged durable is there, byte for byte, once, in order \
+             and at its offset; what a consumer read has not changed."
         );
     }
     Ok(is_good)

@@ -103,8 +103,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let &Arguments { rounds, seconds, driver, .. } = arguments;
     ensure!(
         driver == Kind::Corelog,
-        "`compare` starts both sides, which it can do with Corelog only: for {} use `run` on each server, and compare the \
-             ratios to the floor; for Kafka there is `beside-kafka`",
+        "`compare` starts both sides, which it can do with Corelog only: for {} use `run` on each \
+         server, and compare the ratios to the floor; for Kafka there is `beside-kafka`",
         driver.name()
     );
     let mut sides =
@@ -192,7 +192,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 pub(super) fn quiet(disturbed: usize, all: usize) -> String {
     match disturbed * 5 > all {
         true => format!(
-            "DISTURBED by the machine in {disturbed} of {all} measurements: the sides run at different times, so disturbed figures cannot be compared."
+            "DISTURBED by the machine in {disturbed} of {all} measurements: the sides run at \
+             different times, so disturbed figures cannot be compared."
         ),
         false => format!("Quiet machine in all but {disturbed} of {all} measurements."),
     }
@@ -268,7 +269,8 @@ fn conclusion(lines: &[Line]) -> String {
 
 fn render(report: &Report<'_>, table: &Table) -> String {
     let body = format!(
-        "{}<h1>A and B</h1>\n{}<p>A: {}, I/O by {}<br>B: {}, I/O by {}</p><p>{} pairs of {} s in turns, steal {:.1} %. {}, commit {}.</p>{}",
+        "{}<h1>A and B</h1>\n{}<p>A: {}, I/O by {}<br>B: {}, I/O by {}</p><p>{} pairs of {} s in \
+         turns, steal {:.1} %. {}, commit {}.</p>{}",
         page::banner(report.quiet, report.quiet.starts_with("DISTURBED")),
         page::banner(report.conclusion, false),
         page::escape(report.a),

@@ -241,12 +241,19 @@ fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option
     let limit = trials.iter().find(|trial| !trial.meets)?;
     if let Some(disturbance) = &limit.disturbance {
         return Some(format!(
-            "The machine may be to blame: it disturbed both trials at {} per second ({disturbance}). Repeat the sweep when it is quiet.",
+            "The machine may be to blame: it disturbed both trials at {} per second \
+             ({disturbance}). Repeat the sweep when it is quiet.",
             thousands(limit.offered)
         ));
     }
     let &(_, bare) = floor.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
-    (bare > objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| format!("The machine is to blame: the bare loop without a broker misses the objective too, with {}.", show(bare)))
+    (bare > objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| {
+        format!(
+            "The machine is to blame: the bare loop without a broker misses the \
+             objective too, with {}.",
+            show(bare)
+        )
+    })
 }
 
 fn row(trial: &Trial, objective: Objective) -> [String; 7] {

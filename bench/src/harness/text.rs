@@ -6,8 +6,9 @@ use crate::latency::show;
 use crate::report::{Table, megabytes, thousands, with_two_digits};
 
 /// Part of every report of a closed loop.
-pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so a slow broker gets less load. A pause is one slow answer, \
-    however many users would have waited for it. Service time is no latency, and no latency is reported.";
+pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so a slow broker \
+    gets less load. A pause is one slow answer, however many users would have waited for it. \
+    Service time is no latency, and no latency is reported.";
 
 pub fn render(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "CLOSED LOOP" };

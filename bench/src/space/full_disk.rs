@@ -71,7 +71,8 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<()> {
     load.check_kept()?;
     let longest = seconds.iter().copied().fold(0.0, f64::max);
     println!(
-        "Filled and freed {} times: service back after {:.1} s in the median, {longest:.1} s at most. {} old records intact. Errors: {:?}",
+        "Filled and freed {} times: service back after {:.1} s in the median, {longest:.1} s at \
+         most. {} old records intact. Errors: {:?}",
         arguments.cycles,
         median(seconds),
         load.kept.len(),

@@ -34,7 +34,8 @@ fn wait_until_all_lead(address: &str) {
 fn scenario(folder: &Path, more: &str) -> String {
     let path = folder.join("short.toml");
     let text = format!(
-        "title = 'short'\nseconds = 3\n[schedule]\nkind = 'constant'\nper_second = 500\n[messages]\nproducers = 4\nkeys = 10\n{more}"
+        "title = 'short'\nseconds = 3\n[schedule]\nkind = 'constant'\nper_second = \
+         500\n[messages]\nproducers = 4\nkeys = 10\n{more}"
     );
     std::fs::write(&path, text).unwrap();
     path.display().to_string()

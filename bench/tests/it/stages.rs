@@ -16,7 +16,8 @@ struct Reported {
 fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
     let scenario = folder.join("one-at-a-time.toml");
     let text = format!(
-        "title = 'one at a time'\nseconds = 2.5\nwarm_up_seconds = 0.5\n[schedule]\nkind = 'constant'\nper_second = {}\n",
+        "title = 'one at a time'\nseconds = 2.5\nwarm_up_seconds = 0.5\n[schedule]\nkind = \
+         'constant'\nper_second = {}\n",
         (200 / delay_ms).max(4)
     );
     std::fs::write(&scenario, text).unwrap();

@@ -113,7 +113,8 @@ impl Browser {
     /// A panel or the banner that appears moves the elements below it, so that a click can miss.
     fn wait_until_laid_out(&self) {
         let is_loading = "/Loading…/.test(document.querySelector('#content')?.textContent) || \
-            !!(document.querySelector('#banner:empty') && document.querySelector('nav [href=\"#health\"]:not([hidden])'))";
+            !!(document.querySelector('#banner:empty') && document.querySelector('nav \
+            [href=\"#health\"]:not([hidden])'))";
         until(|| self.read(is_loading), |is_loading| *is_loading == false);
     }
 
@@ -158,7 +159,9 @@ impl Browser {
         let strokes = keys
             .chars()
             .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key })));
-        self.post("/actions", &json!({ "actions": [{ "type": "key", "id": "keyboard", "actions": strokes.collect::<Value>() }] }));
+        let keyboard =
+            json!({ "type": "key", "id": "keyboard", "actions": strokes.collect::<Value>() });
+        self.post("/actions", &json!({ "actions": [keyboard] }));
     }
 
     /// Presses Tab until the focused element ends with this text.
@@ -218,7 +221,10 @@ impl Browser {
             );
             assert_eq!(findings, json!([]), "{name} at {width} pixels");
         }
-        let intrusions = self.evaluate("[window.attacked, document.querySelector('#content img, dialog img'), /\\u202e/.test(document.body.textContent)]");
+        let intrusions = self.evaluate(
+            "[window.attacked, document.querySelector('#content img, \
+            dialog img'), /\\u202e/.test(document.body.textContent)]",
+        );
         assert_eq!(intrusions, json!([null, null, false]), "{name}");
     }
 

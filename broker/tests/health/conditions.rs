@@ -166,7 +166,8 @@ struct Volume(PathBuf);
 
 impl Volume {
     fn mount(broker: &Broker) -> Option<Self> {
-        let script = "truncate -s 256M image && mkfs.ext4 -q -m 0 -b 4096 image && mkdir data && mount -o loop image data";
+        let script = "truncate -s 256M image && mkfs.ext4 -q -m 0 -b 4096 image && mkdir data && \
+            mount -o loop image data";
         let status = Command::new("sh").args(["-c", script]).current_dir(&broker.folder).status();
         status.unwrap().success().then(|| Self(broker.data.clone()))
     }

@@ -22,7 +22,11 @@ pub struct Deliveries {
 
 /// At least one record of a [`send_all`](super::Producer::send_all) has failed. The other records may be stored.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{} of {} records failed, the first one with: {first}", .results.iter().filter(|it| it.is_err()).count(), .results.len())]
+#[error(
+    "{} of {} records failed, the first one with: {first}",
+    .results.iter().filter(|result| result.is_err()).count(),
+    .results.len()
+)]
 pub struct SendAllError {
     /// The result of each record, in the order in which the records were given.
     pub results: Vec<Result<Report, Error>>,

@@ -89,7 +89,8 @@ impl AsyncAdmin {
             // The redrive also accepts letters of other queues, and this policy would then remove them.
             Ok(info) if info.settings.cleanup.policy == CleanupPolicy::Queue => {
                 return Err(Error::InvalidArgument(
-                    "a redrive would remove other dead letters from a topic with the policy queue: give the dead-letter topic the policy delete",
+                    "a redrive would remove other dead letters from a topic with the policy \
+                     queue: give the dead-letter topic the policy delete",
                 ));
             }
             info => info?.settings.partitions,

@@ -192,7 +192,8 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
         if better == Better::A { deciding.ratio.inverse() } else { deciding.ratio }.show();
     let conclusion = match better {
         Better::Neither => format!(
-            "No difference in {figure} was found. With 99 % confidence B is within {interval} of A; more --rounds narrow that."
+            "No difference in {figure} was found. With 99 % confidence B is within {interval} of \
+             A; more --rounds narrow that."
         ),
         _ => {
             let name = if better == Better::A { &a } else { &b };
@@ -201,7 +202,13 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
     };
     let Comparison { quiet, io_backends, lines } = comparison;
     if arguments.json {
-        let json = serde_json::json!({ "better": better, "conclusion": conclusion, "machine": quiet, "io_backends": io_backends, "figures": lines });
+        let json = serde_json::json!({
+            "better": better,
+            "conclusion": conclusion,
+            "machine": quiet,
+            "io_backends": io_backends,
+            "figures": lines,
+        });
         return text::say(&json.to_string());
     }
     let row = |line: &Line| {

@@ -303,7 +303,8 @@ impl Report {
         match failed.is_empty() {
             true => "Every message was verified on every side.".into(),
             false => format!(
-                "FAILED: messages were refused, lost, duplicated, reordered or changed by: {}. `run` gives the details.",
+                "FAILED: messages were refused, lost, duplicated, reordered or changed by: {}. \
+                 `run` gives the details.",
                 failed.join("; ")
             ),
         }

@@ -21,8 +21,10 @@ const STYLE: &str = include_str!("style.css");
 /// The page with this body.
 pub fn document(title: &str, body: &str) -> String {
     format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, \
-         initial-scale=1\"><title>{}</title>\n<style>\n{STYLE}</style></head>\n<body><main>\n{body}\n</main></body>\n</html>\n",
+        "<!doctype html>\n<html lang=\"en\">\n<head><meta charset=\"utf-8\"><meta \
+         name=\"viewport\" content=\"width=device-width, \
+         initial-scale=1\"><title>{}</title>\n<style>\n{STYLE}</style></head>\n\
+         <body><main>\n{body}\n</main></body>\n</html>\n",
         escape(title)
     )
 }
@@ -321,8 +323,9 @@ fn short_number(value: f64) -> String {
 fn floor(outcome: &Outcome) -> String {
     let Some(floor) = &outcome.floor else { return String::new() };
     let mut html = String::from(
-        "<h2>Beside the floor of the same run</h2><p>The floor is the best that the machine can do, measured just before the run. \
-         Ratios can be compared between machines; figures cannot.</p>",
+        "<h2>Beside the floor of the same run</h2><p>The floor is the best that the machine can \
+         do, measured just before the run. Ratios can be compared between machines; figures \
+         cannot.</p>",
     );
     html += &table(&text::ratios(outcome));
     html += "<dl>";

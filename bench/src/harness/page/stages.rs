@@ -24,7 +24,8 @@ pub fn render(stages: &[Stages]) -> String {
             if width >= 0.2 {
                 let _ = write!(
                     svg,
-                    "<rect x=\"{at:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"16\" fill=\"var(--c{color})\"><title>{}: {}</title></rect>",
+                    "<rect x=\"{at:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"16\" \
+                     fill=\"var(--c{color})\"><title>{}: {}</title></rect>",
                     top + 17.0,
                     stage.name,
                     show(stage.mean_ns as u64)

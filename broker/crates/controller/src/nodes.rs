@@ -90,8 +90,9 @@ impl KafkaEndpoint {
         }
         if self.layout.node_id(broker, last).is_none() {
             return Err(format!(
-                "Broker {broker} with {shards} shards has no valid Kafka node ids. An id is below 2^31, and with \
-                 `kafka.nodes = \"shards\"` it is broker x {NODE_IDS_PER_BROKER} + shard: use a lower number, or fewer shards."
+                "Broker {broker} with {shards} shards has no valid Kafka node ids. An id is below \
+                 2^31, and with `kafka.nodes = \"shards\"` it is broker x {NODE_IDS_PER_BROKER} + \
+                 shard: use a lower number, or fewer shards."
             ));
         }
         Ok(())

@@ -65,7 +65,8 @@ fn check_disk(
         return;
     }
 
-    let repair = "check the disk and the broker's log, save the records that only this broker has, then restart or replace it";
+    let repair = "check the disk and the broker's log, save the records that only this broker \
+        has, then restart or replace it";
     let repair =
         if report.disks.len() > 1 { format!("{repair}; or {rebuild}") } else { repair.into() };
 
@@ -120,8 +121,9 @@ fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
         "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"
     } else {
-        "records take little of this disk: see with `corelog cleaner` whether dead bytes wait for the cleaner; otherwise add space, \
-         remove other files, or lower `free_bytes_min` and `log.segment_bytes`"
+        "records take little of this disk: see with `corelog cleaner` whether dead bytes wait for \
+         the cleaner; otherwise add space, remove other files, or lower `free_bytes_min` and \
+         `log.segment_bytes`"
     }
 }
 
@@ -161,7 +163,8 @@ fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
     if !lost.is_empty() {
         let summary =
             format!("{} cannot repair corrupt entries of {}", round.broker(id), round.lanes(&lost));
-        let advice = "check the disk; the broker's log names the segment, which goes when all its records have expired or are trimmed";
+        let advice = "check the disk; the broker's log names the segment, which goes when all its \
+            records have expired or are trimmed";
         round.add(Condition::DataLost, id, summary, advice);
     }
 }
@@ -178,12 +181,14 @@ fn add_lost_file(round: &mut Round<'_>, id: BrokerId, lane: LaneId, problem: &st
         Some(_) => (
             Condition::DataLost,
             "does not serve",
-            "put the file back and restart the broker, or start it once with `--accept-lost-files` to give the records up",
+            "put the file back and restart the broker, or start it once with \
+             `--accept-lost-files` to give the records up",
         ),
         None => (
             Condition::DataLost,
             "has lost a part of",
-            "put the file back and restart the broker, or save the topics that are still known and start with an empty data directory",
+            "put the file back and restart the broker, or save the topics that are still known \
+             and start with an empty data directory",
         ),
     };
     let broker = round.broker(id);
@@ -207,7 +212,8 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
         "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
     );
     let advice = format!(
-        "check the disks, and move consumers on to offset {}; this ends when retention or `corelog topic trim` removes these offsets",
+        "check the disks, and move consumers on to offset {}; this ends when retention or \
+         `corelog topic trim` removes these offsets",
         last.0.saturating_add(1)
     );
     round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
@@ -256,15 +262,18 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
         }
         Fault::RecentlyRefusedConnections => {
             let summary = format!("{} refuses connections above its limit", round.broker(id));
-            let advice = "close idle clients, or raise `network.connections_max` or `network.connections_per_address_max`";
+            let advice = "close idle clients, or raise `network.connections_max` or \
+                `network.connections_per_address_max`";
             round.add(Condition::ConnectionsRefused, id, summary, advice);
         }
         Fault::AuditDropped { dropped, unstored } => {
             let summary = format!(
-                "{} drops events of the audit log: {dropped} are lost since its start, and {unstored} are only in its own log",
+                "{} drops events of the audit log: {dropped} are lost since its start, and \
+                 {unstored} are only in its own log",
                 round.broker(id)
             );
-            let advice = "find the flood with `corelog audit --since -10m` and block its addresses, or make the topic __audit writable again";
+            let advice = "find the flood with `corelog audit --since -10m` and block its \
+                addresses, or make the topic __audit writable again";
             round.add(Condition::AuditDropped, id, summary, advice);
         }
         Fault::OpenFilesScarce { files, files_max } => {
@@ -272,24 +281,29 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 "{} keeps {files} files open, and its limit leaves {files_max} for them",
                 round.broker(id)
             );
-            let advice = "raise the limit of open files (`LimitNOFILE`, `ulimit -n`) and restart the broker, before it can create no segment";
+            let advice = "raise the limit of open files (`LimitNOFILE`, `ulimit -n`) and restart \
+                the broker, before it can create no segment";
             round.add(Condition::OpenFilesScarce, id, summary, advice);
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
-                "the table of producers is full in {}: a retry of a forgotten producer may fail, or be stored twice if it is a Kafka client",
+                "the table of producers is full in {}: a retry of a forgotten producer may fail, \
+                 or be stored twice if it is a Kafka client",
                 round.lanes(&[*lane])
             );
-            let advice = "reuse producers instead of creating new ones, add lanes, or raise `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
+            let advice = "reuse producers instead of creating new ones, add lanes, or raise \
+                `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
             round.add(Condition::ProducersEvicted, lane, summary, advice);
         }
         Fault::TransactionOverdue { producer, topic, index } => {
             let producer = producer.0;
             let summary = format!(
-                "a transaction of producer {producer} is open long after its timeout, and holds back the readers of topic {topic}, partition {index}"
+                "a transaction of producer {producer} is open long after its timeout, and holds \
+                 back the readers of topic {topic}, partition {index}"
             );
             let advice = format!(
-                "bring back the lanes of `__transactions`; if they serve, run `corelog transaction abort --topic {topic} --partition {index} --producer {producer}`"
+                "bring back the lanes of `__transactions`; if they serve, run `corelog \
+                 transaction abort --topic {topic} --partition {index} --producer {producer}`"
             );
             round.add(Condition::TransactionStuck, topic, summary, &advice);
         }
@@ -298,7 +312,8 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 "lane {} takes no new transactions until it has purged the records of aborted ones",
                 lane.0
             );
-            let advice = "bring back all replicas of the lane, resume the cleaner if it is paused, and find the program that aborts with `corelog transaction list --all`";
+            let advice = "bring back all replicas of the lane, resume the cleaner if it is \
+                paused, and find the program that aborts with `corelog transaction list --all`";
             round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, advice);
         }
         Fault::GroupStuck { name } => {
@@ -306,21 +321,26 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 "group {name:?} is stuck in a rebalance, coordinated by {}",
                 round.broker(id)
             );
-            let advice = "find the member that is still revoking with `corelog group describe`, and restart its program";
+            let advice = "find the member that is still revoking with `corelog group describe`, \
+                and restart its program";
             round.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {
             let summary = format!(
-                "group {name:?} does not get past offset {offset} of topic {topic}, partition {index}: {removals} members were removed there ({reason})"
+                "group {name:?} does not get past offset {offset} of topic {topic}, partition \
+                 {index}: {removals} members were removed there ({reason})"
             );
-            let advice = "look at the log of its program; raise `processing_max` for slow records, or stop the members and skip the record with `corelog group reset`";
+            let advice = "look at the log of its program; raise `processing_max` for slow \
+                records, or stop the members and skip the record with `corelog group reset`";
             round.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupLostRecords { name, topic, index, records } => {
             let summary = format!(
-                "group {name:?} has lost {records} records that retention or a trim deleted before it read them, most recently in topic {topic}, partition {index}"
+                "group {name:?} has lost {records} records that retention or a trim deleted \
+                 before it read them, most recently in topic {topic}, partition {index}"
             );
-            let advice = "see `corelog group lag`; raise the topic's retention, or add members; this ends after 10 minutes without a loss";
+            let advice = "see `corelog group lag`; raise the topic's retention, or add members; \
+                this ends after 10 minutes without a loss";
             round.add(Condition::GroupLostRecords, name, summary, advice);
         }
         _ => check_queue(round, fault),
@@ -331,23 +351,28 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
     match fault {
         Fault::QueueOutOfMemory { name, topic, index } => {
             let summary = format!(
-                "queue {name:?} of topic {topic} holds back jobs in partition {index}: its retries, delays and keys fill an eighth of `memory.shard_bytes`"
+                "queue {name:?} of topic {topic} holds back jobs in partition {index}: its \
+                 retries, delays and keys fill an eighth of `memory.shard_bytes`"
             );
-            let advice = "raise `memory.shard_bytes`, or let the waiting jobs run: see `corelog queue describe` and `corelog queue release`";
+            let advice = "raise `memory.shard_bytes`, or let the waiting jobs run: see `corelog \
+                queue describe` and `corelog queue release`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {
             let summary = format!(
                 "queue {name:?} of topic {topic} cannot write the dead letters of partition {index}"
             );
-            let advice = "the log of the partition's leader names the cause; mend the dead-letter topic, or choose another with `corelog queue alter`";
+            let advice = "the log of the partition's leader names the cause; mend the dead-letter \
+                topic, or choose another with `corelog queue alter`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
         }
         Fault::QueueLostJobs { name, topic, index, records } => {
             let summary = format!(
-                "queue {name:?} of topic {topic} has lost {records} unfinished jobs of partition {index} to retention or a trim"
+                "queue {name:?} of topic {topic} has lost {records} unfinished jobs of partition \
+                 {index} to retention or a trim"
             );
-            let advice = "raise the topic's retention, add workers, or delete the queue if it is unused; this ends after 10 minutes without a loss";
+            let advice = "raise the topic's retention, add workers, or delete the queue if it is \
+                unused; this ends after 10 minutes without a loss";
             round.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
         }
         _ => {}

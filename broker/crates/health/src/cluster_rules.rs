@@ -115,7 +115,8 @@ fn report_cut_off(round: &mut Round<'_>) {
         "{} is cut off from {others}: it serves no clients, and cannot tell whether the others do",
         round.broker(me)
     );
-    let advice = "run `corelog cluster status`, which asks all brokers; then check the network, or the hosts that do not answer";
+    let advice = "run `corelog cluster status`, which asks all brokers; then check the network, \
+        or the hosts that do not answer";
     round.add(Condition::BrokerCutOff, me, summary, advice);
 }
 

@@ -257,10 +257,13 @@ fields!(BrokerReport {
     activity(read_activity, Writer::put),
     io_backend(read_io_backend, Writer::put)
 });
-fields!(Disk { path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional) });
+fields!(Disk {
+    path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)
+});
 values! {
     Membership: |writer, membership| writer.u8(*membership as u8), |reader| {
-        [Self::Starting, Self::Member, Self::Removed, Self::OutOfDate].get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
+        let all = [Self::Starting, Self::Member, Self::Removed, Self::OutOfDate];
+        all.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
     };
 }
 variants!(Fault {

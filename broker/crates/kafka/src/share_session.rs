@@ -118,7 +118,8 @@ impl ShareSession {
         let mut session = self.lock();
         session.watched.remove(&partition);
         // After an error, a fetch finds out its cause.
-        let is_empty = matches!(result, Ok(Reply::Queue(reply)) if matches!(**reply, QueueReply::Fetch(QueueFetchReply { more: false, .. })));
+        let is_empty = matches!(result, Ok(Reply::Queue(reply))
+            if matches!(**reply, QueueReply::Fetch(QueueFetchReply { more: false, .. })));
         if let Some(used) = session.used.get_mut(&partition) {
             used.is_empty &= is_empty;
         }

@@ -42,5 +42,7 @@ pub struct ErasureProgress {
 }
 
 fields!(DiskUsage { directory, free_bytes(read_optional, write_optional) });
-fields!(ReplicaUsage { lane, directory, bytes, moved_bytes, erasure(read_optional, write_optional), is_damaged, accepts_loss });
+fields!(ReplicaUsage {
+    lane, directory, bytes, moved_bytes, erasure(read_optional, write_optional), is_damaged, accepts_loss
+});
 fields!(ErasureProgress { number, bytes_left, start_lsn, end });

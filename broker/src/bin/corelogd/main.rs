@@ -365,7 +365,12 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     config.accepts_missing_disk = arguments.accept_missing_disk;
     if arguments.volatile {
         if !config.cluster.brokers.is_empty() {
-            return Err(ConfigError("A member of a cluster cannot be --volatile: its memory would count as a disk. Use --local-cluster.".into()).into());
+            return Err(ConfigError(
+                "A member of a cluster cannot be --volatile: its memory would \
+                count as a disk. Use --local-cluster."
+                    .into(),
+            )
+            .into());
         }
         config.make_volatile();
     }

@@ -18,9 +18,8 @@ pub fn recover(
 ) -> Result<i32, StartError> {
     say(&recovery.to_string());
     if !is_confirmed {
-        say(
-            "\nNothing was changed. If the other brokers are gone for good, run this again with --yes. There is no way back.",
-        );
+        say("\nNothing was changed. If the other brokers are gone for good, run this again with \
+             --yes. There is no way back.");
         return Ok(i32::from(!is_dry_run));
     }
     let key = if recovery.is_secured() {
@@ -30,11 +29,11 @@ pub fn recover(
     };
     recovery.carry_out()?;
     say(&format!(
-        "\nThe directories now belong to a single broker, with the number 1 and a new cluster id.\n\
-         1. Remove the table [cluster] from its configuration, and start it.{key}\n\
-         2. Give its clients this broker's address alone, and restart them. Keep the old brokers stopped: a majority of them\n   \
-         would go on as the old cluster.\n\
-         3. Get copies again with `corelogd add-brokers`."
+        "\nThe directories now belong to a single broker, with the number 1 and a new cluster \
+         id.\n1. Remove the table [cluster] from its configuration, and start it.{key}\n2. Give \
+         its clients this broker's address alone, and restart them. Keep the old brokers stopped: \
+         a majority of them\n   would go on as the old cluster.\n3. Get copies again with \
+         `corelogd add-brokers`."
     ));
     Ok(0)
 }
@@ -63,7 +62,8 @@ fn to_json(
         headers.push(Map::from_iter([name, field("value", header.value)]));
     }
     let mut object = json!({
-        "topic": topic, "partition": partition, "offset": offset.0, "timestamp_ms": record.timestamp, "headers": headers,
+        "topic": topic, "partition": partition, "offset": offset.0,
+        "timestamp_ms": record.timestamp, "headers": headers,
     });
     for (name, value) in [field("key", record.key), field("value", record.value)] {
         object[name] = value;

@@ -105,9 +105,10 @@ impl Tool {
                 init::secure_existing(file, profile)?;
                 let key = file.with_file_name(KEY_FILE);
                 say(&format!(
-                    "Wrote {} and {}, and named the key in {}.\n\n\
-                     1. Copy the key to each broker, beside its configuration, and set `key = \"{KEY_FILE}\"` in [security] there.\n\
-                     2. Stop all brokers, then start them. A secured broker does not talk to one without the key.\n{}",
+                    "Wrote {} and {}, and named the key in {}.\n\n1. Copy the key to each broker, \
+                     beside its configuration, and set `key = \"{KEY_FILE}\"` in [security] \
+                     there.\n2. Stop all brokers, then start them. A secured broker does not talk \
+                     to one without the key.\n{}",
                     key.display(),
                     profile.display(),
                     file.display(),
@@ -178,8 +179,11 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
     for new in &plan.new_brokers {
         let (folder, file) = (new.folder.display(), new.folder.join(CONFIG_FILE));
         steps.push(format!(
-            "Copy the folder {folder} to the host of {}, check `data` and `rack` in its file, and start broker {}:\n   corelogd --config {}",
-            new.address, new.number, file.display()
+            "Copy the folder {folder} to the host of {}, check `data` and `rack` in its file, and \
+             start broker {}:\n   corelogd --config {}",
+            new.address,
+            new.number,
+            file.display()
         ));
     }
     let copies = if plan.broker_count >= 3 && plan.broker_count - plan.new_brokers.len() < 3 {
@@ -195,7 +199,11 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
         _ => String::new(),
     };
     steps.push(format!("{copies}\n   corelog cluster balance{replace}"));
-    steps.push("Add the new addresses to your clients and profiles, so that they can start while this broker is down.".into());
+    steps.push(
+        "Add the new addresses to your clients and profiles, so that they can start while \
+        this broker is down."
+            .into(),
+    );
     let numbered: Vec<String> =
         (1..).zip(steps).map(|(number, step)| format!("{number}. {step}")).collect();
     let (verb, secret) = (
@@ -244,10 +252,11 @@ fn rotation_advice(step: RotationStep, key: &Path) -> String {
     let authorities = authorities.display();
     match step {
         RotationStep::TrustNew => format!(
-            "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\n\
-             Give all clients both authorities from {authorities}; --profiles-only writes them into profiles.\n\
-             For Kafka's clients, put them into the file or setting that has the old authority.\n\
-             Run this command again only after both: the next step locks out each broker and client that lacks the new one."
+            "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\nGive all \
+             clients both authorities from {authorities}; --profiles-only writes them into \
+             profiles.\nFor Kafka's clients, put them into the file or setting that has the old \
+             authority.\nRun this command again only after both: the next step locks out each \
+             broker and client that lacks the new one."
         ),
         RotationStep::SignWithNew => format!(
             "Step 2 of 3: the new authority signs, and the old one is still trusted.\n{copy}\n\

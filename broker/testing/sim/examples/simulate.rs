@@ -366,7 +366,8 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         .iter()
         .fold(0, |all, (seed, hash)| all ^ hash.rotate_left((seed % 64) as u32));
     println!(
-        "{} seeds of at least {} ms of workload each, {:.2} virtual hours, {} events, {:.1} s ({:.1} seeds/s), hash {:016x}",
+        "{} seeds of at least {} ms of workload each, {:.2} virtual hours, {} events, {:.1} s \
+         ({:.1} seeds/s), hash {:016x}",
         totals.seeds,
         options.length() / 1_000_000,
         totals.virtual_nanos as f64 / 3600e9,
@@ -512,7 +513,8 @@ fn planted(options: &Options) -> ExitCode {
     }
     all.sort_unstable();
     println!(
-        "{} bugs, {always} of them caught from each of {} starts within {bound} seeds; the median of the medians is {}, the greatest {}",
+        "{} bugs, {always} of them caught from each of {} starts within {bound} seeds; the median \
+         of the medians is {}, the greatest {}",
         all.len(),
         STARTS.len(),
         show(all[all.len() / 2]),

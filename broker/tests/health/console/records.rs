@@ -131,7 +131,11 @@ fn long_search_shows_its_progress_and_can_be_stopped_and_continued() {
     browser.open(brokers[0].admin);
     browser.sees("main", "Brokers up");
     // The page itself clicks, since the search could end before a busy machine has passed on a click.
-    browser.evaluate("void setInterval(() => document.querySelector('progress:not([hidden])') && !window.clicked && (window.clicked = true, document.querySelector('.scan button').click()), 10)");
+    browser.evaluate(
+        "void setInterval(() => document.querySelector('progress:not([hidden])') && \
+        !window.clicked && (window.clicked = true, document.querySelector('.scan \
+        button').click()), 10)",
+    );
     browser.visit("topic?topic=orders&text=needle");
     browser.sees(".scan button", "Search further");
     let progress = browser.evaluate("document.querySelector('progress').value").as_f64().unwrap();

@@ -69,7 +69,8 @@ fn lists_of_10_000_topics_and_1_000_groups() {
         // The page takes the time itself, from the change of its address until it has the text.
         let script = format!(
             "new Promise(done => {{ const begun = performance.now(); location.hash = {address:?}; \
-             const timer = setInterval(() => content.textContent.includes({text:?}) && (clearInterval(timer), done(Math.round(performance.now() - begun))), 5) }})"
+             const timer = setInterval(() => content.textContent.includes({text:?}) && \
+             (clearInterval(timer), done(Math.round(performance.now() - begun))), 5) }})"
         );
         browser.visit("users");
         browser.sees("#content", "no key");

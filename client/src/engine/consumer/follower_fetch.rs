@@ -136,7 +136,12 @@ impl Consumers {
     fn fall_back_to_leader(&mut self, cx: &mut Context, id: AssignmentId, why: &'static str) {
         let wait = LEADER_ONLY_NANOS - cx.random.below(LEADER_ONLY_NANOS / 4);
         if let Some(at) = self.assignments.get_mut(&id) {
-            tracing::debug!(topic = %at.name, partition = at.partition, why, "fetching from the leader instead of a follower");
+            tracing::debug!(
+                topic = %at.name,
+                partition = at.partition,
+                why,
+                "fetching from the leader instead of a follower"
+            );
             at.follower_fetch.is_active = false;
             at.follower_fetch.not_before = cx.now.after(wait);
             cx.counters.followers_left += 1;

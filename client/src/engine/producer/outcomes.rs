@@ -144,7 +144,8 @@ impl<T> Producer<T> {
             batch.outcome_unknown |= is_outcome_unknown;
         }
         if may_have_new_leader {
-            tracing::debug!(partition = request.id.0, %code, "the broker does not lead the partition: refreshing metadata");
+            tracing::debug!(partition = request.id.0, %code, "the broker does not lead the \
+                partition: refreshing metadata");
             cx.describe_topic(cx.topics.partitions[at].topic);
         }
         if may_retry {

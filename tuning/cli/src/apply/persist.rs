@@ -29,10 +29,10 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
         text::say(&path.to_string_lossy());
     }
     text::say(&format!(
-        "\nThe service runs {} as root: make sure that only root can replace that file.\n\
-         The limits in layout.conf replace those of corelogd.service.\nTo install:\n  \
-         cp -r {}/. /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart corelog-tune\n\
-         Then start corelogd with --layout /etc/corelog/layout.toml.",
+        "\nThe service runs {} as root: make sure that only root can replace that file.\nThe \
+         limits in layout.conf replace those of corelogd.service.\nTo install:\n  cp -r {}/. \
+         /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart \
+         corelog-tune\nThen start corelogd with --layout /etc/corelog/layout.toml.",
         program.display(),
         text::shell_word(&folder.to_string_lossy())
     ));

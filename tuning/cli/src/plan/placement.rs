@@ -214,7 +214,12 @@ fn shards(host: &Host, wishes: &Wishes, mut free: Vec<Physical<'_>>, shards_min:
         }
         let disks = host.disks();
         if !disks.is_empty() && disks.iter().all(|disk| host.is_spinning(disk)) {
-            limit(disks.len(), "One shard saturates a spinning disk, and more would make it seek between their logs.".into());
+            limit(
+                disks.len(),
+                "One shard saturates a spinning disk, and more would make it seek \
+                between their logs."
+                    .into(),
+            );
         }
         if let Some(memory) = host.memory_bytes() {
             limit(

@@ -71,7 +71,8 @@ impl Planner<'_> {
         };
         let disks = self.host.disks();
         if disks.is_empty() || !disks.iter().all(is_direct) {
-            let reason = "The disk reports no FUA. O_DSYNC would flush in a kernel thread, which waits while its core is busy.";
+            let reason = "The disk reports no FUA. O_DSYNC would flush in a kernel thread, which \
+                waits while its core is busy.";
             return (FlushMethod::Fdatasync, reason.into());
         }
         let latency = |method| self.capacity?.disk.small_commit(method);
@@ -136,7 +137,12 @@ impl Planner<'_> {
         let Self { host, placement, .. } = self;
         document.section("host");
         let data: Vec<_> = host.volumes.iter().map(|volume| volume.path.clone()).collect();
-        document.set("data", data, "`apply` and `prove` use the disks of these directories. The broker has its own `data`.");
+        document.set(
+            "data",
+            data,
+            "`apply` and `prove` use the disks of these directories. The \
+            broker has its own `data`.",
+        );
         document.cores(
             "interrupt_cores",
             &placement.interrupts.cores,
@@ -158,7 +164,10 @@ impl Planner<'_> {
              and gets 1 MiB for the rings themselves.",
         );
         if host.container().is_some() {
-            return document.comment("Kernel settings are left out: run `plan` and `apply` on the container's host for them.");
+            return document.comment(
+                "Kernel settings are left out: run `plan` and `apply` on the \
+                container's host for them.",
+            );
         }
         let cores: Vec<_> =
             placement.shards.cores.iter().filter_map(|id| host.topology.core(*id)).collect();

@@ -54,7 +54,8 @@ impl Planner<'_> {
             .memory_bytes()
             .map_or(PARTITIONS_MAX, |it| it / 4 / self.shards() / PARTITION_BYTES)
             .min(PARTITIONS_MAX);
-        let reason = "2 KiB per partition in each shard, within a quarter of the memory. A cluster has at most 200,000.";
+        let reason = "2 KiB per partition in each shard, within a quarter of the memory. A \
+            cluster has at most 200,000.";
         document.number("partitions_max", most, reason);
         document.summary.push(format!("Partitions: {lanes} to {}.", count(most as f64)));
     }
@@ -89,7 +90,8 @@ impl Planner<'_> {
             );
             document.number("produced_records_per_second_max", produced as u64, &reason);
             document.summary.push(format!(
-                "That includes replication: with {replicas} replicas, producers can send about {} records/s per broker.",
+                "That includes replication: with {replicas} replicas, producers can send about {} \
+                 records/s per broker.",
                 count(two_digits(produced))
             ));
         }
@@ -98,7 +100,8 @@ impl Planner<'_> {
     fn write_speed(&self, document: &mut Document, capacity: &Capacity, log: LogSettings) {
         if let Some(disturbance) = &capacity.disturbance {
             document.warn(&format!(
-                "The probe ran on a busy host ({disturbance}), so the predictions may be too pessimistic: probe again when it is quiet."
+                "The probe ran on a busy host ({disturbance}), so the predictions may be too \
+                 pessimistic: probe again when it is quiet."
             ));
         }
         let list = |limits: &[Limit]| {

@@ -40,10 +40,14 @@ variants!(AccessEdit {
 });
 
 values! {
-    Principal: |writer, principal| writer.text(principal.as_str()), |reader| Self::parse(reader.text()?).or(Err(DecodeError));
-    Mechanism: |writer, mechanism| writer.u8(mechanism.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    Operation: |writer, operation| writer.u8(operation.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
-    Permission: |writer, permission| writer.u8(permission.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+    Principal: |writer, principal| writer.text(principal.as_str()),
+        |reader| Self::parse(reader.text()?).or(Err(DecodeError));
+    Mechanism: |writer, mechanism| writer.u8(mechanism.to_wire()),
+        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+    Operation: |writer, operation| writer.u8(operation.to_wire()),
+        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
+    Permission: |writer, permission| writer.u8(permission.to_wire()),
+        |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     QuotaKind: |writer, kind| writer.u8(kind.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     ResourceKind: |writer, kind| writer.u8(kind.to_wire()), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     Pattern: |writer, pattern| {

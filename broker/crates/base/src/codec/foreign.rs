@@ -33,7 +33,8 @@ fields!(CleanupChanges {
     tombstone_ms(read_optional, write_optional)
 });
 fields!(QueueSettings {
-    lease_ms, deliveries_max, leases_max, backoff_ms, backoff_ms_max, delay_ms, order_by_key, dead_letter_topic, window_bytes
+    lease_ms, deliveries_max, leases_max, backoff_ms, backoff_ms_max, delay_ms, order_by_key,
+    dead_letter_topic, window_bytes
 } if |settings| settings.check().is_ok());
 variants!(Operation {
     5 => Transfer { lane, to },
@@ -55,7 +56,8 @@ values! {
     TransactionOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
         Ok(if reader.get()? { Self::Commit } else { Self::Abort })
     };
-    SlowOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
+    SlowOutcome: |writer, outcome| writer.u8(*outcome as u8),
+        |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);

@@ -262,7 +262,10 @@ macro_rules! variants {
                 })* }
             }
 
-            fn read_fields(tag: u8, reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+            fn read_fields(
+                tag: u8,
+                reader: &mut $crate::codec::Reader<'_>,
+            ) -> Result<Self, $crate::codec::DecodeError> {
                 match tag {
                     $($tag => {
                         $($(let $name = $crate::codec::fields!(@read $($read)?)(reader)?;)*)?

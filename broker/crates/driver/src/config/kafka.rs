@@ -111,7 +111,8 @@ impl KafkaSettings {
         {
             None => Ok(()),
             Some(other) => Err(ConfigError(format!(
-                "The node id of broker {} may collide with that of a shard of broker {own}: set `kafka.nodes` to \"brokers\".",
+                "The node id of broker {} may collide with that of a shard of broker {own}: set \
+                 `kafka.nodes` to \"brokers\".",
                 other.number
             ))),
         }

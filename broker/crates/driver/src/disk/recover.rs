@@ -67,7 +67,11 @@ impl Recovery {
         let inspection = Inspection::read(paths)?;
         let listed = directories::read_all(paths)?;
         let no_metadata = || {
-            ConfigError("These directories have no metadata, so topics are unknown: name all data directories of one broker.".into())
+            ConfigError(
+                "These directories have no metadata, so topics are unknown: name all data \
+                directories of one broker."
+                    .into(),
+            )
         };
         let mut identity = directories::newest(&listed).ok_or_else(no_metadata)?;
         listed.iter().try_for_each(|it| directories::check_directory(it, &identity, 0))?;
@@ -93,7 +97,14 @@ impl Recovery {
         let survivor = match registered {
             Some(broker) => broker.id,
             None if old.brokers().next().is_none() => BrokerId(1),
-            None => return Err(ConfigError("This broker was removed from its cluster, or never joined it: recover another one.".into()).into()),
+            None => {
+                return Err(ConfigError(
+                    "This broker was removed from its cluster, or never \
+                joined it: recover another one."
+                        .into(),
+                )
+                .into());
+            }
         };
         let current = |lane: &LaneRecord| {
             let directory = lane.placement(survivor)?.directory;
@@ -194,7 +205,8 @@ impl fmt::Display for Recovery {
         let (broker, version) = (self.survivor, self.state.version());
         writeln!(
             f,
-            "This is the copy of broker {broker}, with version {version} of the metadata. A copy with a higher version is newer."
+            "This is the copy of broker {broker}, with version {version} of the metadata. A copy \
+             with a higher version is newer."
         )?;
         writeln!(f, "It has:\n")?;
         self.inspection.write_topics(f)?;
@@ -216,13 +228,15 @@ impl fmt::Display for Recovery {
         if self.has_unknown_partitions() {
             writeln!(
                 f,
-                "Some partitions are newer than this copy's metadata, which has no topic for them. They count as deleted."
+                "Some partitions are newer than this copy's metadata, which has no topic for \
+                 them. They count as deleted."
             )?;
         }
         if !self.missing.is_empty() || !self.incomplete.is_empty() {
             writeln!(
                 f,
-                "Groups whose offsets were in such a lane go back. Reset groups that had read its partitions, or they skip new records."
+                "Groups whose offsets were in such a lane go back. Reset groups that had read its \
+                 partitions, or they skip new records."
             )?;
         }
         match self.inspection.damaged_files() {
@@ -232,13 +246,15 @@ impl fmt::Display for Recovery {
             0 => {}
             count => writeln!(
                 f,
-                "Files with damage: {count}. `corelogd inspect` names them; the first start may need --accept-lost-files."
+                "Files with damage: {count}. `corelogd inspect` names them; the first start may \
+                 need --accept-lost-files."
             )?,
         }
         write!(
             f,
-            "Unknown: whether the other brokers acknowledged records, commits or changes of topics and users that this copy had not got yet.\n\
-             Those are lost, and new records get their offsets. Records that were never acknowledged may appear."
+            "Unknown: whether the other brokers acknowledged records, commits or changes of \
+             topics and users that this copy had not got yet.\nThose are lost, and new records \
+             get their offsets. Records that were never acknowledged may appear."
         )
     }
 }

@@ -123,7 +123,8 @@ pub async fn accept_loop(
                     refuse(
                         &core,
                         peer,
-                        "too many connections without a preamble: see `network.preambles_per_address_max` and the limit of open files",
+                        "too many connections without a preamble: see \
+                         `network.preambles_per_address_max` and the limit of open files",
                     );
                     continue;
                 }

@@ -177,7 +177,8 @@ fn bind_range(first: SocketAddr, shards: usize) -> Result<Bound, StartError> {
 
 fn failed(address: SocketAddr, error: &io::Error) -> StartError {
     let sentence = format!(
-        "Cannot listen for Kafka clients on {address} ({error}): set `kafka.listen` to a free port of this host, or to \"off\"."
+        "Cannot listen for Kafka clients on {address} ({error}): set `kafka.listen` to a free \
+         port of this host, or to \"off\"."
     );
     StartError::Host { reason: FatalReason::Listen, sentence }
 }

@@ -82,8 +82,8 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
         _ => "Several entries of `cluster.brokers` lead",
     };
     Err(ConfigError(format!(
-        "{found} to {listen} on this host: give this broker's address with --listen, or its number with `cluster.broker` \
-         or CORELOG_CLUSTER_BROKER."
+        "{found} to {listen} on this host: give this broker's address with --listen, or its \
+         number with `cluster.broker` or CORELOG_CLUSTER_BROKER."
     )))
 }
 

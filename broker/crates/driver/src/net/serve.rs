@@ -70,10 +70,13 @@ impl Core {
             }
             inner.counters.tls_connections += u64::from(stream.tls.is_some());
             let conn = inner.connections.insert(Connection::new(stream));
-            if let Err(error) = inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn) {
+            if let Err(error) =
+                inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn)
+            {
                 inner.connections.remove(conn);
                 if let Some(left_out) = inner.rejection_log.pass() {
-                    tracing::warn!(left_out, %error, "connection rejected: cannot watch its socket; check fs.epoll.max_user_watches");
+                    tracing::warn!(left_out, %error, "connection rejected: cannot watch its \
+                        socket; check fs.epoll.max_user_watches");
                 }
                 return None;
             }

@@ -117,7 +117,8 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     }
     if config.accepts_outdated_copy {
         tracing::warn!(
-            "accepting the data directories although they may be outdated copies: leave out --accept-copy at the next start"
+            "accepting the data directories although they may be outdated copies: leave out \
+             --accept-copy at the next start"
         );
     }
     if keyring.is_some() {
@@ -227,7 +228,11 @@ fn make_private(directory: &Path) {
         if let Err(error) = fs::set_permissions(&folder, mode)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(folder = %folder.display(), %error, "cannot set the mode 0700: other users may read the data");
+            tracing::warn!(
+                folder = %folder.display(),
+                %error,
+                "cannot set the mode 0700: other users may read the data"
+            );
         }
     }
 }

@@ -19,8 +19,8 @@ pub enum StartError {
     Key(#[from] KeyError),
     /// The directory's metadata has users and rules, which a start without the key would not enforce.
     #[error(
-        "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name the cluster key, or give \
-         --secure to a local cluster."
+        "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name \
+         the cluster key, or give --secure to a local cluster."
     )]
     KeyMissing { path: PathBuf },
     /// The host is not suitable. The sentence includes the fix.
@@ -51,35 +51,40 @@ pub enum StartError {
     DirectoryOfSingleBroker { path: PathBuf },
     /// The data belongs to another broker of the cluster.
     #[error(
-        "Data directory {path} belongs to broker {found} of a cluster, and `cluster.broker` is {configured}: start it with \
-         the settings of broker {found}, or set `data` to another directory."
+        "Data directory {path} belongs to broker {found} of a cluster, and `cluster.broker` is \
+         {configured}: start it with the settings of broker {found}, or set `data` to another \
+         directory."
     )]
     BrokerNumberMismatch { path: PathBuf, found: u32, configured: u32 },
     /// The directory is older than the broker's other directories.
     #[error(
-        "Data directory {path} is an outdated copy: this broker's other directories are newer. Replace the broker by one with a new \
-         number, or start it with --accept-copy if no newer copy exists."
+        "Data directory {path} is an outdated copy: this broker's other directories are newer. \
+         Replace the broker by one with a new number, or start it with --accept-copy if no newer \
+         copy exists."
     )]
     OutdatedCopy { path: PathBuf },
     /// An empty directory may be the mount point of the missing disk.
     #[error(
-        "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the disk. If the directory replaces it, \
-         start once with --accept-missing-disk."
+        "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the \
+         disk. If the directory replaces it, start once with --accept-missing-disk."
     )]
     DiskReplaced { path: PathBuf, disk: u16 },
     /// The configuration still names the cluster that a recovery has left.
     #[error(
-        "Data directory {path} was recovered from this cluster, and is a single broker now: remove the table [cluster] from the configuration."
+        "Data directory {path} was recovered from this cluster, and is a single broker now: \
+         remove the table [cluster] from the configuration."
     )]
     RecoveredFromCluster { path: PathBuf },
     /// A recovery was not given all directories of the broker.
     #[error(
-        "Disk {disk} of this broker is not among the directories: name all of them. If that disk is lost, give its lanes up with --accept-missing-disk."
+        "Disk {disk} of this broker is not among the directories: name all of them. If that disk \
+         is lost, give its lanes up with --accept-missing-disk."
     )]
     DiskNotNamed { disk: u16 },
     #[error(
-        "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start once with it at the end of \
-         `data`. If it is lost, start a broker whose `cluster.brokers` lists three or more once with --accept-missing-disk."
+        "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start \
+         once with it at the end of `data`. If it is lost, start a broker whose `cluster.brokers` \
+         lists three or more once with --accept-missing-disk."
     )]
     MetadataDiskMissing { disk: u16 },
     #[error("`corelogd recover` was interrupted in {path}: run it again.")]
@@ -90,13 +95,14 @@ pub enum StartError {
     )]
     DataGone { path: PathBuf },
     #[error(
-        "Data directory {path} has lanes, but `lanes/0` and `manifests/0.manifest` with the metadata are gone: put them \
-         back. To give all data up, empty the directory; a broker of a cluster then needs a new number."
+        "Data directory {path} has lanes, but `lanes/0` and `manifests/0.manifest` with the \
+         metadata are gone: put them back. To give all data up, empty the directory; a broker of \
+         a cluster then needs a new number."
     )]
     MetadataGone { path: PathBuf },
     #[error(
-        "Data directory {path} is empty, and the disk that /etc/fstab lists for {mount_point} is not mounted: mount it, \
-         or remove it from /etc/fstab."
+        "Data directory {path} is empty, and the disk that /etc/fstab lists for {mount_point} is \
+         not mounted: mount it, or remove it from /etc/fstab."
     )]
     NotMounted { path: PathBuf, mount_point: PathBuf },
     #[error(
@@ -119,7 +125,8 @@ impl StartError {
     /// The host does not allow a thread or a socket.
     pub fn thread(error: io::Error) -> Self {
         let sentence = format!(
-            "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit -u`, `--pids-limit`, `TasksMax`) and of open files."
+            "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit \
+             -u`, `--pids-limit`, `TasksMax`) and of open files."
         );
         Self::Runtime { sentence }
     }

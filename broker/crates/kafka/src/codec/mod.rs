@@ -30,7 +30,8 @@ pub struct Version {
 /// | `, tag NUMBER` | a tagged field, sent only if it differs from its default | an ordinary field |
 macro_rules! structs {
     ($($name:ident { $(
-        $field:ident: $type:ty $(= $default:expr)? $(, in $versions:expr)? $(, null in $nullable:expr)? $(, tag $tag:literal)?;
+        $field:ident: $type:ty $(= $default:expr)?
+            $(, in $versions:expr)? $(, null in $nullable:expr)? $(, tag $tag:literal)?;
     )* })*) => {$(
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub struct $name {
@@ -64,7 +65,10 @@ macro_rules! structs {
                     structs!(@write self.$field, writer $(, $nullable)?);
                 })*
                 writer.tagged_fields(|_tagged| {
-                    $(structs!(@write_tagged self.$field, _tagged, structs!(@default $type $(, $default)?), [$($versions)?] [$($tag)?]);)*
+                    $(structs!(
+                        @write_tagged self.$field, _tagged, structs!(@default $type $(, $default)?),
+                        [$($versions)?] [$($tag)?]
+                    );)*
                 });
             }
         }

@@ -64,7 +64,8 @@ structs! {
     }
 }
 
-api!(50, DescribeUserScramCredentialsRequest -> DescribeUserScramCredentialsResponse, versions 0..=0, flexible from Some(0));
+api!(50, DescribeUserScramCredentialsRequest -> DescribeUserScramCredentialsResponse,
+    versions 0..=0, flexible from Some(0));
 
 structs! {
     DescribeUserScramCredentialsRequest {

@@ -235,7 +235,8 @@ fn group_edits(
                     .ok_or_else(|| invalid(&format!("no group config has the name {quoted}")))?;
                 if current != *value {
                     return Err(invalid(&format!(
-                        "{quoted} is {current} for all groups: the times are in the section [groups] of the broker's configuration"
+                        "{quoted} is {current} for all groups: the times are in the section \
+                         [groups] of the broker's configuration"
                     )));
                 }
             }

@@ -167,7 +167,8 @@ fn refusal_of_access_error(error: AccessError) -> Refusal {
         ),
         AccessError::Full => (
             ErrorCode::LimitReached,
-            "users, roles, rules and quotas have reached their limit of 1.5 MiB: remove some, or use roles and prefixes",
+            "users, roles, rules and quotas have reached their limit of 1.5 MiB: remove some, or \
+             use roles and prefixes",
         ),
     };
     Refusal::new(code, message)

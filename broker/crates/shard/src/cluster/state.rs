@@ -218,7 +218,8 @@ impl Controller {
         // A broker that has forgotten its votes or entries could help to elect a leader without the committed ones.
         if (is_corrupt || is_incomplete) && config.may_copy_metadata() {
             tracing::error!(
-                "the metadata of this broker is lost or corrupt: it does not vote until the other brokers have sent theirs"
+                "the metadata of this broker is lost or corrupt: it does not vote until the other \
+                 brokers have sent theirs"
             );
             self.rejoin = (!is_planted(Bug::LostMetadataVotes)).then(Rejoin::default);
             return self.group.start(RaftNode::join(node, random));

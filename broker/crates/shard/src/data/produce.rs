@@ -585,8 +585,9 @@ fn sequence_refusal(result: DedupResult) -> Refusal {
         ),
         DedupResult::Unknown => refusal(
             ErrorCode::UnknownProducer,
-            "unknown producer id or epoch: a lane remembers at most 100,000 pairs of producer and partition, for a day, \
-             and none after corruption; see the counters `producers_max` and `producers_evicted`",
+            "unknown producer id or epoch: a lane remembers at most 100,000 pairs of producer and \
+             partition, for a day, and none after corruption; see the counters `producers_max` \
+             and `producers_evicted`",
         ),
         DedupResult::Mismatch => refusal(
             ErrorCode::DuplicateMismatch,

@@ -168,13 +168,15 @@ impl Lane {
             }
             (true, true) => "the broker needs the metadata of the other brokers",
             (true, false) => {
-                "topics cannot be changed; put the file back, or save the topics that are still known and start with an empty data directory"
+                "topics cannot be changed; put the file back, or save the topics that are still \
+                 known and start with an empty data directory"
             }
             (false, true) => {
                 "going on without its records, as --accept-lost-files says; leave that option out at the next start"
             }
             (false, false) => {
-                "the lane is not served; put the file back, or start once with --accept-lost-files to give its records up"
+                "the lane is not served; put the file back, or start once with \
+                 --accept-lost-files to give its records up"
             }
         };
         tracing::error!(

@@ -423,7 +423,9 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
             draw.list(&mut topic.partition_indexes, |draw, index| *index = draw.partition());
         });
         draw.list(&mut request.groups, |draw, group| {
-            (group.group_id, group.member_id, group.member_epoch) = (draw.group(), draw.maybe(&["m"]), draw.int(&[-1, 1]));
+            group.group_id = draw.group();
+            group.member_id = draw.maybe(&["m"]);
+            group.member_epoch = draw.int(&[-1, 1]);
             draw.nullable(&mut group.topics, |draw, topic| {
                 (topic.name, topic.topic_id) = (draw.topic(), draw.topic_id());
                 draw.list(&mut topic.partition_indexes, |draw, index| *index = draw.partition());
@@ -438,7 +440,9 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
         });
     }
     ShareGroupHeartbeatRequest {
-        (request.group_id, request.member_id, request.member_epoch) = (draw.group(), draw.member(), draw.int(&[0, 0, 1, 2, -1]));
+        request.group_id = draw.group();
+        request.member_id = draw.member();
+        request.member_epoch = draw.int(&[0, 0, 1, 2, -1]);
         request.rack_id = draw.maybe(&["r"]);
         draw.nullable(&mut request.subscribed_topic_names, |draw, name| *name = draw.topic());
     }
@@ -448,7 +452,9 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
     ShareFetchRequest {
         (request.group_id, request.member_id) = (Some(draw.group()), Some(draw.text(&["m"])));
         (request.share_session_epoch, request.max_wait_ms) = (draw.int(&[0, 0, 1, 2, -1]), draw.timeout_ms());
-        (request.max_records, request.max_bytes, request.is_renew_ack) = (draw.int(&[1, 500]), draw.int(&[1, 1 << 24]), draw.is_rare());
+        request.max_records = draw.int(&[1, 500]);
+        request.max_bytes = draw.int(&[1, 1 << 24]);
+        request.is_renew_ack = draw.is_rare();
         draw.list(&mut request.topics, Draw::share_topic);
         if draw.is_rare() {
             draw.list(&mut request.forgotten_topics_data, |draw, topic| {

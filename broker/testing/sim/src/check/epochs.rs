@@ -89,7 +89,8 @@ impl EpochCheck {
                 .is_some_and(|led| led != own && (own.epoch..=epoch).contains(&led.epoch));
             if differs || own.epoch > epoch {
                 let text = format!(
-                    "broker {} acknowledges lane {lane} LSN {lsn} in epoch {epoch} with {own:?}; the leader {to} has {:?}",
+                    "broker {} acknowledges lane {lane} LSN {lsn} in epoch {epoch} with {own:?}; \
+                     the leader {to} has {:?}",
                     from.0,
                     disks.at(to, lane, lsn)
                 );

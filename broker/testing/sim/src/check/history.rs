@@ -510,7 +510,8 @@ impl History {
             return Ok(());
         }
         let text = format!(
-            "{place:?} starts at {}: {kept} bytes are kept of {bytes:?}, the youngest gone is {youngest:?} at {wall_ms} (age {age_ms:?})",
+            "{place:?} starts at {}: {kept} bytes are kept of {bytes:?}, the youngest gone is \
+             {youngest:?} at {wall_ms} (age {age_ms:?})",
             read.log_start
         );
         Err(Violation::new("I1", text))

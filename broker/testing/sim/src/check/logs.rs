@@ -83,7 +83,8 @@ pub fn compare(
             compared += holders.len() as u64;
             if holders.len() < wanted {
                 let text = format!(
-                    "lane {lane} LSN {lsn}: {id:?} is committed, and only the disks {holders:?} hold it, {wanted} should"
+                    "lane {lane} LSN {lsn}: {id:?} is committed, and only the disks {holders:?} \
+                     hold it, {wanted} should"
                 );
                 return Err(Violation::new("I1", text));
             }

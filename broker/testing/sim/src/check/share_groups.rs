@@ -25,7 +25,8 @@ impl ShareCheck {
         let finished_at = self.confirmed.get(&(place, offset));
         demand(finished_at.is_none_or(|at| asked_at <= *at), "I17", || {
             format!(
-                "offset {offset} of {place:?} was finished at {finished_at:?}, and is delivered to a fetch of {asked_at}"
+                "offset {offset} of {place:?} was finished at {finished_at:?}, and is delivered \
+                 to a fetch of {asked_at}"
             )
         })
     }

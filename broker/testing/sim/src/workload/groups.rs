@@ -404,7 +404,10 @@ impl Groups {
         if let GroupRequest::Heartbeat(heartbeat) = &request {
             // The coordinator may or may not accept this heartbeat, so the member's connection is unknown until the answer.
             self.last_heartbeats.remove(&heartbeat.member);
-            let is_of_member = |asked: &Asked| matches!(&asked.request, GroupRequest::Heartbeat(other) if other.member == heartbeat.member);
+            let is_of_member = |asked: &Asked| match &asked.request {
+                GroupRequest::Heartbeat(other) => other.member == heartbeat.member,
+                _ => false,
+            };
             if self.asked.values().any(is_of_member) {
                 self.overlapping.insert(heartbeat.member.clone());
             }

@@ -493,7 +493,13 @@ impl World {
             if let Some(offset) =
                 id.and_then(|id| expired.resurrected(id, &read.records, read.committed_end))
             {
-                self.violated(Violation::new("I3", format!("{place:?} offset {offset} is the last value of its key, but was replaced or deleted")));
+                self.violated(Violation::new(
+                    "I3",
+                    format!(
+                        "{place:?} offset {offset} is the last \
+                    value of its key, but was replaced or deleted"
+                    ),
+                ));
             }
             // Each of these ranges was looked at when it was refused.
             let is_lost = !read.corrupt.is_empty();

@@ -135,7 +135,8 @@ impl World {
             Some(ReplicaBytes { lane, broker, on_disk, live, has_aging }) => Err(Violation::new(
                 "I16",
                 format!(
-                    "lane {lane} takes {on_disk} bytes on broker {broker} for {live} live ones; overdue records: {has_aging}"
+                    "lane {lane} takes {on_disk} bytes on broker {broker} for {live} live ones; \
+                     overdue records: {has_aging}"
                 ),
             )),
             None => Ok(()),

@@ -36,7 +36,10 @@ pub fn export(
 ) -> Result<Vec<String>, StartError> {
     let inspection = Inspection::read(directories)?;
     let topic = inspection.metadata.topic(name).ok_or_else(|| {
-        ConfigError(format!("These directories know no topic {name}: name all of one broker, and see `corelogd inspect` for its topics."))
+        ConfigError(format!(
+            "These directories know no topic {name}: name all of one broker, and \
+            see `corelogd inspect` for its topics."
+        ))
     })?;
     let lanes: BTreeSet<_> = topic.assignments.iter().map(|assignment| assignment.lane).collect();
     let mut problems = Vec::new();

@@ -44,7 +44,8 @@ const PARTITION_BYTES: usize = 256;
 
 const NOT_LEASED: GroupFailure = GroupFailure::new(
     KafkaError::INVALID_RECORD_STATE,
-    "the member no longer holds some of these records, which may be delivered again; its other answers have taken effect",
+    "the member no longer holds some of these records, which may be delivered again; its other \
+     answers have taken effect",
 );
 
 const fn invalid_request(message: &'static str) -> GroupFailure {

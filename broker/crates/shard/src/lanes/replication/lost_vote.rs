@@ -72,7 +72,8 @@ impl Lane {
                     tracing::error!(
                         lane = self.id.0,
                         epoch = vote.promised.0,
-                        "votes/{}.vote is missing, unreadable or an old copy: promising the lane's current epoch instead",
+                        "votes/{}.vote is missing, unreadable or an old copy: promising the \
+                         lane's current epoch instead",
                         self.id
                     );
                 }

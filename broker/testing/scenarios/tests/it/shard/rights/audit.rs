@@ -75,8 +75,10 @@ fn first_access_is_audited_once_and_a_denial_has_the_name_that_the_client_does_n
     assert_eq!(
         take_events(&mut scene.world),
         [
-            "native | User:CN=shop | certificate | Read | Topic:orders | allowed | allow User:CN=shop Read on Topic ord*",
-            "native | User:CN=shop | certificate | Read | Topic:secret | denied | deny User:CN=shop All on Topic secret",
+            "native | User:CN=shop | certificate | Read | Topic:orders | allowed | allow \
+             User:CN=shop Read on Topic ord*",
+            "native | User:CN=shop | certificate | Read | Topic:secret | denied | deny \
+             User:CN=shop All on Topic secret",
         ]
     );
 }
@@ -99,7 +101,8 @@ fn denials_that_kafkas_translations_answer_by_themselves_are_audited() {
     assert_eq!(
         take_events(&mut scene.world),
         [
-            "kafka | User:CN=shop | certificate | Write | Topic:orders | allowed | allow User:CN=shop Write on Topic orders",
+            "kafka | User:CN=shop | certificate | Write | Topic:orders | allowed | allow \
+             User:CN=shop Write on Topic orders",
             "kafka | User:CN=shop | certificate | Write | Topic:secret | denied | -",
             "kafka | User:CN=shop | certificate | Read | Topic:orders | denied | -",
             "kafka | User:CN=shop | certificate | Describe | Topic:missing | denied | -",
