@@ -362,7 +362,6 @@ impl CoordinatorsHandler<'_> {
         home.continue_load(cx, self.lanes);
 
         // Only a commit, a tick or a request (which clears `seen_end`) can let parked requests and messages go on.
-        // new.
         let lane = home.host.leadership().lane;
         let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
         if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
