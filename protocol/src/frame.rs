@@ -14,6 +14,7 @@ use std::ops::Range;
 use crate::checksum::crc32c;
 use crate::error_code::ErrorCode;
 use crate::layout::{pad8, put, u16_at, u32_at, u64_at};
+pub use crate::message::kinds::FrameKind;
 
 /// Length of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 32;
@@ -24,215 +25,22 @@ pub const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"CLF1");
 /// The version of frames that this crate writes and reads.
 pub const FRAME_VERSION: u8 = 1;
 
-macro_rules! frame_kinds {
-    ($( $(#[$doc:meta])* $name:ident = $number:literal, )*) => {
-        /// Type of a frame. Reserved ranges: 9 to 15 session, 23 to 31 data, 44 to 47 topics,
-        /// 76 to 95 groups, 104 to 127 queues, 139 to 175 replication and metadata.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        #[repr(u8)]
-        pub enum FrameKind {
-            $( $(#[$doc])* $name = $number, )*
-        }
-
-        impl FrameKind {
-            /// All kinds, by number.
-            pub const ALL: &'static [Self] = &[$( Self::$name, )*];
-
-            /// Returns the kind with this number, or `None` if it is unknown to this version.
-            #[inline]
-            pub const fn from_wire(value: u8) -> Option<Self> {
-                match value {
-                    $( $number => Some(Self::$name), )*
-                    _ => None,
-                }
-            }
-
-            /// Name of the kind, as in the documentation.
-            pub const fn name(self) -> &'static str {
-                match self { $( Self::$name => stringify!($name), )* }
-            }
-        }
-    };
-}
-
-frame_kinds! {
-    /// The first frame of a client.
-    Hello = 1,
-    /// The broker's answer to a `Hello`.
-    HelloReply = 2,
-    /// The answer to a failed request.
-    Error = 3,
-    /// Asks for a sign of life. No control part.
-    Ping = 4,
-    /// The answer to a `Ping`. No control part.
-    Pong = 5,
-    /// The broker's next message of a login.
-    AuthChallenge = 6,
-    /// The client's answer to an `AuthChallenge`.
-    AuthResponse = 7,
-    /// Starts another login on an open connection, to extend its lifetime.
-    Reauthenticate = 8,
-    /// Request to append a batch to a partition. Fixed control.
-    Produce = 16,
-    /// Acknowledgment of an appended batch. Fixed control.
-    ProduceAck = 17,
-    /// Request for stored batches.
-    Fetch = 18,
-    /// Stored entries, byte for byte as on disk.
-    FetchReply = 19,
-    /// Request for the first and last offsets of partitions, and for the offset of a timestamp.
-    Offsets = 20,
-    /// The answer to `Offsets`.
-    OffsetsReply = 21,
-    /// Asks whether a batch has arrived: a `Produce` with only the header of the batch.
-    ProduceQuery = 22,
-    /// Request to create a topic.
-    TopicCreate = 32,
-    /// The created topic.
-    TopicCreateReply = 33,
-    /// Request for a list of topics.
-    TopicList = 34,
-    /// Names and partition counts of topics.
-    TopicListReply = 35,
-    /// Request for the location of a topic's partitions.
-    TopicDescribe = 36,
-    /// Partitions of a topic with their lanes, leaders and replicas.
-    TopicDescribeReply = 37,
-    /// Request to delete a topic and its data.
-    TopicDelete = 38,
-    /// Confirms the deletion.
-    TopicDeleteReply = 39,
-    /// Request to change a topic's settings.
-    TopicAlter = 40,
-    /// The topic with its new settings.
-    TopicAlterReply = 41,
-    /// Request to delete the records of a partition below an offset.
-    DeleteRecords = 42,
-    /// The partition's new log start.
-    DeleteRecordsReply = 43,
-    /// Request for the broker's counters.
-    Status = 48,
-    /// Counters of the broker, by shard.
-    StatusReply = 49,
-    /// Request for the state of all brokers and lanes.
-    ClusterStatus = 50,
-    /// State of all brokers and lanes.
-    ClusterStatusReply = 51,
-    /// Request for a planned change of the cluster.
-    Operate = 52,
-    /// Confirms that the change has started, or names the failed precondition.
-    OperateReply = 53,
-    /// Request for the use of the broker's disks. May pause or resume its cleaner.
-    Space = 54,
-    /// Disk space by cause and by topic.
-    SpaceReply = 55,
-    /// Request for the health of the cluster.
-    Health = 56,
-    /// The problems that the answering broker sees.
-    HealthReply = 57,
-    /// Request for the broker's slowest produce requests.
-    SlowRequests = 58,
-    /// The slowest produce requests, with their stage times.
-    SlowRequestsReply = 59,
-    /// Request to change users, roles and rules.
-    AccessChange = 60,
-    /// Confirms the change, and names the brokers that have not applied it.
-    AccessChangeReply = 61,
-    /// Request for users, members of roles or rules, or for the reason of a decision.
-    AccessDescribe = 62,
-    /// A page of such a list, or the decision.
-    AccessDescribeReply = 63,
-    /// Request to join a group, stay in it, report owned partitions, or leave.
-    GroupHeartbeat = 64,
-    /// Epoch and partitions of the member.
-    GroupHeartbeatReply = 65,
-    /// Request to advance a group's offsets.
-    GroupCommit = 66,
-    /// Request to set the offsets of a group without members.
-    GroupReset = 67,
-    /// Request to delete a group without members.
-    GroupDelete = 68,
-    /// Confirms a commit, reset, removal or deletion.
-    GroupChanged = 69,
-    /// Request for a group's partitions.
-    GroupOffsets = 70,
-    /// Owners and committed offsets of partitions.
-    GroupOffsetsReply = 71,
-    /// Request for a group's members.
-    GroupDescribe = 72,
-    /// State and members of a group.
-    GroupDescribeReply = 73,
-    /// Request for the groups of one home.
-    GroupList = 74,
-    /// Names and states of groups.
-    GroupListReply = 75,
-    /// Request to remove a member from its group.
-    GroupRemoveMember = 76,
-    /// Request for the connections of the broker's clients.
-    ClientList = 88,
-    /// The busiest connections, with their principals and names.
-    ClientListReply = 89,
-    /// Acknowledges and leases records of a queue.
-    QueueFetch = 96,
-    /// Refused acknowledgments, and leased records.
-    QueueFetchReply = 97,
-    /// Waits until a queue has a record.
-    QueueWatch = 98,
-    /// Creates a queue, or changes its settings.
-    QueueConfigure = 99,
-    /// Deletes a queue.
-    QueueDelete = 100,
-    /// Request for the status of a partition's queues.
-    QueueDescribe = 101,
-    /// Settings and counts of queues.
-    QueueDescribeReply = 102,
-    /// Releases or cancels records of a queue.
-    QueueEdit = 103,
-    /// Takes over a transactional id.
-    TransactionInit = 112,
-    /// Commits or aborts a transaction.
-    TransactionEnd = 113,
-    /// An operator aborts the open transaction of an id.
-    TransactionAbort = 114,
-    /// The answer to these three, and to a `TransactionWrite`.
-    TransactionChanged = 115,
-    /// Adds records, acceptances and offsets within one lane to a transaction.
-    TransactionWrite = 116,
-    /// Asks for the transactional ids of one home.
-    TransactionList = 117,
-    /// The answer to a `TransactionList`.
-    TransactionListReply = 118,
-    /// Asks for the producers of a partition, and their open transactions.
-    TransactionProducers = 119,
-    /// The answer to a `TransactionProducers`.
-    TransactionProducersReply = 120,
-    /// The first frame between two brokers. Fixed control.
-    PeerHello = 128,
-    /// The answer to a `PeerHello`. Fixed control.
-    PeerHelloReply = 129,
-    /// A Raft message of the metadata group.
-    PeerMetadata = 130,
-    /// A message of a lane's replication.
-    PeerLane = 131,
-    /// Report of a replica to the controller about its log, for an election.
-    PeerFence = 132,
-    /// Request to change the metadata, sent to the controller.
-    PeerChange = 133,
-    /// Result of a requested change.
-    PeerChangeReply = 134,
-    /// Request for the controller's view of brokers and replicas.
-    PeerSurvey = 135,
-    /// The controller's view of brokers and replicas.
-    PeerSurveyReply = 136,
-    /// A broker's report about itself, for the health evaluation.
-    PeerHealth = 137,
-    /// A client's request for a partition that the receiver leads. The reply is an ordinary frame, on the same connection.
-    PeerRelay = 138,
-    /// A message between the coordinator of a transaction and a lane.
-    PeerTransaction = 139,
-}
-
 impl FrameKind {
+    /// All kinds, by number.
+    pub const ALL: &'static [Self] = &{
+        let mut all = [Self::Hello; Self::COUNT];
+        let mut found = 0;
+        let mut number = 0;
+        while found < Self::COUNT {
+            number += 1;
+            if let Some(kind) = Self::from_wire(number) {
+                all[found] = kind;
+                found += 1;
+            }
+        }
+        all
+    };
+
     /// Whether only brokers send this kind, to each other.
     pub const fn is_between_brokers(self) -> bool {
         self.to_wire() >= Self::PeerHello.to_wire()

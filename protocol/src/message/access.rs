@@ -13,7 +13,6 @@ use crate::access::{
     BuiltInRole, Membership, NameError, Operation, Permission, Principal, Quota, QuotaKind,
     ResourceKind, Rule, check_user_name,
 };
-use crate::frame::FrameKind;
 use crate::generated::access as wire;
 use crate::ids::BrokerId;
 use crate::malformed::MalformedError;
@@ -287,11 +286,8 @@ impl fmt::Display for AccessDecision {
 }
 
 messages! {
-    /// A request about users, roles and rules, or its answer.
-    AccessMessage {
-        Change(AccessChange, 3 * ACCESS_EDITS_MAX),
-        ChangeReply(AccessChangeReply, 0),
-        Describe(AccessDescribe, 0),
-        DescribeReply(AccessDescribeReply, 3 * ACCESS_PAGE_MAX),
-    }
+    AccessChange: 3 * ACCESS_EDITS_MAX,
+    AccessChangeReply,
+    AccessDescribe,
+    AccessDescribeReply: 3 * ACCESS_PAGE_MAX,
 }

@@ -6,7 +6,6 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{TABLES_MAX, check, message, read_root_within, sealed};
-use crate::frame::FrameKind;
 use crate::generated::status as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
@@ -60,11 +59,8 @@ tables! {
 }
 
 messages! {
-    /// The request for client connections, or its answer.
-    ClientListMessage {
-        Request(ClientList, 0),
-        Reply(ClientListReply, CLIENT_CONNECTIONS_MAX),
-    }
+    ClientList,
+    ClientListReply: CLIENT_CONNECTIONS_MAX,
 }
 
 impl ClientConnection {

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::{BROKERS_MAX, TABLES_MAX, check, message, read_root, sealed, text};
+use super::fields::{Field, Mirror, messages, tables};
+use super::{BROKERS_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed, text};
 use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, Epoch, Incarnation, LaneId};
 use crate::malformed::MalformedError;
@@ -21,26 +22,44 @@ pub const DISKS_MAX: usize = 255;
 /// Lowest speed at which a replica is copied. A broker raises a lower one to this.
 pub const COPY_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
-/// Request for the state of all brokers, and of as many lanes as fit into a frame.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ClusterStatus {
-    /// Lists the lanes with higher numbers. 0: from the first one.
-    pub lanes_after: LaneId,
+tables! {
+    /// Request for the state of all brokers, and of as many lanes as fit into a frame.
+    #[derive(Copy)]
+    ClusterStatus, ClusterStatusArgs {
+        /// Lists the lanes with higher numbers. 0: from the first one.
+        lanes_after: LaneId,
+    };
+
+    /// State of a data directory.
+    #[derive(Copy)]
+    DiskStatus, DiskStatusArgs {
+        /// The disk's number on its broker. Numbers begin at 0, and are never used again.
+        disk: u16,
+        /// Free space less the reserve, measured some seconds ago. `None`: unknown, or the disk has failed.
+        free_bytes: Option<u64>,
+        /// A write has failed there. The broker writes nothing more to it until its restart.
+        has_failed: bool,
+    };
+
+    /// Load of a lane on its leader, per second, averaged over about 30 s.
+    #[derive(Copy)]
+    LaneLoad, LaneLoadArgs {
+        /// Total load in bytes per second: bytes appended times the number of followers, bytes served, and a fixed amount
+        /// per request.
+        load: u64,
+        /// Bytes of appended batches.
+        bytes_in: u64,
+        /// Appended records.
+        records_in: u64,
+        /// Bytes served to consumers.
+        bytes_out: u64,
+        /// Appended batches, plus fetch replies with data of the lane's partitions.
+        requests: u64,
+    };
 }
 
-impl ClusterStatus {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::ClusterStatus>(control, TABLES_MAX)?;
-        Ok(Self { lanes_after: LaneId(table.lanes_after()) })
-    }
-}
-
-impl sealed::Table for ClusterStatus {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::ClusterStatusArgs { lanes_after: self.lanes_after.0 };
-        wire::ClusterStatus::create(builder, &args).as_union_value()
-    }
+messages! {
+    ClusterStatus,
 }
 
 /// State of a broker.
@@ -69,17 +88,6 @@ pub struct BrokerStatus {
     pub cluster_version: u16,
 }
 
-/// State of a data directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskStatus {
-    /// The disk's number on its broker. Numbers begin at 0, and are never used again.
-    pub disk: u16,
-    /// Free space less the reserve, measured some seconds ago. `None`: unknown, or the disk has failed.
-    pub free_bytes: Option<u64>,
-    /// A write has failed there. The broker writes nothing more to it until its restart.
-    pub has_failed: bool,
-}
-
 /// The files of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaFiles {
@@ -106,22 +114,6 @@ pub struct ReplicaStatus {
     pub is_caught_up: bool,
     /// Where its data is, and how much.
     pub files: ReplicaFiles,
-}
-
-/// Load of a lane on its leader, per second, averaged over about 30 s.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LaneLoad {
-    /// Total load in bytes per second: bytes appended times the number of followers, bytes served, and a fixed amount
-    /// per request.
-    pub load: u64,
-    /// Bytes of appended batches.
-    pub bytes_in: u64,
-    /// Appended records.
-    pub records_in: u64,
-    /// Bytes served to consumers.
-    pub bytes_out: u64,
-    /// Appended batches, plus fetch replies with data of the lane's partitions.
-    pub requests: u64,
 }
 
 /// State of a lane.
@@ -280,13 +272,8 @@ fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, Mal
     let address = broker.address().unwrap_or_default().parse();
     let disks = broker.disks().unwrap_or_default();
     check(disks.len() <= DISKS_MAX, "cluster status: too many disks")?;
-    let disk = |disk: wire::DiskStatus<'_>| DiskStatus {
-        disk: disk.disk(),
-        free_bytes: disk.free_bytes(),
-        has_failed: disk.has_failed(),
-    };
     Ok(BrokerStatus {
-        disks: disks.iter().map(disk).collect(),
+        disks: Field::read(broker.disks())?,
         cluster_version: broker.cluster_version(),
         id: BrokerId(broker.id()),
         address: address.map_err(|_| MalformedError::new("cluster status: address of a broker"))?,
@@ -331,13 +318,7 @@ fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedEr
         before: before.iter().map(BrokerId).collect(),
         adding: adding.iter().map(replica).collect(),
         is_erasing: lane.is_erasing(),
-        load: lane.load().map(|load| LaneLoad {
-            load: load.load(),
-            bytes_in: load.bytes_in(),
-            records_in: load.records_in(),
-            bytes_out: load.bytes_out(),
-            requests: load.requests(),
-        }),
+        load: Field::read(lane.load())?,
     })
 }
 
@@ -355,13 +336,8 @@ impl sealed::Table for ClusterStatusReply {
             .brokers
             .iter()
             .map(|broker| {
-                let mut disks = Vec::new();
-                for &DiskStatus { disk, free_bytes, has_failed } in &broker.disks {
-                    let args = wire::DiskStatusArgs { disk, free_bytes, has_failed };
-                    disks.push(wire::DiskStatus::create(builder, &args));
-                }
                 let args = wire::BrokerStatusArgs {
-                    disks: (!disks.is_empty()).then(|| builder.create_vector(&disks)),
+                    disks: if broker.disks.is_empty() { None } else { broker.disks.write(builder) },
                     cluster_version: broker.cluster_version,
                     id: broker.id.0,
                     address: Some(builder.create_string(&broker.address.to_string())),
@@ -417,16 +393,7 @@ fn lane_to_wire<'b>(
     let replicas: Vec<_> = lane.replicas.iter().map(&mut replica_to_wire).collect();
     let adding: Vec<_> = lane.adding.iter().map(replica_to_wire).collect();
     let before: Vec<u32> = lane.before.iter().map(|id| id.0).collect();
-    let load = lane.load.map(|load| {
-        let args = wire::LaneLoadArgs {
-            load: load.load,
-            bytes_in: load.bytes_in,
-            records_in: load.records_in,
-            bytes_out: load.bytes_out,
-            requests: load.requests,
-        };
-        wire::LaneLoad::create(builder, &args)
-    });
+    let load = lane.load.write(builder);
     let args = wire::LaneStatusArgs {
         lane: lane.lane.0,
         epoch: lane.epoch.0,
@@ -442,5 +409,4 @@ fn lane_to_wire<'b>(
     wire::LaneStatus::create(builder, &args)
 }
 
-message!(ClusterStatus);
 message!(ClusterStatusReply);

@@ -6,7 +6,7 @@ use super::{
     AckAction, Assigner, EditAction, GroupState, LeaseEnd, PendingState, Severity, SlowOutcome,
     TransactionState,
 };
-use crate::ids::{BrokerId, Epoch, Offset, PartitionId, ProducerId, ShardId};
+use crate::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, ProducerId, ShardId, TopicId};
 use crate::malformed::MalformedError;
 
 /// A type that a field of a table can have.
@@ -53,12 +53,18 @@ fn variant<T: Copy>(all: &[T], number: u8) -> Result<T, MalformedError> {
 }
 
 field!([] bool, bool, bool, |value| Ok(value), |own, _| *own);
+field!([] Option<bool>, Option<bool>, Option<bool>, |value| Ok(value), |own, _| *own);
+field!([] Option<u64>, Option<u64>, Option<u64>, |value| Ok(value), |own, _| *own);
+field!([] u8, u8, u8, |value| Ok(value), |own, _| *own);
 field!([] i32, i32, i32, |value| Ok(value), |own, _| *own);
 field!([] u16, u16, u16, |value| Ok(value), |own, _| *own);
 field!([] u32, u32, u32, |value| Ok(value), |own, _| *own);
 field!([] i64, i64, i64, |value| Ok(value), |own, _| *own);
 field!([] u64, u64, u64, |value| Ok(value), |own, _| *own);
 field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
+field!([] LaneId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
+field!([] TopicId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
+field!([] Option<TopicId>, Option<u32>, Option<u32>, |value| Ok(value.map(TopicId)), |own, _| own.map(|id| id.0));
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] ProducerId, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
@@ -128,12 +134,17 @@ field!(
 
 /// Defines structs that mirror the tables of the same names. The rules after `where` are checked by decoding.
 /// `= value` sets a field of `Default`, and has no meaning on the wire.
+/// `as present` writes a string even if it is empty, as the oldest messages do. Readers see no difference.
 macro_rules! tables {
     (@default) => { Default::default() };
     (@default $value:expr) => { $value };
+    (@write $value:expr, $builder:ident) => { $value.write($builder) };
+    (@write $value:expr, $builder:ident, present) => { Some($builder.create_string(&$value)) };
     ($(
         $(#[$doc:meta])*
-        $name:ident, $args:ident { $( $(#[$field_doc:meta])* $field:ident: $type:ty $(= $default:expr)?, )* }
+        $name:ident, $args:ident {
+            $( $(#[$field_doc:meta])* $field:ident: $type:ty $(as $form:ident)? $(= $default:expr)?, )*
+        }
         $( where $it:ident { $( $rule:expr => $reason:literal, )* } )?;
     )*) => { $(
         $(#[$doc])*
@@ -165,63 +176,32 @@ macro_rules! tables {
             }
 
             fn to_table<'a>(&self, builder: &mut FlatBufferBuilder<'a>) -> WIPOffset<wire::$name<'a>> {
-                let args = wire::$args { $( $field: self.$field.write(builder), )* };
+                let args = wire::$args { $( $field: tables!(@write self.$field, builder $(, $form)?), )* };
                 wire::$name::create(builder, &args)
             }
         }
     )* };
 }
 
-/// Defines an enum of messages, and makes each of their structs a message. The number bounds its nested tables.
+/// Makes messages of structs that mirror a table. The number after a name bounds its nested tables.
 macro_rules! messages {
-    ($(#[$doc:meta])* $enum:ident { $( $variant:ident($name:ident, $tables:expr), )* }) => {
-        $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, Debug)]
-        #[allow(missing_docs, reason = "each variant is documented by its message")]
-        pub enum $enum {
-            $( $variant($name), )*
-        }
-
-        impl $enum {
-            /// Reads the control part of a frame. Fails if the kind is none of this enum.
-            pub fn decode(kind: FrameKind, control: &[u8]) -> Result<Self, MalformedError> {
-                match kind {
-                    $( FrameKind::$name => $name::decode(control).map(Self::$variant), )*
-                    _ => Err(MalformedError::new("a frame of the wrong kind")),
-                }
-            }
-
-            /// Appends the frame to `out`.
-            pub fn encode(&self, correlation: u64, out: &mut Vec<u8>) {
-                self.encode_with(&mut super::Encoder::new(), correlation, out);
-            }
-
-            /// Like [`encode`](Self::encode), with an encoder whose buffers are reused.
-            pub fn encode_with(&self, encoder: &mut super::Encoder, correlation: u64, out: &mut Vec<u8>) {
-                match self {
-                    $( Self::$variant(message) => encoder.append(message, correlation, out), )*
-                }
+    ($( $name:ident $(: $tables:expr)?, )*) => { $(
+        impl $name {
+            /// Reads a control part.
+            pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+                // An offset of 0 is a table of 8 bytes, smaller than the work for its vtable.
+                Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX $(+ $tables)?, 4)?)
             }
         }
 
-        $(
-            impl $name {
-                /// Reads a control part.
-                pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-                    // An offset of 0 is a table of 8 bytes, smaller than the work for its vtable.
-                    Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX + $tables, 4)?)
-                }
+        impl sealed::Table for $name {
+            fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+                self.to_table(builder).as_union_value()
             }
+        }
 
-            impl sealed::Table for $name {
-                fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-                    self.to_table(builder).as_union_value()
-                }
-            }
-
-            message!($name);
-        )*
-    };
+        message!($name);
+    )* };
 }
 
 pub(super) use messages;

@@ -9,10 +9,10 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{
-    RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed,
+    GroupRequest, RACK_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within,
+    sealed,
 };
 use crate::checksum::crc32c;
-use crate::frame::FrameKind;
 use crate::generated::groups as wire;
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::malformed::MalformedError;
@@ -378,28 +378,19 @@ tables! {
 }
 
 messages! {
-    /// Any request to a coordinator.
-    GroupRequest {
-        Heartbeat(GroupHeartbeat, 2),
-        Commit(GroupCommit, GROUP_PAGE_MAX),
-        Reset(GroupReset, GROUP_PAGE_MAX),
-        Delete(GroupDelete, 0),
-        RemoveMember(GroupRemoveMember, 0),
-        Offsets(GroupOffsets, 0),
-        Describe(GroupDescribe, 0),
-        List(GroupList, 0),
-    }
-}
-
-messages! {
-    /// Any answer of a coordinator, except an error.
-    GroupReply {
-        Heartbeat(GroupHeartbeatReply, 2 * MEMBER_PARTITIONS_MAX),
-        Changed(GroupChanged, 0),
-        Offsets(GroupOffsetsReply, 2 * GROUP_PAGE_MAX),
-        Describe(GroupDescribeReply, 2 * GROUP_MEMBERS_MAX + 2),
-        List(GroupListReply, GROUP_PAGE_MAX),
-    }
+    GroupHeartbeat: 2,
+    GroupCommit: GROUP_PAGE_MAX,
+    GroupReset: GROUP_PAGE_MAX,
+    GroupDelete,
+    GroupRemoveMember,
+    GroupOffsets,
+    GroupDescribe,
+    GroupList,
+    GroupHeartbeatReply: 2 * MEMBER_PARTITIONS_MAX,
+    GroupChanged,
+    GroupOffsetsReply: 2 * GROUP_PAGE_MAX,
+    GroupDescribeReply: 2 * GROUP_MEMBERS_MAX + 2,
+    GroupListReply: GROUP_PAGE_MAX,
 }
 
 impl Subscription {
@@ -444,11 +435,5 @@ impl GroupRequest {
             Self::List(list) => list.home,
             _ => group_home(self.group()),
         }
-    }
-
-    /// Whether the request only reads.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Offsets(_) | Self::Describe(_) | Self::List(_))
     }
 }

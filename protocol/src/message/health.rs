@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::fields::{Field, Mirror, tables};
+use super::fields::{Field, Mirror, messages, tables};
 use super::{BROKERS_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed};
 use crate::generated::health as wire;
 use crate::ids::BrokerId;
@@ -116,19 +116,10 @@ impl HealthReply {
             [first, rest @ ..] => format!("{state}: {} (and {} more)", first.summary, rest.len()),
         }
     }
-
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let tables_max = 1 + FINDINGS_MAX + BROKERS_MAX;
-        Self::from_table(read_root_within::<wire::HealthReply>(control, tables_max, 4)?)
-    }
-}
-
-impl sealed::Table for HealthReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        self.to_table(builder).as_union_value()
-    }
 }
 
 message!(Health);
-message!(HealthReply);
+
+messages! {
+    HealthReply: FINDINGS_MAX + BROKERS_MAX,
+}

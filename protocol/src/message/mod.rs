@@ -2,7 +2,7 @@
 //!
 //! Each message has two functions. `encode(correlation, &mut Vec<u8>)` appends a whole frame, except the payload of a
 //! [`FetchReply`]. `decode(control)` takes the control part of a frame of its kind. A shard keeps an [`Encoder`] to
-//! encode without allocating.
+//! encode without allocating. `kinds.rs` has the table of all requests.
 //!
 //! The cost of decoding is bounded by a small multiple of the control's length. The verifier limits depth, number of
 //! tables and apparent size; then lengths of strings and vectors, and enum values are checked. The control may start at
@@ -15,9 +15,11 @@ mod clients;
 mod cluster;
 mod configs;
 mod data;
+mod derive;
 mod fields;
 mod groups;
 mod health;
+pub(crate) mod kinds;
 mod login;
 mod operation;
 mod queues;
@@ -38,10 +40,7 @@ pub use brokers::{
 };
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use clients::*;
-pub use cluster::{
-    BrokerStatus, COPY_BYTES_PER_SECOND_MIN, ClusterStatus, ClusterStatusReply, DISKS_MAX,
-    DiskStatus, LANE_REPLICAS_MAX, LANES_MAX, LaneLoad, LaneStatus, ReplicaFiles, ReplicaStatus,
-};
+pub use cluster::*;
 pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
 pub use data::{
     AbortedRange, FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
@@ -49,23 +48,19 @@ pub use data::{
 };
 use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
 pub use groups::*;
-pub use health::{FINDINGS_MAX, Finding, Health, HealthReply, Peer, Severity};
+pub use health::*;
+pub use kinds::{
+    AdminAnswer, AdminCall, DataReply, DataRequest, GroupReply, GroupRequest, QueueReply,
+    QueueRequest, RequestFamily, TransactionMessage, TransactionReply,
+};
 pub use login::{AuthChallenge, AuthResponse, CREDENTIALS_BYTES_MAX, Reauthenticate};
 pub use operation::{FailedPrecondition, Operate, OperateReply, Operation};
 pub use queues::*;
 pub use session::{ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 pub use slow::*;
-pub use space::{
-    DeleteRecords, DeleteRecordsReply, DirectoryFiles, DirectorySpace, Space, SpaceReply,
-    TopicSpace,
-};
-pub use status::{COUNTERS_MAX, SHARDS_MAX, ShardCounters, Status, StatusReply};
-pub use topics::{
-    PARTITIONS_PER_TOPIC_MAX, PartitionPlace, TOPIC_LIST_MAX, TOPIC_NAME_BYTES_MAX, TopicAlter,
-    TopicAlterReply, TopicChanges, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
-    TopicDescribe, TopicDescribeReply, TopicInfo, TopicList, TopicListReply, TopicNameError,
-    TopicSettings, TopicSummary, check_topic_name,
-};
+pub use space::*;
+pub use status::*;
+pub use topics::*;
 pub use transactions::*;
 
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
@@ -97,7 +92,7 @@ pub(crate) mod sealed {
 }
 
 /// A message whose control part is a flatbuffers table.
-pub trait Message: sealed::Table {
+pub trait Message: sealed::Table + Sized {
     /// Kind of the message's frames.
     const KIND: FrameKind;
 
@@ -105,6 +100,45 @@ pub trait Message: sealed::Table {
     fn payload_bytes(&self) -> usize {
         0
     }
+
+    /// The message without its type.
+    fn as_any(&self) -> AnyMessage<'_> {
+        AnyMessage { kind: Self::KIND, payload_bytes: self.payload_bytes(), table: self }
+    }
+}
+
+/// A borrowed message of any kind. Code that takes it is compiled once, and not for each kind.
+#[derive(Clone, Copy)]
+pub struct AnyMessage<'a> {
+    kind: FrameKind,
+    payload_bytes: usize,
+    table: &'a dyn sealed::Table,
+}
+
+impl AnyMessage<'_> {
+    /// Kind of the message's frame.
+    #[must_use]
+    pub fn kind(&self) -> FrameKind {
+        self.kind
+    }
+}
+
+impl fmt::Debug for AnyMessage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AnyMessage").field("kind", &self.kind).finish_non_exhaustive()
+    }
+}
+
+/// A request that any broker takes, with the type of its reply.
+pub trait Call: Message {
+    /// The message that answers the request, unless it fails.
+    type Reply;
+
+    /// The request as a variant of all such requests.
+    fn into_call(self) -> AdminCall;
+
+    /// Unpacks the reply. `None` if it answers another kind of request.
+    fn reply_in(answer: AdminAnswer) -> Option<Self::Reply>;
 }
 
 /// Encodes messages in buffers that are reused.
@@ -137,20 +171,30 @@ impl Encoder {
 
     /// Returns the frame of `message`, without its payload if it has one.
     pub fn encode<M: Message>(&mut self, message: &M, correlation: u64) -> &[u8] {
+        self.encode_any(message.as_any(), correlation)
+    }
+
+    /// Like [`Self::encode`], for a message whose kind is known only at run time.
+    pub fn encode_any(&mut self, message: AnyMessage<'_>, correlation: u64) -> &[u8] {
         let mut frame = std::mem::take(&mut self.frame);
         frame.clear();
-        self.append(message, correlation, &mut frame);
+        self.append_any(message, correlation, &mut frame);
         self.frame = frame;
         &self.frame
     }
 
     /// Appends the frame of `message` to `out`, without its payload if it has one.
     pub fn append<M: Message>(&mut self, message: &M, correlation: u64, out: &mut Vec<u8>) {
+        self.append_any(message.as_any(), correlation, out);
+    }
+
+    /// Like [`Self::append`], for a message whose kind is known only at run time.
+    pub fn append_any(&mut self, message: AnyMessage<'_>, correlation: u64, out: &mut Vec<u8>) {
         self.builder.reset();
-        let root = message.build(&mut self.builder);
+        let root = message.table.build(&mut self.builder);
         self.builder.finish_minimal(root);
         let control = self.builder.finished_data();
-        let header = FrameHeader::new(M::KIND, correlation, control, message.payload_bytes());
+        let header = FrameHeader::new(message.kind, correlation, control, message.payload_bytes);
         out.reserve(FRAME_HEADER_BYTES + pad8(control.len()));
         out.extend_from_slice(&header.encode());
         out.extend_from_slice(control);

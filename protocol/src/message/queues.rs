@@ -9,10 +9,10 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{
-    GROUP_NAME_BYTES_MAX, TABLES_MAX, check, check_topic_name, message, read_root_within, sealed,
+    GROUP_NAME_BYTES_MAX, QueueRequest, TABLES_MAX, check, check_topic_name, message,
+    read_root_within, sealed,
 };
 use crate::batch::{Header, Record};
-use crate::frame::FrameKind;
 use crate::generated::queues as wire;
 use crate::ids::{Offset, PartitionId};
 use crate::malformed::MalformedError;
@@ -453,23 +453,14 @@ tables! {
 }
 
 messages! {
-    /// Any request about a queue.
-    QueueRequest {
-        Fetch(QueueFetch, QUEUE_RECORDS_MAX as usize),
-        Watch(QueueWatch, 0),
-        Configure(QueueConfigure, 1),
-        Delete(QueueDelete, 0),
-        Edit(QueueEdit, 0),
-        Describe(QueueDescribe, 0),
-    }
-}
-
-messages! {
-    /// Any answer about a queue, except an error.
-    QueueReply {
-        Fetch(QueueFetchReply, QUEUE_RECORDS_MAX as usize + REPLY_HEADERS_MAX),
-        Describe(QueueDescribeReply, QUEUE_RECORDS_MAX as usize + 2 * QUEUES_PER_TOPIC_MAX),
-    }
+    QueueFetch: QUEUE_RECORDS_MAX as usize,
+    QueueWatch,
+    QueueConfigure: 1,
+    QueueDelete,
+    QueueEdit,
+    QueueDescribe,
+    QueueFetchReply: QUEUE_RECORDS_MAX as usize + REPLY_HEADERS_MAX,
+    QueueDescribeReply: QUEUE_RECORDS_MAX as usize + 2 * QUEUES_PER_TOPIC_MAX,
 }
 
 impl QueueAck {
@@ -564,11 +555,5 @@ impl QueueRequest {
             | Self::Edit(QueueEdit { partition, .. })
             | Self::Describe(QueueDescribe { partition, .. }) => partition,
         }
-    }
-
-    /// Whether the request only reads.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Watch(_) | Self::Describe(_))
     }
 }

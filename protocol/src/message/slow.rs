@@ -4,7 +4,6 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
 use super::{TABLES_MAX, check, check_topic_name, message, read_root_within, sealed};
-use crate::frame::FrameKind;
 use crate::generated::slow as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
@@ -98,11 +97,8 @@ tables! {
 }
 
 messages! {
-    /// The request for slow requests, or its answer.
-    SlowMessage {
-        Request(SlowRequests, 0),
-        Reply(SlowRequestsReply, SLOW_REQUESTS_MAX),
-    }
+    SlowRequests,
+    SlowRequestsReply: SLOW_REQUESTS_MAX,
 }
 
 impl SlowRequest {

@@ -2,87 +2,53 @@
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::{DISKS_MAX, TABLES_MAX, check, message, read_root, sealed};
+use super::fields::{Field, Mirror, messages, tables};
+use super::{DISKS_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed};
 use crate::generated::space as wire;
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::malformed::MalformedError;
 
-/// Request to a partition's leader to move the log start forward. Repeating it changes nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeleteRecords {
-    /// Id of the partition.
-    pub partition: PartitionId,
-    /// Records below this offset are deleted. At most the high watermark.
-    pub before: Offset,
-    /// Time limit for the broker. 0: the broker decides.
-    pub timeout_ms: u32,
+tables! {
+    /// Request to a partition's leader to move the log start forward. Repeating it changes nothing.
+    #[derive(Copy)]
+    DeleteRecords, DeleteRecordsArgs {
+        /// Id of the partition.
+        partition: PartitionId,
+        /// Records below this offset are deleted. At most the high watermark.
+        before: Offset,
+        /// Time limit for the broker. 0: the broker decides.
+        timeout_ms: u32,
+    };
+
+    /// Confirms that the new log start is committed.
+    #[derive(Copy)]
+    DeleteRecordsReply, DeleteRecordsReplyArgs {
+        /// The lowest offset that can be read now: the requested one, or a higher one.
+        log_start: Offset,
+    };
+
+    /// Request for the use of the answering broker's disks.
+    #[derive(Copy)]
+    Space, SpaceArgs {
+        /// Pauses or resumes the broker's cleaner first. `None`: no change.
+        pause_cleaner: Option<bool>,
+        /// Lists a page of topics from this id on. `None`: no topics.
+        topics_from: Option<TopicId>,
+    };
+
+    /// A data directory as its file system sees it.
+    DirectoryFiles, DirectoryFilesArgs {
+        /// Where it is on the broker's host. Empty: the broker no longer has it.
+        path: String,
+        /// Size of all files in it, also of those that belong to no replica. Up to a few minutes old in a large directory.
+        bytes: u64,
+    };
 }
 
-impl DeleteRecords {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::DeleteRecords>(control, TABLES_MAX)?;
-        let (partition, before) = (PartitionId(table.partition()), Offset(table.before()));
-        Ok(Self { partition, before, timeout_ms: table.timeout_ms() })
-    }
-}
-
-impl sealed::Table for DeleteRecords {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let Self { partition: PartitionId(partition), before: Offset(before), timeout_ms } = *self;
-        let args = wire::DeleteRecordsArgs { partition, before, timeout_ms };
-        wire::DeleteRecords::create(builder, &args).as_union_value()
-    }
-}
-
-/// Confirms that the new log start is committed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeleteRecordsReply {
-    /// The lowest offset that can be read now: the requested one, or a higher one.
-    pub log_start: Offset,
-}
-
-impl DeleteRecordsReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::DeleteRecordsReply>(control, TABLES_MAX)?;
-        Ok(Self { log_start: Offset(table.log_start()) })
-    }
-}
-
-impl sealed::Table for DeleteRecordsReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::DeleteRecordsReplyArgs { log_start: self.log_start.0 };
-        wire::DeleteRecordsReply::create(builder, &args).as_union_value()
-    }
-}
-
-/// Request for the use of the answering broker's disks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Space {
-    /// Pauses or resumes the broker's cleaner first. `None`: no change.
-    pub pause_cleaner: Option<bool>,
-    /// Lists a page of topics from this id on. `None`: no topics.
-    pub topics_from: Option<TopicId>,
-}
-
-impl Space {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::Space>(control, TABLES_MAX)?;
-        Ok(Self {
-            pause_cleaner: table.pause_cleaner(),
-            topics_from: table.topics_from().map(TopicId),
-        })
-    }
-}
-
-impl sealed::Table for Space {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let topics_from = self.topics_from.map(|id| id.0);
-        let args = wire::SpaceArgs { pause_cleaner: self.pause_cleaner, topics_from };
-        wire::Space::create(builder, &args).as_union_value()
-    }
+messages! {
+    DeleteRecords,
+    DeleteRecordsReply,
+    Space,
 }
 
 /// The use of one broker's disks.
@@ -98,15 +64,6 @@ pub struct SpaceReply {
     pub topics: Vec<TopicSpace>,
     /// More topics follow: request them with this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
-}
-
-/// A data directory as its file system sees it.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DirectoryFiles {
-    /// Where it is on the broker's host. Empty: the broker no longer has it.
-    pub path: String,
-    /// Size of all files in it, also of those that belong to no replica. Up to a few minutes old in a large directory.
-    pub bytes: u64,
 }
 
 /// Space of one data directory by cause, in bytes.
@@ -172,12 +129,8 @@ impl SpaceReply {
             check(it.reserved() == 0, "space reply: reserved field not zero")?;
             Ok(TopicSpace { topic: TopicId(it.topic()), live: it.live(), dead: it.dead() })
         };
-        let files = |it: wire::DirectoryFiles<'_>| DirectoryFiles {
-            path: it.path().unwrap_or_default().to_owned(),
-            bytes: it.bytes(),
-        };
         Ok(Self {
-            files: table.files().into_iter().flatten().map(files).collect(),
+            files: Field::read(table.files())?,
             is_cleaner_paused: table.is_cleaner_paused(),
             directories: table.directories().into_iter().flatten().map(directory).collect(),
             topics: table.topics().into_iter().flatten().map(topic).collect::<Result<_, _>>()?,
@@ -200,14 +153,8 @@ impl sealed::Table for SpaceReply {
         });
         let topics =
             self.topics.iter().map(|it| wire::TopicSpace::new(it.live, it.dead, it.topic.0, 0));
-        let mut files = Vec::new();
-        for DirectoryFiles { path, bytes } in &self.files {
-            let path = (!path.is_empty()).then(|| builder.create_string(path));
-            let args = wire::DirectoryFilesArgs { path, bytes: *bytes };
-            files.push(wire::DirectoryFiles::create(builder, &args));
-        }
         let args = wire::SpaceReplyArgs {
-            files: (!files.is_empty()).then(|| builder.create_vector(&files)),
+            files: if self.files.is_empty() { None } else { self.files.write(builder) },
             is_cleaner_paused: self.is_cleaner_paused,
             directories: Some(builder.create_vector_from_iter(directories)),
             topics: Some(builder.create_vector_from_iter(topics)),
@@ -217,7 +164,4 @@ impl sealed::Table for SpaceReply {
     }
 }
 
-message!(DeleteRecords);
-message!(DeleteRecordsReply);
-message!(Space);
 message!(SpaceReply);

@@ -2,7 +2,10 @@
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
-use super::{TABLES_MAX, check, message, read_root, sealed, text};
+use super::fields::{Field, Mirror, messages, tables};
+use super::{
+    STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed, text,
+};
 use crate::generated::status as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
@@ -13,26 +16,18 @@ pub const COUNTERS_MAX: usize = 1024;
 /// Maximum number of shards in one answer.
 pub const SHARDS_MAX: usize = 1024;
 
-/// Request for the broker's counters.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Status {
-    /// Return only counters whose names start with this prefix. Empty: all.
-    pub prefix: String,
+tables! {
+    /// Request for the broker's counters.
+    Status, StatusArgs {
+        /// Return only counters whose names start with this prefix. Empty: all.
+        prefix: String as present,
+    } where it {
+        it.prefix.len() <= STRING_BYTES_MAX => "status: length of prefix",
+    };
 }
 
-impl Status {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::Status>(control, TABLES_MAX)?;
-        Ok(Self { prefix: text(table.prefix(), "status: length of prefix")? })
-    }
-}
-
-impl sealed::Table for Status {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::StatusArgs { prefix: Some(builder.create_string(&self.prefix)) };
-        wire::Status::create(builder, &args).as_union_value()
-    }
+messages! {
+    Status,
 }
 
 /// The counters of all shards. Each counts from the start of the broker, unless its name says otherwise.
@@ -115,5 +110,4 @@ impl sealed::Table for StatusReply {
     }
 }
 
-message!(Status);
 message!(StatusReply);

@@ -274,3 +274,16 @@ fn message_code_contains_no_unchecked_access() {
     }
     assert!(looked_at >= 5);
 }
+
+#[test]
+fn request_with_a_condition_is_read_only_just_if_that_holds() {
+    let space = |pause_cleaner| Space { pause_cleaner, topics_from: None }.into_call();
+    assert!(space(None).is_read_only());
+    assert!(!space(Some(false)).is_read_only());
+
+    let producers = |abort| {
+        TransactionMessage::Producers(TransactionProducers { partition: PartitionId(1), abort })
+    };
+    assert!(producers(ProducerId::NONE).is_read_only());
+    assert!(!producers(ProducerId(7)).is_read_only());
+}

@@ -11,7 +11,10 @@ use super::configs::{
     ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig, changes_from_wire, changes_to_wire,
     configs_from_wire, configs_to_wire,
 };
-use super::{TABLES_MAX, check, message, read_root, sealed, text};
+use super::fields::{Field, Mirror, messages, tables};
+use super::{
+    STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed, text,
+};
 use crate::generated::topics as wire;
 use crate::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
 use crate::malformed::MalformedError;
@@ -297,177 +300,78 @@ topic_reply! {
     TopicCreateReply, TopicCreateReplyArgs
 }
 
-/// Request for a page of topics, ordered by name.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TopicList {
-    /// Return only names after this one. Empty: start with the first.
-    pub after: String,
-    /// Maximum number of topics. 0 and values above [`TOPIC_LIST_MAX`]: the broker decides.
-    pub count_max: u32,
+tables! {
+    /// Request for a page of topics, ordered by name.
+    TopicList, TopicListArgs {
+        /// Return only names after this one. Empty: start with the first.
+        after: String as present,
+        /// Maximum number of topics. 0 and values above [`TOPIC_LIST_MAX`]: the broker decides.
+        count_max: u32,
+    } where it {
+        it.after.len() <= STRING_BYTES_MAX => "topic list: length of name",
+    };
+
+    /// An entry in a list of topics.
+    TopicSummary, TopicSummaryArgs {
+        /// Id of the topic.
+        id: TopicId,
+        /// Name of the topic.
+        name: String as present,
+        /// Number of partitions.
+        partitions: u32,
+        /// Number of replicas.
+        replicas: u8,
+    } where it {
+        it.name.len() <= STRING_BYTES_MAX => "topic list reply: length of name",
+    };
+
+    /// A page of topics.
+    TopicListReply, TopicListReplyArgs {
+        /// The topics, ordered by name. At most [`TOPIC_LIST_MAX`].
+        topics: Vec<TopicSummary>,
+        /// Whether more topics follow. Request them with the last name as `after`.
+        more: bool,
+    } where it {
+        it.topics.len() <= TOPIC_LIST_MAX => "topic list reply: too many topics",
+    };
+
+    /// Request for the location of a topic's partitions.
+    TopicDescribe, TopicDescribeArgs {
+        /// Name of the topic.
+        name: String as present,
+    } where it {
+        it.name.len() <= STRING_BYTES_MAX => "topic describe: length of name",
+    };
+
+    /// Request to delete a topic and its data.
+    TopicDelete, TopicDeleteArgs {
+        /// Name of the topic.
+        name: String as present,
+        /// Time limit for the broker. 0: no limit.
+        timeout_ms: u32,
+    } where it {
+        it.name.len() <= STRING_BYTES_MAX => "topic delete: length of name",
+    };
+
+    /// Confirms that the topic was deleted.
+    #[derive(Copy)]
+    TopicDeleteReply, TopicDeleteReplyArgs {
+        /// Id of the deleted topic.
+        id: TopicId,
+    };
 }
 
-impl TopicList {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicList>(control, TABLES_MAX)?;
-        Ok(Self {
-            after: text(table.after(), "topic list: length of name")?,
-            count_max: table.count_max(),
-        })
-    }
-}
-
-impl sealed::Table for TopicList {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::TopicListArgs {
-            after: Some(builder.create_string(&self.after)),
-            count_max: self.count_max,
-        };
-        wire::TopicList::create(builder, &args).as_union_value()
-    }
-}
-
-/// A page of topics.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TopicListReply {
-    /// The topics, ordered by name. At most [`TOPIC_LIST_MAX`].
-    pub topics: Vec<TopicSummary>,
-    /// Whether more topics follow. Request them with the last name as `after`.
-    pub more: bool,
-}
-
-/// An entry in a list of topics.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicSummary {
-    /// Id of the topic.
-    pub id: TopicId,
-    /// Name of the topic.
-    pub name: String,
-    /// Number of partitions.
-    pub partitions: u32,
-    /// Number of replicas.
-    pub replicas: u8,
-}
-
-impl TopicListReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicListReply>(control, 1 + TOPIC_LIST_MAX)?;
-        let topics = table.topics().unwrap_or_default();
-        check(topics.len() <= TOPIC_LIST_MAX, "topic list reply: too many topics")?;
-        let topics = topics
-            .iter()
-            .map(|topic| {
-                Ok(TopicSummary {
-                    id: TopicId(topic.id()),
-                    name: text(topic.name(), "topic list reply: length of name")?,
-                    partitions: topic.partitions(),
-                    replicas: topic.replicas(),
-                })
-            })
-            .collect::<Result<_, _>>()?;
-        Ok(Self { topics, more: table.more() })
-    }
-}
-
-impl sealed::Table for TopicListReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let topics: Vec<_> = self
-            .topics
-            .iter()
-            .map(|topic| {
-                let args = wire::TopicSummaryArgs {
-                    id: topic.id.0,
-                    name: Some(builder.create_string(&topic.name)),
-                    partitions: topic.partitions,
-                    replicas: topic.replicas,
-                };
-                wire::TopicSummary::create(builder, &args)
-            })
-            .collect();
-        let topics = Some(builder.create_vector(&topics));
-        let args = wire::TopicListReplyArgs { topics, more: self.more };
-        wire::TopicListReply::create(builder, &args).as_union_value()
-    }
-}
-
-/// Request for the location of a topic's partitions.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicDescribe {
-    /// Name of the topic.
-    pub name: String,
-}
-
-impl TopicDescribe {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicDescribe>(control, TABLES_MAX)?;
-        Ok(Self { name: text(table.name(), "topic describe: length of name")? })
-    }
-}
-
-impl sealed::Table for TopicDescribe {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::TopicDescribeArgs { name: Some(builder.create_string(&self.name)) };
-        wire::TopicDescribe::create(builder, &args).as_union_value()
-    }
+messages! {
+    TopicList,
+    TopicListReply: TOPIC_LIST_MAX,
+    TopicDescribe,
+    TopicDelete,
+    TopicDeleteReply,
 }
 
 topic_reply! {
     /// The answer to a [`TopicDescribe`].
     TopicDescribeReply, TopicDescribeReplyArgs
-}
-
-/// Request to delete a topic and its data.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicDelete {
-    /// Name of the topic.
-    pub name: String,
-    /// Time limit for the broker. 0: no limit.
-    pub timeout_ms: u32,
-}
-
-impl TopicDelete {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicDelete>(control, TABLES_MAX)?;
-        Ok(Self {
-            name: text(table.name(), "topic delete: length of name")?,
-            timeout_ms: table.timeout_ms(),
-        })
-    }
-}
-
-impl sealed::Table for TopicDelete {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::TopicDeleteArgs {
-            name: Some(builder.create_string(&self.name)),
-            timeout_ms: self.timeout_ms,
-        };
-        wire::TopicDelete::create(builder, &args).as_union_value()
-    }
-}
-
-/// Confirms that the topic was deleted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TopicDeleteReply {
-    /// Id of the deleted topic.
-    pub id: TopicId,
-}
-
-impl TopicDeleteReply {
-    /// Reads a control part.
-    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        let table = read_root::<wire::TopicDeleteReply>(control, TABLES_MAX)?;
-        Ok(Self { id: TopicId(table.id()) })
-    }
-}
-
-impl sealed::Table for TopicDeleteReply {
-    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
-        let args = wire::TopicDeleteReplyArgs { id: self.id.0 };
-        wire::TopicDeleteReply::create(builder, &args).as_union_value()
-    }
 }
 
 /// Changes of a topic's settings. Settings with `None` stay the same.
@@ -542,11 +446,6 @@ topic_reply! {
 
 message!(TopicCreate);
 message!(TopicCreateReply);
-message!(TopicList);
-message!(TopicListReply);
-message!(TopicDescribe);
 message!(TopicDescribeReply);
-message!(TopicDelete);
-message!(TopicDeleteReply);
 message!(TopicAlter);
 message!(TopicAlterReply);

@@ -12,7 +12,6 @@ use super::{
 };
 use crate::batch::PRODUCER_EPOCH_MAX;
 use crate::checksum::crc32c;
-use crate::frame::FrameKind;
 use crate::generated::transactions as wire;
 use crate::ids::{Epoch, Offset, PartitionId, ProducerId};
 use crate::malformed::MalformedError;
@@ -278,22 +277,13 @@ tables! {
 }
 
 messages! {
-    /// Any request about a transaction.
-    TransactionMessage {
-        Init(TransactionInit, 0),
-        End(TransactionEnd, 0),
-        Abort(TransactionAbort, 0),
-        Write(TransactionWrite, TRANSACTION_PAGE_MAX + QUEUE_RECORDS_MAX as usize + GROUP_PAGE_MAX),
-        List(TransactionList, 0),
-        Producers(TransactionProducers, 0),
-    }
-}
-
-messages! {
-    /// Any answer about a transaction, except an error.
-    TransactionReply {
-        Changed(TransactionChanged, 0),
-        List(TransactionListReply, TRANSACTION_PAGE_MAX),
-        Producers(TransactionProducersReply, TRANSACTION_PAGE_MAX),
-    }
+    TransactionInit,
+    TransactionEnd,
+    TransactionAbort,
+    TransactionWrite: TRANSACTION_PAGE_MAX + QUEUE_RECORDS_MAX as usize + GROUP_PAGE_MAX,
+    TransactionList,
+    TransactionProducers,
+    TransactionChanged,
+    TransactionListReply: TRANSACTION_PAGE_MAX,
+    TransactionProducersReply: TRANSACTION_PAGE_MAX,
 }

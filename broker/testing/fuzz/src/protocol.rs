@@ -12,20 +12,14 @@ use corelog_protocol::ids::{
     BrokerId, Epoch, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId,
 };
 use corelog_protocol::message::{
-    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, AccessSubject,
-    AuthChallenge, AuthResponse, BrokerStatus, ClientList, ClientListReply, ClusterStatus,
-    ClusterStatusReply, DeleteRecords, DeleteRecordsReply, DiskStatus, Encoder, ErrorReply,
-    FailedPrecondition, Fetch, FetchPartition, FetchReply, FetchedPartition, GroupChanged,
-    GroupCommit, GroupDelete, GroupDescribe, GroupDescribeReply, GroupHeartbeat,
-    GroupHeartbeatReply, GroupList, GroupListReply, GroupOffsets, GroupOffsetsReply,
-    GroupRemoveMember, GroupReset, Health, HealthReply, Hello, HelloReply, LaneLoad, LaneStatus,
-    Message, Offsets, OffsetsReply, Operate, OperateReply, Operation, QueueConfigure, QueueDelete,
-    QueueDescribe, QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueWatch,
-    Reauthenticate, ReplicaFiles, ReplicaStatus, SlowRequests, SlowRequestsReply, Space,
-    SpaceReply, Status, StatusReply, TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply,
-    TopicDelete, TopicDeleteReply, TopicDescribe, TopicDescribeReply, TopicList, TopicListReply,
-    TopicSettings, TransactionAbort, TransactionChanged, TransactionEnd, TransactionInit,
-    TransactionList, TransactionListReply, TransactionProducers, TransactionProducersReply,
+    AccessChange, AccessChangeReply, AccessDescribe, AccessSubject, AdminAnswer, AdminCall,
+    AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DataReply,
+    DataRequest, DiskStatus, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition,
+    FetchReply, FetchedPartition, GroupCommit, GroupHeartbeat, GroupReply, GroupRequest, Hello,
+    HelloReply, LaneLoad, LaneStatus, Message, Operate, OperateReply, Operation, QueueFetch,
+    QueueFetchReply, QueueReply, QueueRequest, Reauthenticate, ReplicaFiles, ReplicaStatus,
+    RequestFamily, Status, StatusReply, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    TopicSettings, TransactionInit, TransactionListReply, TransactionMessage, TransactionReply,
     TransactionWrite,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
@@ -73,14 +67,18 @@ macro_rules! decode {
     (fixed $message:ident, $control:ident) => {
         assert!($message::decode($control).ok().is_none_or(|value| value.encode() == $control))
     };
-    ($message:ident, $control:ident) => {
-        if let Ok(value) = $message::decode($control) {
+    ($requests:ident or $replies:ident, $kind:ident, $control:ident) => {{
+        decode!($requests, $control, $kind);
+        decode!($replies, $control, $kind);
+    }};
+    ($message:ident, $control:ident $(, $kind:ident)?) => {
+        if let Ok(value) = $message::decode($($kind,)? $control) {
             let mut frame = Vec::new();
             value.encode(1, &mut frame);
             // The announced payload may exceed any limit.
             let Ok(header) = FrameHeader::decode(&frame, u32::MAX) else { return };
             let control = header.control(&frame).expect("just encoded");
-            assert!($message::decode(control).as_ref() == Ok(&value));
+            assert!($message::decode($($kind,)? control).as_ref() == Ok(&value));
         }
     };
 }
@@ -102,70 +100,7 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::AuthResponse) => decode!(AuthResponse, control),
         Some(FrameKind::Reauthenticate) => decode!(Reauthenticate, control),
         Some(FrameKind::Error) => decode!(ErrorReply, control),
-        Some(FrameKind::Fetch) => decode!(Fetch, control),
-        Some(FrameKind::Offsets) => decode!(Offsets, control),
-        Some(FrameKind::OffsetsReply) => decode!(OffsetsReply, control),
-        Some(FrameKind::TopicCreate) => decode!(TopicCreate, control),
-        Some(FrameKind::TopicCreateReply) => decode!(TopicCreateReply, control),
-        Some(FrameKind::TopicList) => decode!(TopicList, control),
-        Some(FrameKind::TopicListReply) => decode!(TopicListReply, control),
-        Some(FrameKind::TopicDescribe) => decode!(TopicDescribe, control),
-        Some(FrameKind::TopicDescribeReply) => decode!(TopicDescribeReply, control),
-        Some(FrameKind::TopicDelete) => decode!(TopicDelete, control),
-        Some(FrameKind::TopicDeleteReply) => decode!(TopicDeleteReply, control),
-        Some(FrameKind::TopicAlter) => decode!(TopicAlter, control),
-        Some(FrameKind::TopicAlterReply) => decode!(TopicAlterReply, control),
-        Some(FrameKind::DeleteRecords) => decode!(DeleteRecords, control),
-        Some(FrameKind::DeleteRecordsReply) => decode!(DeleteRecordsReply, control),
-        Some(FrameKind::ClientList) => decode!(ClientList, control),
-        Some(FrameKind::ClientListReply) => decode!(ClientListReply, control),
-        Some(FrameKind::SlowRequests) => decode!(SlowRequests, control),
-        Some(FrameKind::SlowRequestsReply) => decode!(SlowRequestsReply, control),
-        Some(FrameKind::AccessChange) => decode!(AccessChange, control),
-        Some(FrameKind::AccessChangeReply) => decode!(AccessChangeReply, control),
-        Some(FrameKind::AccessDescribe) => decode!(AccessDescribe, control),
-        Some(FrameKind::AccessDescribeReply) => decode!(AccessDescribeReply, control),
-        Some(FrameKind::Space) => decode!(Space, control),
-        Some(FrameKind::SpaceReply) => decode!(SpaceReply, control),
-        Some(FrameKind::Health) => decode!(Health, control),
-        Some(FrameKind::HealthReply) => decode!(HealthReply, control),
-        Some(FrameKind::Status) => decode!(Status, control),
-        Some(FrameKind::StatusReply) => decode!(StatusReply, control),
-        Some(FrameKind::ClusterStatus) => decode!(ClusterStatus, control),
-        Some(FrameKind::ClusterStatusReply) => decode!(ClusterStatusReply, control),
-        Some(FrameKind::Operate) => decode!(Operate, control),
-        Some(FrameKind::OperateReply) => decode!(OperateReply, control),
-        Some(FrameKind::GroupHeartbeat) => decode!(GroupHeartbeat, control),
-        Some(FrameKind::GroupHeartbeatReply) => decode!(GroupHeartbeatReply, control),
-        Some(FrameKind::GroupCommit) => decode!(GroupCommit, control),
-        Some(FrameKind::GroupReset) => decode!(GroupReset, control),
-        Some(FrameKind::TransactionInit) => decode!(TransactionInit, control),
-        Some(FrameKind::TransactionEnd) => decode!(TransactionEnd, control),
-        Some(FrameKind::TransactionAbort) => decode!(TransactionAbort, control),
-        Some(FrameKind::TransactionChanged) => decode!(TransactionChanged, control),
-        Some(FrameKind::TransactionWrite) => decode!(TransactionWrite, control),
-        Some(FrameKind::TransactionList) => decode!(TransactionList, control),
-        Some(FrameKind::TransactionListReply) => decode!(TransactionListReply, control),
-        Some(FrameKind::TransactionProducers) => decode!(TransactionProducers, control),
-        Some(FrameKind::TransactionProducersReply) => decode!(TransactionProducersReply, control),
         Some(FrameKind::PeerTransaction) => _ = CommitMessage::decode(control),
-        Some(FrameKind::GroupDelete) => decode!(GroupDelete, control),
-        Some(FrameKind::GroupRemoveMember) => decode!(GroupRemoveMember, control),
-        Some(FrameKind::GroupChanged) => decode!(GroupChanged, control),
-        Some(FrameKind::GroupOffsets) => decode!(GroupOffsets, control),
-        Some(FrameKind::GroupOffsetsReply) => decode!(GroupOffsetsReply, control),
-        Some(FrameKind::GroupDescribe) => decode!(GroupDescribe, control),
-        Some(FrameKind::GroupDescribeReply) => decode!(GroupDescribeReply, control),
-        Some(FrameKind::GroupList) => decode!(GroupList, control),
-        Some(FrameKind::GroupListReply) => decode!(GroupListReply, control),
-        Some(FrameKind::QueueFetch) => decode!(QueueFetch, control),
-        Some(FrameKind::QueueFetchReply) => decode!(QueueFetchReply, control),
-        Some(FrameKind::QueueWatch) => decode!(QueueWatch, control),
-        Some(FrameKind::QueueConfigure) => decode!(QueueConfigure, control),
-        Some(FrameKind::QueueDelete) => decode!(QueueDelete, control),
-        Some(FrameKind::QueueEdit) => decode!(QueueEdit, control),
-        Some(FrameKind::QueueDescribe) => decode!(QueueDescribe, control),
-        Some(FrameKind::QueueDescribeReply) => decode!(QueueDescribeReply, control),
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello, control),
         Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply, control),
         Some(FrameKind::PeerSurvey | FrameKind::PeerSurveyReply) => decode_survey(control),
@@ -180,6 +115,22 @@ pub fn message(input: &[u8]) {
             | FrameKind::PeerHealth,
         )
         | None => {}
+        Some(kind) => decode_request_or_reply(kind, control),
+    }
+}
+
+/// Covers every row of the protocol's table of requests.
+fn decode_request_or_reply(kind: FrameKind, control: &[u8]) {
+    let is_answered = |request: &&FrameKind| request.reply() == Some(kind);
+    let request = FrameKind::ALL.iter().find(is_answered).unwrap_or(&kind);
+    match request.request_family().expect("a kind outside the families needs an arm in `message`") {
+        RequestFamily::Admin => decode!(AdminCall or AdminAnswer, kind, control),
+        RequestFamily::Data => decode!(DataRequest or DataReply, kind, control),
+        RequestFamily::Group => decode!(GroupRequest or GroupReply, kind, control),
+        RequestFamily::Queue => decode!(QueueRequest or QueueReply, kind, control),
+        RequestFamily::Transaction => {
+            decode!(TransactionMessage or TransactionReply, kind, control)
+        }
     }
 }
 

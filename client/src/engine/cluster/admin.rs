@@ -304,15 +304,15 @@ impl Context {
                 Status { prefix: prefix.clone() }.encode(correlation, out);
             }
             AdminRequest::Group(request) => {
-                request.encode_with(&mut self.encoder, correlation, out)
+                self.encoder.append_any(request.as_any(), correlation, out)
             }
             AdminRequest::Queue { partition, request, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };
                 *request.partition_mut() = partition;
-                request.encode_with(&mut self.encoder, correlation, out);
+                self.encoder.append_any(request.as_any(), correlation, out);
             }
             AdminRequest::Transaction { request, .. } => {
-                request.encode_with(&mut self.encoder, correlation, out)
+                self.encoder.append_any(request.as_any(), correlation, out)
             }
             AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
             AdminRequest::ChangeAccess(change) => change.encode(correlation, out),

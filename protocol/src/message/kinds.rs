@@ -1,0 +1,149 @@
+//! The table of all kinds of frames. A request has one row here: its number, its reply, and whether it only reads.
+//!
+//! A client repeats a request that `READS` when its connection is lost. One that `CHANGES` may have been executed by then.
+//! `derive.rs` makes [`FrameKind`], the enums below, and their decoding from these rows.
+//!
+//! A new kind takes a free number near those of its subject. Numbers from 128 on are for frames between brokers.
+
+use super::derive::{CHANGES, READS, any_of, frame_kinds};
+use super::*;
+use crate::ids::ProducerId;
+
+const NO_PRODUCER: ProducerId = ProducerId::NONE;
+
+frame_kinds! {
+    // Any broker takes these requests. Each is a variant of `AdminCall`, and its reply a variant of `AdminAnswer`.
+    admin {
+        TopicCreate = 32 => TopicCreateReply = 33, CHANGES;
+        TopicList = 34 => TopicListReply = 35, READS;
+        TopicDescribe = 36 => TopicDescribeReply = 37, READS;
+        TopicDelete = 38 => TopicDeleteReply = 39, CHANGES;
+        TopicAlter = 40 => TopicAlterReply = 41, CHANGES;
+        Status = 48 => StatusReply = 49, READS;
+        ClusterStatus = 50 => ClusterStatusReply = 51, READS;
+        Operate = 52 => OperateReply = 53, READS if check_only is true;
+        Space = 54 => SpaceReply = 55, READS if pause_cleaner is None;
+        Health = 56 => HealthReply = 57, READS;
+        SlowRequests = 58 => SlowRequestsReply = 59, READS;
+        AccessChange = 60 => AccessChangeReply = 61, CHANGES;
+        AccessDescribe = 62 => AccessDescribeReply = 63, READS;
+        ClientList = 88 => ClientListReply = 89, READS;
+    }
+
+    // The leader of a partition takes these. Several requests of a family may have the same reply.
+    families {
+        /// Any request about stored records.
+        Data: DataRequest {
+            Fetch: Fetch = 18 => FetchReply, READS;
+            Offsets: Offsets = 20 => OffsetsReply, READS;
+            DeleteRecords: DeleteRecords = 42 => DeleteRecordsReply, CHANGES;
+        }
+        /// Any answer about stored records, except an error.
+        DataReply {
+            Fetch: FetchReply = 19;
+            Offsets: OffsetsReply = 21;
+            DeleteRecords: DeleteRecordsReply = 43;
+        }
+
+        /// Any request to a group's coordinator.
+        Group: GroupRequest {
+            Heartbeat: GroupHeartbeat = 64 => GroupHeartbeatReply, CHANGES;
+            Commit: GroupCommit = 66 => GroupChanged, CHANGES;
+            Reset: GroupReset = 67 => GroupChanged, CHANGES;
+            Delete: GroupDelete = 68 => GroupChanged, CHANGES;
+            RemoveMember: GroupRemoveMember = 76 => GroupChanged, CHANGES;
+            Offsets: GroupOffsets = 70 => GroupOffsetsReply, READS;
+            Describe: GroupDescribe = 72 => GroupDescribeReply, READS;
+            List: GroupList = 74 => GroupListReply, READS;
+        }
+        /// Any answer of a group's coordinator, except an error.
+        GroupReply {
+            Heartbeat: GroupHeartbeatReply = 65;
+            Changed: GroupChanged = 69;
+            Offsets: GroupOffsetsReply = 71;
+            Describe: GroupDescribeReply = 73;
+            List: GroupListReply = 75;
+        }
+
+        /// Any request about a queue.
+        Queue: QueueRequest {
+            Fetch: QueueFetch = 96 => QueueFetchReply, CHANGES;
+            Watch: QueueWatch = 98 => QueueFetchReply, READS;
+            Configure: QueueConfigure = 99 => QueueDescribeReply, CHANGES;
+            Delete: QueueDelete = 100 => QueueDescribeReply, CHANGES;
+            Edit: QueueEdit = 103 => QueueDescribeReply, CHANGES;
+            Describe: QueueDescribe = 101 => QueueDescribeReply, READS;
+        }
+        /// Any answer about a queue, except an error.
+        QueueReply {
+            Fetch: QueueFetchReply = 97;
+            Describe: QueueDescribeReply = 102;
+        }
+
+        /// Any request about a transaction.
+        Transaction: TransactionMessage {
+            Init: TransactionInit = 112 => TransactionChanged, CHANGES;
+            End: TransactionEnd = 113 => TransactionChanged, CHANGES;
+            Abort: TransactionAbort = 114 => TransactionChanged, CHANGES;
+            Write: TransactionWrite = 116 => TransactionChanged, CHANGES;
+            List: TransactionList = 117 => TransactionListReply, READS;
+            Producers: TransactionProducers = 119 => TransactionProducersReply, READS if abort is NO_PRODUCER;
+        }
+        /// Any answer about a transaction, except an error.
+        TransactionReply {
+            Changed: TransactionChanged = 115;
+            List: TransactionListReply = 118;
+            Producers: TransactionProducersReply = 120;
+        }
+    }
+
+    // Frames of the session, of the hot path, and between brokers. Each has its own place of decoding.
+    others {
+        /// The first frame of a client.
+        Hello = 1;
+        /// The broker's answer to a `Hello`.
+        HelloReply = 2;
+        /// The answer to a failed request.
+        Error = 3;
+        /// Asks for a sign of life. No control part.
+        Ping = 4;
+        /// The answer to a `Ping`. No control part.
+        Pong = 5;
+        /// The broker's next message of a login.
+        AuthChallenge = 6;
+        /// The client's answer to an `AuthChallenge`.
+        AuthResponse = 7;
+        /// Starts another login on an open connection, to extend its lifetime.
+        Reauthenticate = 8;
+        /// Request to append a batch to a partition. Fixed control.
+        Produce = 16;
+        /// Acknowledgment of an appended batch. Fixed control.
+        ProduceAck = 17;
+        /// Asks whether a batch has arrived: a `Produce` with only the header of the batch.
+        ProduceQuery = 22;
+        /// The first frame between two brokers. Fixed control.
+        PeerHello = 128;
+        /// The answer to a `PeerHello`. Fixed control.
+        PeerHelloReply = 129;
+        /// A Raft message of the metadata group.
+        PeerMetadata = 130;
+        /// A message of a lane's replication.
+        PeerLane = 131;
+        /// Report of a replica to the controller about its log, for an election.
+        PeerFence = 132;
+        /// Request to change the metadata, sent to the controller.
+        PeerChange = 133;
+        /// Result of a requested change.
+        PeerChangeReply = 134;
+        /// Request for the controller's view of brokers and replicas.
+        PeerSurvey = 135;
+        /// The controller's view of brokers and replicas.
+        PeerSurveyReply = 136;
+        /// A broker's report about itself, for the health evaluation.
+        PeerHealth = 137;
+        /// A client's request for a partition that the receiver leads. The reply is an ordinary frame, on the same connection.
+        PeerRelay = 138;
+        /// A message between the coordinator of a transaction and a lane.
+        PeerTransaction = 139;
+    }
+}
