@@ -7,8 +7,8 @@
 //! A [`Request`] says what is wanted, and a [`Caller`] where the result goes. Each request gets exactly one result: a
 //! [`Reply`] or a [`Refusal`]. The same types travel between the shards of a broker.
 //!
-//! This crate owns these types and the rules that a request must obey by itself ([`Request::validate`]). It also
-//! owns the rights that each request needs ([`Grants::check`]). It knows no frames, no protocol versions and no state of a shard.
+//! This crate owns these types, and one declaration for each request in `declarations/`: its rights, its cost in quotas and
+//! its own rules. It knows no frames, no protocol versions and no state of a shard.
 
 #![forbid(unsafe_code)]
 
@@ -17,6 +17,7 @@ pub mod address;
 pub mod audit;
 mod caller;
 mod change;
+mod declarations;
 pub mod kafka_group;
 pub mod refusal;
 mod relay;
@@ -24,19 +25,20 @@ mod reply;
 mod reply_bytes;
 mod request;
 pub mod transaction;
-mod validate;
 
 pub use access::{
     Allowed, Denial, Denied, DenyReason, FirstAccess, GrantPool, Grants, Rights, Subject,
 };
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
+pub use declarations::{
+    AdminRoute, Cost, Freshness, Invalid, Report, config_edits, new_topic_configs,
+};
 pub use refusal::Refusal;
 pub use relay::{LeaderRequest, Relay};
 pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_reply_bytes};
 pub use request::{
-    AdminRequest, Batch, Dialect, FetchDialect, ProduceRequest, Request, RequestClass, SpacePage,
-    TopicCheck,
+    AdminRequest, Batch, Dialect, FetchDialect, GroupAlter, ProduceRequest, Request, RequestClass,
+    SpacePage, TopicCheck,
 };
-pub use validate::{Invalid, config_edits, new_topic_configs};

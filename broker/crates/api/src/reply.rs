@@ -5,11 +5,9 @@ use std::sync::Arc;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_controller::View;
 use corelog_controller::nodes::Node;
-use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessChangeReply, AccessDescribeReply, ClientListReply, ClusterStatusReply,
-    FailedPrecondition, FetchedPartition, GroupReply, HealthReply, OffsetsAnswer, QueueReply,
-    SlowRequestsReply, SpaceReply, StatusReply, TopicInfo, TopicListReply, TransactionReply,
+    AdminAnswer, FetchedPartition, GroupReply, OffsetsAnswer, QueueReply, TransactionReply,
 };
 use corelog_protocol::produce::ProduceAck;
 
@@ -36,28 +34,14 @@ pub enum Reply {
     KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
     Transaction(Box<TransactionReply>),
-    TopicList(TopicListReply),
-    TopicDescribed(Box<TopicInfo>),
-    /// Like all replies to changes, sent when the change is in force on every shard.
-    TopicCreated(Box<TopicInfo>),
-    TopicAltered(Box<TopicInfo>),
-    TopicDeleted(TopicId),
+    /// The reply to a change is sent when the change is in force on every shard. After a change of users or rules, it
+    /// also waits for the other brokers, for a bounded time.
+    Admin(Box<AdminAnswer>),
     /// A dry run has found no reason for a refusal.
     TopicChecked,
     /// A group's configs are changed, or a dry run has found no reason for a refusal.
     GroupAltered,
-    /// The version of the metadata with which the operation started, or the precondition that failed.
-    Operated(Result<u64, FailedPrecondition>),
-    /// Sent when the other brokers have the change too, or after a bounded wait.
-    AccessChanged(AccessChangeReply),
-    AccessDescribed(Box<AccessDescribeReply>),
-    ClusterStatus(Box<ClusterStatusReply>),
     LiveView(LiveView),
-    Health(Box<HealthReply>),
-    Status(Box<StatusReply>),
-    SlowRequests(SlowRequestsReply),
-    ClientList(ClientListReply),
-    Space(Box<SpaceReply>),
     /// In the order of the configuration.
     Directories(Vec<DirectoryReport>),
 }
@@ -156,6 +140,12 @@ impl Reply {
         if let Self::Fetched { payload, .. } = self {
             payload.release(memory);
         }
+    }
+}
+
+impl From<AdminAnswer> for Reply {
+    fn from(answer: AdminAnswer) -> Self {
+        Self::Admin(Box::new(answer))
     }
 }
 

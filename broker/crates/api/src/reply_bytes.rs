@@ -1,8 +1,8 @@
 //! Estimates of the memory that replies take while they wait: for a commit, or on their way between two shards.
 
 use corelog_protocol::message::{
-    ACCESS_ENTRY_BYTES_MAX, GroupPartition, GroupReply, QueueFetchReply, QueueRecord, QueueReply,
-    TransactionReply, TransactionStatus,
+    ACCESS_ENTRY_BYTES_MAX, AdminAnswer, GroupPartition, GroupReply, QueueFetchReply, QueueRecord,
+    QueueReply, TransactionReply, TransactionStatus,
 };
 
 use crate::{Payload, Reply};
@@ -27,7 +27,9 @@ impl Reply {
                 }
                 TransactionReply::Producers(page) => size_of_val(&page.producers[..]),
             },
-            Self::AccessDescribed(page) => page.entries() * ACCESS_ENTRY_BYTES_MAX,
+            Self::Admin(answer) if let AdminAnswer::AccessDescribe(page) = &**answer => {
+                page.entries() * ACCESS_ENTRY_BYTES_MAX
+            }
             _ => 0,
         }
     }

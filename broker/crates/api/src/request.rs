@@ -8,9 +8,8 @@ use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
-    ACCESS_ENTRY_BYTES_MAX, AccessChange, AccessDescribe, ClientList, ClusterStatus, DeleteRecords,
-    Fetch, GroupRequest, OffsetsQuery, Operate, QueueRequest, SlowRequests, Space, Status,
-    TopicAlter, TopicCreate, TopicDelete, TopicDescribe, TopicList,
+    AdminCall, Call, DeleteRecords, Fetch, GroupRequest, OffsetsQuery, QueueRequest, TopicAlter,
+    TopicCreate,
 };
 use corelog_protocol::produce::Produce;
 
@@ -88,40 +87,29 @@ pub enum Batch {
 /// A request about topics, the cluster or this broker.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
-    TopicList(TopicList),
-    TopicDescribe(TopicDescribe),
-    TopicCreate(TopicCreate),
-    TopicAlter(TopicAlter),
-    TopicDelete(TopicDelete),
-    /// Never deletes a newer topic of the same name. Has no native frame.
+    /// A row of the protocol's table. The other variants have no native frame.
+    Call(AdminCall),
+    /// Never deletes a newer topic of the same name.
     TopicDeleteById(TopicId),
-    /// A dry run of a creation or an alteration. Has no native frame.
+    /// A dry run of a creation or an alteration.
     TopicCheck(TopicCheck),
-    /// Sets or deletes configs of a share group. Has no native frame.
-    GroupAlter {
-        group: String,
-        edits: Vec<GroupConfigEdit>,
-        check_only: bool,
-    },
-    /// Passes a request to the other broker that leads its partition. Has no native frame.
+    GroupAlter(GroupAlter),
+    /// Passes a request to the other broker that leads its partition.
     Relay(LeaderRequest),
-    Operate(Operate),
-    /// Changes users, roles and rules.
-    AccessChange(AccessChange),
-    /// Lists users, roles or rules, or explains a decision.
-    AccessDescribe(AccessDescribe),
-    ClusterStatus(ClusterStatus),
-    /// Asks for the current view, and for the brokers that are alive. Has no native frame.
+    /// Asks for the current view, and for the brokers that are alive.
     LiveView,
-    Health,
-    Status(Status),
-    SlowRequests(SlowRequests),
-    ClientList(ClientList),
-    Space(Space),
     /// One shard's part of `Space`. No client sends this.
     SpacePage(SpacePage),
-    /// The data directories of this broker, with its replicas of at most 1,024 partitions. Has no native frame.
+    /// The data directories of this broker, with its replicas of at most 1,024 partitions.
     Directories(Vec<PartitionId>),
+}
+
+/// Sets or deletes configs of a share group.
+#[derive(Clone, Debug)]
+pub struct GroupAlter {
+    pub group: String,
+    pub edits: Vec<GroupConfigEdit>,
+    pub check_only: bool,
 }
 
 /// A dry run: it is refused as the change itself would be now, and changes nothing.
@@ -177,32 +165,8 @@ impl Request {
 }
 
 impl AdminRequest {
-    /// Estimate of the memory that the request's topic configs or edits take.
-    pub fn config_bytes(&self) -> usize {
-        let bytes = |name: &str, value: &str| 64 + name.len() + value.len();
-        match self {
-            Self::TopicCreate(create) | Self::TopicCheck(TopicCheck::Create(create)) => {
-                create.configs.iter().map(|config| bytes(&config.name, &config.value)).sum()
-            }
-            Self::TopicAlter(alter) | Self::TopicCheck(TopicCheck::Alter(alter)) => {
-                alter.configs.iter().map(|change| bytes(&change.name, &change.value)).sum()
-            }
-            Self::AccessChange(change) => change.edits.len() * ACCESS_ENTRY_BYTES_MAX,
-            _ => 0,
-        }
-    }
-
-    /// Whether this is a *report*: a request of which every shard answers a part.
-    pub fn is_report(&self) -> bool {
-        matches!(
-            self,
-            Self::Status(_)
-                | Self::SlowRequests(_)
-                | Self::ClientList(_)
-                | Self::Space(_)
-                | Self::SpacePage(_)
-                | Self::Directories(_)
-        )
+    pub fn call(request: impl Call) -> Self {
+        Self::Call(request.into_call())
     }
 }
 

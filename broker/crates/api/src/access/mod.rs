@@ -10,17 +10,18 @@
 //! | right | An operation on a resource that the rules allow to a subject. |
 //! | grant | A right that a session has used. The session remembers it, as a cache and for revocation. |
 //!
-//! `required` has the rights of each request. The rules themselves are metadata, in `corelog_controller`. Handlers that
+//! The declaration of each request names its rights. The rules themselves are metadata, in `corelog_controller`. Handlers that
 //! list names filter them with the [`Rights`] of the request's subject.
 
+mod check;
 mod grants;
 mod pool;
-mod required;
 mod rights;
 mod subject;
 
 use std::ops::Deref;
 
+pub(crate) use check::{Check, Verdict};
 use corelog_controller::State;
 use corelog_protocol::ids::PartitionId;
 pub use grants::{FirstAccess, Grants};
@@ -79,7 +80,7 @@ impl Grants {
         {
             return Ok(Allowed { request, subject: Subject::Unauthenticated });
         }
-        let verdict = required::require(self, metadata, &request);
+        let verdict = check::require(self, metadata, &request);
         if let Some(accesses) = self.take_first_accesses() {
             report(accesses);
         }

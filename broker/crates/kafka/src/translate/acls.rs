@@ -166,9 +166,8 @@ pub(super) fn require_on_cluster(broker: &Broker, operation: Operation) -> Resul
 /// Makes the edits in as few changes as possible. Returns one result for each edit.
 async fn make_edits(broker: &Broker, edits: &[AccessEdit]) -> Vec<Result<(), Failure>> {
     let chunks = || edits.chunks(ACCESS_EDITS_MAX);
-    let change = |edits: &[AccessEdit]| {
-        Ok(AdminRequest::AccessChange(AccessChange { edits: edits.to_vec() }))
-    };
+    let change =
+        |edits: &[AccessEdit]| Ok(AdminRequest::call(AccessChange { edits: edits.to_vec() }));
     let mut results = Vec::new();
     for (chunk, result) in chunks().zip(make_changes(broker, chunks().map(change)).await) {
         results.resize(results.len() + chunk.len(), result.map(drop));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::{AdminRequest, TopicCheck};
+use corelog_api::{AdminRequest, GroupAlter, TopicCheck};
 use corelog_controller::{ConfigEdit, ConfigError, ConfigKey, GroupConfigEdit, GroupConfigKey};
 use corelog_protocol::access;
 use corelog_protocol::message::{
@@ -118,7 +118,7 @@ async fn alter(
         let alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
         Ok(match request.validate_only {
             true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
-            false => AdminRequest::TopicAlter(alter),
+            false => AdminRequest::call(alter),
         })
     });
     let mut topic_results = make_changes(broker, alterations).await.into_iter();
@@ -127,7 +127,11 @@ async fn alter(
     let alterations = groups.map(|group| {
         let edits = group_edits(broker, &changes_of(group)?, unnamed)?;
         let check_only = request.validate_only || edits.is_empty();
-        Ok(AdminRequest::GroupAlter { group: group.resource_name.clone(), edits, check_only })
+        Ok(AdminRequest::GroupAlter(GroupAlter {
+            group: group.resource_name.clone(),
+            edits,
+            check_only,
+        }))
     });
     let mut group_results = make_changes(broker, alterations).await.into_iter();
 

@@ -9,6 +9,7 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::AdminAnswer;
 
 use crate::{Broker, KafkaError};
 
@@ -107,10 +108,14 @@ pub(super) async fn make_changes(
     mut changes: impl Iterator<Item = Result<AdminRequest, Failure>>,
 ) -> Vec<Result<Option<TopicId>, Failure>> {
     // A reply may describe thousands of partitions, so only the id is kept.
-    let topic_of = |reply| match reply {
-        Reply::TopicCreated(topic) | Reply::TopicAltered(topic) => Some(topic.id),
-        Reply::TopicDeleted(id) => Some(id),
-        _ => None,
+    let topic_of = |reply| {
+        let Reply::Admin(answer) = reply else { return None };
+        match *answer {
+            AdminAnswer::TopicCreate(created) => Some(created.topic.id),
+            AdminAnswer::TopicAlter(altered) => Some(altered.topic.id),
+            AdminAnswer::TopicDelete(deleted) => Some(deleted.id),
+            _ => None,
+        }
     };
     let mut results = Vec::new();
     loop {

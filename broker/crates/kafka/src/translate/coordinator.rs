@@ -203,7 +203,7 @@ pub(super) async fn view_with_homes(
     if !has_homes() {
         // The description starts the creation, and is refused meanwhile.
         let describe = TopicDescribe { name: topic.into() };
-        let result = broker.call(AdminRequest::TopicDescribe(describe)).await;
+        let result = broker.call(AdminRequest::call(describe)).await;
         let is_coming = !matches!(result, Err(UPGRADE_REQUIRED));
         for _ in 0..CREATION_POLLS_MAX {
             if has_homes() || !is_coming {

@@ -147,7 +147,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
 async fn create_missing(broker: &Broker, pending: &mut BTreeSet<&str>) {
     let first: Vec<&str> = pending.iter().copied().take(CREATIONS_MAX).collect();
     for name in first {
-        match broker.call(AdminRequest::TopicCreate(creation_with_defaults(broker, name))).await {
+        match broker.call(AdminRequest::call(creation_with_defaults(broker, name))).await {
             Ok(_) => {}
             Err(refusal) if refusal.code == ErrorCode::TopicExists => {}
             Err(refusal) if refusal.code == ErrorCode::LimitReached => return pending.clear(),

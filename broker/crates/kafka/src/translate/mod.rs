@@ -32,6 +32,8 @@ mod users;
 
 use std::ops::RangeInclusive;
 
+use corelog_api::Cost;
+
 use crate::Broker;
 use crate::codec::{DecodeError, Reader};
 use crate::exchange::Translating;
@@ -43,15 +45,18 @@ pub struct Translation {
     /// The name of the request's type.
     pub name: &'static str,
     pub versions: RangeInclusive<i16>,
+    /// Charged once, before the request is decoded. The calls that its translation makes cost nothing more.
+    pub cost: Cost,
     start: fn(&Broker, &mut Reader<'_>) -> Result<Translating, DecodeError>,
 }
 
 macro_rules! translations {
-    ($($request:ident => $answer:path,)*) => {
+    ($($request:ident => $answer:path, $cost:expr;)*) => {
         &[$(Translation {
             key: message::$request::KEY,
             name: message::$request::NAME,
             versions: message::$request::VERSIONS,
+            cost: $cost,
             start: |broker, reader| start_with::<message::$request>(broker, reader, $answer),
         },)*]
     };
@@ -59,73 +64,73 @@ macro_rules! translations {
 
 const TRANSLATIONS: &[Translation] = translations! {
     // Records.
-    FetchRequest => fetch::fetch,
-    InitProducerIdRequest => producer_id::init_producer_id,
+    FetchRequest => fetch::fetch, Cost::Read;
+    InitProducerIdRequest => producer_id::init_producer_id, Cost::Request;
 
     // Offsets of partitions, and their files.
-    ListOffsetsRequest => list_offsets::list_offsets,
-    OffsetForLeaderEpochRequest => leader_epochs::offset_for_leader_epoch,
-    DeleteRecordsRequest => delete_records::delete_records,
-    DescribeLogDirsRequest => log_dirs::describe_log_dirs,
+    ListOffsetsRequest => list_offsets::list_offsets, Cost::Request;
+    OffsetForLeaderEpochRequest => leader_epochs::offset_for_leader_epoch, Cost::Request;
+    DeleteRecordsRequest => delete_records::delete_records, Cost::Request;
+    DescribeLogDirsRequest => log_dirs::describe_log_dirs, Cost::Request;
 
     // The cluster.
-    ApiVersionsRequest => api_versions::api_versions,
-    MetadataRequest => metadata::metadata,
-    DescribeClusterRequest => metadata::describe_cluster,
-    DescribeTopicPartitionsRequest => metadata::describe_topic_partitions,
+    ApiVersionsRequest => api_versions::api_versions, Cost::Request;
+    MetadataRequest => metadata::metadata, Cost::Request;
+    DescribeClusterRequest => metadata::describe_cluster, Cost::Request;
+    DescribeTopicPartitionsRequest => metadata::describe_topic_partitions, Cost::Request;
 
     // Topics and configs.
-    CreateTopicsRequest => topics::create_topics,
-    DeleteTopicsRequest => topics::delete_topics,
-    CreatePartitionsRequest => topics::create_partitions,
-    DescribeConfigsRequest => describe_configs::describe_configs,
-    ListConfigResourcesRequest => describe_configs::list_config_resources,
-    AlterConfigsRequest => alter_configs::alter_configs,
-    IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs,
+    CreateTopicsRequest => topics::create_topics, Cost::Request;
+    DeleteTopicsRequest => topics::delete_topics, Cost::Request;
+    CreatePartitionsRequest => topics::create_partitions, Cost::Request;
+    DescribeConfigsRequest => describe_configs::describe_configs, Cost::Request;
+    ListConfigResourcesRequest => describe_configs::list_config_resources, Cost::Request;
+    AlterConfigsRequest => alter_configs::alter_configs, Cost::Request;
+    IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs, Cost::Request;
 
     // Users, rules and quotas.
-    DescribeAclsRequest => acls::describe_acls,
-    CreateAclsRequest => acls::create_acls,
-    DeleteAclsRequest => acls::delete_acls,
-    DescribeUserScramCredentialsRequest => users::describe_user_scram_credentials,
-    AlterUserScramCredentialsRequest => users::alter_user_scram_credentials,
-    DescribeClientQuotasRequest => quotas::describe_client_quotas,
-    AlterClientQuotasRequest => quotas::alter_client_quotas,
+    DescribeAclsRequest => acls::describe_acls, Cost::Request;
+    CreateAclsRequest => acls::create_acls, Cost::Request;
+    DeleteAclsRequest => acls::delete_acls, Cost::Request;
+    DescribeUserScramCredentialsRequest => users::describe_user_scram_credentials, Cost::Request;
+    AlterUserScramCredentialsRequest => users::alter_user_scram_credentials, Cost::Request;
+    DescribeClientQuotasRequest => quotas::describe_client_quotas, Cost::Request;
+    AlterClientQuotasRequest => quotas::alter_client_quotas, Cost::Request;
 
     // Classic groups.
-    JoinGroupRequest => classic_groups::join_group,
-    SyncGroupRequest => classic_groups::sync_group,
-    HeartbeatRequest => classic_groups::heartbeat,
-    LeaveGroupRequest => classic_groups::leave_group,
-    DescribeGroupsRequest => group_lists::describe_groups,
-    ListGroupsRequest => group_lists::list_groups,
+    JoinGroupRequest => classic_groups::join_group, Cost::Free;
+    SyncGroupRequest => classic_groups::sync_group, Cost::Free;
+    HeartbeatRequest => classic_groups::heartbeat, Cost::Free;
+    LeaveGroupRequest => classic_groups::leave_group, Cost::Free;
+    DescribeGroupsRequest => group_lists::describe_groups, Cost::Request;
+    ListGroupsRequest => group_lists::list_groups, Cost::Request;
 
     // Offsets of groups, and groups of KIP-848.
-    FindCoordinatorRequest => coordinator::find_coordinator,
-    DeleteGroupsRequest => coordinator::delete_groups,
-    OffsetCommitRequest => group_offsets::offset_commit,
-    OffsetFetchRequest => group_offsets::offset_fetch,
-    OffsetDeleteRequest => group_offsets::offset_delete,
-    ConsumerGroupHeartbeatRequest => consumer_groups::consumer_group_heartbeat,
-    ConsumerGroupDescribeRequest => consumer_groups::consumer_group_describe,
+    FindCoordinatorRequest => coordinator::find_coordinator, Cost::Request;
+    DeleteGroupsRequest => coordinator::delete_groups, Cost::Request;
+    OffsetCommitRequest => group_offsets::offset_commit, Cost::Free;
+    OffsetFetchRequest => group_offsets::offset_fetch, Cost::Request;
+    OffsetDeleteRequest => group_offsets::offset_delete, Cost::Request;
+    ConsumerGroupHeartbeatRequest => consumer_groups::consumer_group_heartbeat, Cost::Free;
+    ConsumerGroupDescribeRequest => consumer_groups::consumer_group_describe, Cost::Request;
 
     // Transactions.
-    AddPartitionsToTxnRequest => transactions::add_partitions,
-    AddOffsetsToTxnRequest => transactions::add_offsets,
-    TxnOffsetCommitRequest => transactions::commit_offsets,
-    EndTxnRequest => transactions::end,
-    ListTransactionsRequest => transaction_tools::list_transactions,
-    DescribeTransactionsRequest => transaction_tools::describe_transactions,
-    DescribeProducersRequest => transaction_tools::describe_producers,
-    WriteTxnMarkersRequest => transaction_tools::write_markers,
+    AddPartitionsToTxnRequest => transactions::add_partitions, Cost::Request;
+    AddOffsetsToTxnRequest => transactions::add_offsets, Cost::Request;
+    TxnOffsetCommitRequest => transactions::commit_offsets, Cost::Request;
+    EndTxnRequest => transactions::end, Cost::Request;
+    ListTransactionsRequest => transaction_tools::list_transactions, Cost::Request;
+    DescribeTransactionsRequest => transaction_tools::describe_transactions, Cost::Request;
+    DescribeProducersRequest => transaction_tools::describe_producers, Cost::Request;
+    WriteTxnMarkersRequest => transaction_tools::write_markers, Cost::Request;
     // Share groups.
-    ShareGroupHeartbeatRequest => share::share_group_heartbeat,
-    ShareGroupDescribeRequest => share::share_group_describe,
-    ShareFetchRequest => share::share_fetch,
-    ShareAcknowledgeRequest => share::share_acknowledge,
-    DescribeShareGroupOffsetsRequest => share::describe_share_group_offsets,
-    AlterShareGroupOffsetsRequest => share::alter_share_group_offsets,
-    DeleteShareGroupOffsetsRequest => share::delete_share_group_offsets,
+    ShareGroupHeartbeatRequest => share::share_group_heartbeat, Cost::Free;
+    ShareGroupDescribeRequest => share::share_group_describe, Cost::Request;
+    ShareFetchRequest => share::share_fetch, Cost::Read;
+    ShareAcknowledgeRequest => share::share_acknowledge, Cost::Free;
+    DescribeShareGroupOffsetsRequest => share::describe_share_group_offsets, Cost::Request;
+    AlterShareGroupOffsetsRequest => share::alter_share_group_offsets, Cost::Request;
+    DeleteShareGroupOffsetsRequest => share::delete_share_group_offsets, Cost::Request;
 };
 
 /// All APIs that the broker announces, but for Produce.

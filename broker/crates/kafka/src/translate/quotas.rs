@@ -149,7 +149,7 @@ fn change_of(entry: &AlterClientQuotasRequestEntry) -> Result<AdminRequest, Fail
         return Err(Failure::invalid_request("a change names at least one quota, and none twice"));
     }
     let edits = entry.ops.iter().map(|op| edit_of(&principal, op)).collect::<Result<_, _>>()?;
-    Ok(AdminRequest::AccessChange(AccessChange { edits }))
+    Ok(AdminRequest::call(AccessChange { edits }))
 }
 
 fn principal_of(name: Option<&str>) -> Result<Principal, Failure> {

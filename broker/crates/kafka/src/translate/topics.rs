@@ -68,7 +68,7 @@ pub(super) async fn create_topics(
         let create = topic.as_ref().map_err(Failure::clone)?.create.clone();
         Ok(match request.validate_only {
             true => AdminRequest::TopicCheck(TopicCheck::Create(create)),
-            false => AdminRequest::TopicCreate(create),
+            false => AdminRequest::call(create),
         })
     });
     let results = make_changes(broker, changes).await;
@@ -244,7 +244,7 @@ pub(super) async fn delete_topics(
         match (&topic.name, topic.topic_id != Uuid::default()) {
             (Some(name), false) => {
                 broker.topic_by_name(view, Operation::Delete, name).map_err(Failure::of_lookup)?;
-                Ok(AdminRequest::TopicDelete(TopicDelete { name: name.clone(), timeout_ms: 0 }))
+                Ok(AdminRequest::call(TopicDelete { name: name.clone(), timeout_ms: 0 }))
             }
             (None, true) => match broker.topic_by_uuid(view, Operation::Delete, topic.topic_id) {
                 Ok(found) => Ok(AdminRequest::TopicDeleteById(found.id)),
@@ -287,7 +287,7 @@ pub(super) async fn create_partitions(
         let alter = check_new_partitions(broker, view, topic)?;
         Ok(match request.validate_only {
             true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
-            false => AdminRequest::TopicAlter(alter),
+            false => AdminRequest::call(alter),
         })
     });
     let results = make_changes(broker, changes).await;

@@ -147,7 +147,7 @@ fn change_of(name: &str, alterations: &[Alteration<'_>]) -> Result<AdminRequest,
             None => AccessEdit::RemoveVerifier { name, mechanism },
         });
     }
-    Ok(AdminRequest::AccessChange(AccessChange { edits }))
+    Ok(AdminRequest::call(AccessChange { edits }))
 }
 
 /// The client has run PBKDF2, so this takes only three hashes. The salted password itself is not stored.

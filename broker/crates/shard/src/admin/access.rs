@@ -3,20 +3,22 @@
 //! In a cluster, a quorum has confirmed the view before any of them runs.
 
 use corelog_api::refusal::{NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
-use corelog_api::{AdminRequest, Refusal, Reply};
+use corelog_api::{AdminRequest, Refusal};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
-    AccessQuestion, AccessSubject, UserInfo,
+    AccessQuestion, AccessSubject, AdminCall, UserInfo,
 };
 
 use crate::Cx;
 
 /// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
 pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), Refusal> {
-    let needs_key =
-        matches!(request, AdminRequest::AccessChange(_) | AdminRequest::AccessDescribe(_));
+    let needs_key = matches!(
+        request,
+        AdminRequest::Call(AdminCall::AccessChange(_) | AdminCall::AccessDescribe(_))
+    );
     if needs_key && cx.config.security.is_none() { Err(SECURITY_DISABLED) } else { Ok(()) }
 }
 
@@ -27,7 +29,10 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
 }
 
 /// Returns one page of a list, or a decision.
-pub(crate) fn describe(cx: &Cx<'_>, describe: &AccessDescribe) -> Result<Reply, Refusal> {
+pub(crate) fn describe(
+    cx: &Cx<'_>,
+    describe: &AccessDescribe,
+) -> Result<AccessDescribeReply, Refusal> {
     let table = table(cx)?;
     let page = Page {
         skip: describe.skip as usize,
@@ -58,7 +63,7 @@ pub(crate) fn describe(cx: &Cx<'_>, describe: &AccessDescribe) -> Result<Reply, 
     if !cx.can_hold(reply.entries() * ACCESS_ENTRY_BYTES_MAX) {
         return Err(OVERLOADED);
     }
-    Ok(Reply::AccessDescribed(Box::new(reply)))
+    Ok(reply)
 }
 
 /// The table of the view, once it has its first admin.

@@ -2,7 +2,7 @@
 //! asks the next broker.
 
 use corelog_api::refusal::{METADATA_LOST, RECOVERING, REMOVED};
-use corelog_api::{AdminRequest, Refusal};
+use corelog_api::{AdminRequest, Freshness, Refusal};
 use corelog_protocol::ErrorCode;
 
 use crate::Cx;
@@ -31,19 +31,8 @@ const BEHIND: Refusal = Refusal {
 pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool {
     cx.config.is_clustered()
         && matches!(
-            request,
-            AdminRequest::LiveView
-                | AdminRequest::TopicList(_)
-                | AdminRequest::TopicDescribe(_)
-                | AdminRequest::TopicCreate(_)
-                | AdminRequest::TopicAlter(_)
-                | AdminRequest::TopicDelete(_)
-                | AdminRequest::TopicDeleteById(_)
-                | AdminRequest::TopicCheck(_)
-                | AdminRequest::GroupAlter { .. }
-                | AdminRequest::Operate(_)
-                | AdminRequest::AccessChange(_)
-                | AdminRequest::AccessDescribe(_)
+            request.freshness(cx.view),
+            Freshness::Confirmed | Freshness::ConfirmedInCluster
         )
 }
 
@@ -54,22 +43,15 @@ pub(crate) fn check(
     request: &AdminRequest,
 ) -> Result<(), Refusal> {
     let needs_confirmation = needs_confirmed_view(cx, request);
-    let needs_view = match request {
-        _ if needs_confirmation => true,
-        AdminRequest::LiveView
-        | AdminRequest::TopicList(_)
-        | AdminRequest::TopicCheck(_)
-        | AdminRequest::AccessDescribe(_)
-        | AdminRequest::ClusterStatus(_) => true,
-        // A single broker has the only copy: topics that survive damaged metadata must stay readable.
-        AdminRequest::TopicDescribe(describe) => cx.view.topic(&describe.name).is_none(),
-        // Counters that are asked for by name are true in any state, and help to find the cause.
-        AdminRequest::Status(status) => status.prefix.is_empty(),
-        _ => false,
+    let needs_view = match request.freshness(cx.view) {
+        Freshness::Any => false,
+        Freshness::CaughtUp | Freshness::Confirmed => true,
+        Freshness::ConfirmedInCluster => needs_confirmation,
     };
     if !needs_view {
         return Ok(());
     }
+
     let member = controller.filter(|_| cx.config.is_clustered());
     if cx.view.is_self_removed() {
         Err(REMOVED)

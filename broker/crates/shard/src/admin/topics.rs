@@ -15,8 +15,8 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
     BESIDE_CONFIG, GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES,
-    TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicList, TopicListReply,
-    TopicSummary, is_state_topic,
+    TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicDescribeReply, TopicList,
+    TopicListReply, TopicSummary, is_state_topic,
 };
 
 use crate::Cx;
@@ -30,7 +30,11 @@ const TOPIC_PENDING: Refusal =
     Refusal { message: "the internal topic is being created", ..NOT_LEADER };
 
 /// Returns one page of topics, by name. Topics that the subject may not describe take no place in it.
-pub(crate) fn list(cx: &Cx<'_>, subject: &Subject, list: &TopicList) -> Result<Reply, Refusal> {
+pub(crate) fn list(
+    cx: &Cx<'_>,
+    subject: &Subject,
+    list: &TopicList,
+) -> Result<TopicListReply, Refusal> {
     let wanted = match list.count_max as usize {
         0 => TOPIC_LIST_MAX,
         count => count.min(TOPIC_LIST_MAX),
@@ -53,13 +57,17 @@ pub(crate) fn list(cx: &Cx<'_>, subject: &Subject, list: &TopicList) -> Result<R
         replicas: replicas_of(cx.view, topic),
     };
     let topics = after.by_ref().take(count_max).map(summary).collect();
-    Ok(Reply::TopicList(TopicListReply { topics, more: after.next().is_some() }))
+    Ok(TopicListReply { topics, more: after.next().is_some() })
 }
 
-pub(crate) fn describe(cx: &Cx<'_>, lanes: &Lanes, name: &str) -> Result<Reply, Refusal> {
+pub(crate) fn describe(
+    cx: &Cx<'_>,
+    lanes: &Lanes,
+    name: &str,
+) -> Result<TopicDescribeReply, Refusal> {
     match cx.view.topic(name) {
         Some(topic) if cx.can_hold(topic_info_bytes_max(cx.view, topic)) => {
-            Ok(Reply::TopicDescribed(describe_topic(cx, lanes, topic)))
+            Ok(TopicDescribeReply { topic: describe_topic(cx, lanes, topic) })
         }
         Some(_) => Err(OVERLOADED),
         None if internal_settings(cx, name).is_some() => Err(TOPIC_PENDING),

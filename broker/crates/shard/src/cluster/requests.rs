@@ -11,6 +11,9 @@ use corelog_controller::state::Outcome;
 use corelog_controller::{Change, ChangeResult, KeyConflict};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
+use corelog_protocol::message::{
+    AdminAnswer, OperateReply, TopicAlterReply, TopicCreateReply, TopicDeleteReply,
+};
 
 use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
@@ -101,20 +104,32 @@ impl Decision {
                 "the change was made, but the topic was deleted before the reply",
             )),
         };
-        match outcome {
+        let operated = |result| AdminAnswer::Operate(OperateReply { result });
+
+        let answer = match outcome {
             Outcome::Done(id) => match subject {
-                Subject::TopicCreation => describe(id).map(Reply::TopicCreated),
-                Subject::TopicAlteration => describe(id).map(Reply::TopicAltered),
+                Subject::TopicCreation => {
+                    AdminAnswer::TopicCreate(TopicCreateReply { topic: describe(id)? })
+                }
+                Subject::TopicAlteration => {
+                    AdminAnswer::TopicAlter(TopicAlterReply { topic: describe(id)? })
+                }
                 Subject::GroupAlteration
                 | Subject::Access
                 | Subject::ClusterStatus { .. }
-                | Subject::Other => Ok(Reply::TopicDeleted(id)),
+                | Subject::Other => AdminAnswer::TopicDelete(TopicDeleteReply { id }),
             },
-            Outcome::Applied if subject == Subject::GroupAlteration => Ok(Reply::GroupAltered),
-            Outcome::CheckPassed => Ok(Reply::Operated(Ok(0))),
-            Outcome::PreconditionFailed(precondition) => Ok(Reply::Operated(Err(precondition))),
-            other => refusal_of_outcome(other).map_or(Ok(Reply::Operated(Ok(version))), Err),
-        }
+            Outcome::Applied if subject == Subject::GroupAlteration => {
+                return Ok(Reply::GroupAltered);
+            }
+            Outcome::CheckPassed => operated(Ok(0)),
+            Outcome::PreconditionFailed(precondition) => operated(Err(precondition)),
+            other => match refusal_of_outcome(other) {
+                Some(refusal) => return Err(refusal),
+                None => operated(Ok(version)),
+            },
+        };
+        Ok(answer.into())
     }
 }
 

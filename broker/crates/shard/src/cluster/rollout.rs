@@ -13,7 +13,7 @@ use corelog_base::limits::GROUP_TICK_MS;
 use corelog_controller::status::AppliedMessage;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::BrokerId;
-use corelog_protocol::message::AccessChangeReply;
+use corelog_protocol::message::{AccessChangeReply, AdminAnswer};
 
 use super::ControllerHandler;
 use super::requests::LocalRequest;
@@ -111,7 +111,8 @@ impl ControllerHandler<'_> {
                 brokers_behind.sort_unstable();
             }
             if brokers_behind.is_empty() || rollout.ticks_left == 0 || is_last_chance {
-                let reply = Reply::AccessChanged(AccessChangeReply { brokers_behind });
+                let reply =
+                    Reply::from(AdminAnswer::AccessChange(AccessChangeReply { brokers_behind }));
                 self.answer_client(cx, rollout.local, Ok(reply));
             } else {
                 requests.rollouts.waiting.push(rollout);

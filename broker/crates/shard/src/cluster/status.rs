@@ -11,7 +11,8 @@ use corelog_controller::{BrokerRecord, LaneRecord, LaneReplica};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{
-    BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, ReplicaFiles, ReplicaStatus,
+    AdminAnswer, BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, ReplicaFiles,
+    ReplicaStatus,
 };
 use corelog_replica::DiskUsage;
 
@@ -42,7 +43,7 @@ pub(super) fn status_reply(cx: &Cx<'_>, status: ClusterStatusReply) -> Result<Re
     }
     let lanes = status.lanes.iter().filter_map(|lane| cx.view.lane(lane.lane));
     let bytes = broker_bytes(&status.brokers) + lanes.map(lane_bytes).sum::<usize>();
-    if cx.can_hold(bytes) { Ok(Reply::ClusterStatus(Box::new(status))) } else { Err(OVERLOADED) }
+    if cx.can_hold(bytes) { Ok(AdminAnswer::ClusterStatus(status).into()) } else { Err(OVERLOADED) }
 }
 
 /// Builds the status of brokers and lanes from this broker's view. `replication`: the report of the controller

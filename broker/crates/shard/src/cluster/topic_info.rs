@@ -99,9 +99,9 @@ fn topic_info(
 }
 
 /// Describes a topic as this shard knows it.
-pub(crate) fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> Box<TopicInfo> {
+pub(crate) fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> TopicInfo {
     let epoch_here = |lane| lanes.index_of(lane).map(|index| lanes[index].log().epoch());
-    Box::new(topic_info(cx.view, topic, cx.config.shards, epoch_here))
+    topic_info(cx.view, topic, cx.config.shards, epoch_here)
 }
 
 fn brokers(view: &View) -> Brokers {

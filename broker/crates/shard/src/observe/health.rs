@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
-use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::BROKERS_MAX;
 use corelog_health::report::REPORT_BYTES_MAX;
@@ -59,11 +59,11 @@ impl HealthExchange {
     }
 
     /// Returns the latest result, unless it is too old.
-    pub fn latest(&self, now: Monotonic) -> Result<Reply, Refusal> {
+    pub fn latest(&self, now: Monotonic) -> Result<HealthReply, Refusal> {
         match &self.reply {
             None => Err(RECOVERING),
             Some((at, _)) if now > *at + REPLY_AGE_MAX => Err(OUTDATED),
-            Some((_, reply)) => Ok(Reply::Health(Box::new(reply.clone()))),
+            Some((_, reply)) => Ok(reply.clone()),
         }
     }
 }

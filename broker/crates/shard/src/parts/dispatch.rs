@@ -13,19 +13,18 @@
 
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Reply, Request,
-    Subject, Ticket,
+    AdminRequest, AdminRoute, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Request,
+    Ticket,
 };
 use corelog_base::io::connection::Conn;
-use corelog_controller::Change;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_protocol::message::AdminCall;
 
 use super::Parts;
 use super::denial::refusal_of;
 use crate::Cx;
-use crate::admin::{access, freshness, live_view, space, topics};
-use crate::hosted::queues::dead_letters::check_group_configs;
+use crate::admin::{access, freshness, space};
 use crate::route::{Merged, Part, partition_owner};
 use crate::wire::Flow;
 
@@ -129,8 +128,9 @@ impl Parts {
             }
             access::check_enabled(cx, request)?;
             freshness::check(cx, self.controller.as_ref(), request)?;
-            // Clients need these answers most when this broker turns them away. A stopping broker confirms no view.
-            if is_always_admitted(request)
+            // These requests wait for one confirmation at most, and so hold next to nothing.
+            // Clients need their answers most when this broker turns them away. A stopping broker confirms no view.
+            if matches!(request.route(), AdminRoute::Here | AdminRoute::View)
                 && !(self.lifecycle.is_stopping() && freshness::needs_confirmed_view(cx, request))
             {
                 return Ok(());
@@ -184,39 +184,14 @@ impl Parts {
             Request::Transaction(request) => {
                 self.route_to_owner(cx, self.transaction_subject(cx, request)?)
             }
-            Request::Admin(request) => Ok(match **request {
-                AdminRequest::Health => Route::Here,
-                AdminRequest::LiveView
-                | AdminRequest::TopicList(_)
-                | AdminRequest::TopicDescribe(_)
-                    if !cx.config.is_clustered() =>
-                {
-                    Route::Here
-                }
-                AdminRequest::Status(_)
-                | AdminRequest::SlowRequests(_)
-                | AdminRequest::ClientList(_)
-                | AdminRequest::Space(_)
-                | AdminRequest::SpacePage(_)
-                | AdminRequest::Directories(_) => Route::Split,
-                // Shard 0 has the controller, and links to all brokers.
-                AdminRequest::TopicList(_)
-                | AdminRequest::TopicDescribe(_)
-                | AdminRequest::TopicCreate(_)
-                | AdminRequest::TopicAlter(_)
-                | AdminRequest::TopicDelete(_)
-                | AdminRequest::TopicDeleteById(_)
-                | AdminRequest::TopicCheck(_)
-                | AdminRequest::GroupAlter { .. }
-                | AdminRequest::Relay(_)
-                | AdminRequest::Operate(_)
-                | AdminRequest::AccessChange(_)
-                | AdminRequest::AccessDescribe(_)
-                | AdminRequest::LiveView
-                | AdminRequest::ClusterStatus(_) => match cx.config.shard {
+            Request::Admin(request) => Ok(match request.route() {
+                AdminRoute::Here => Route::Here,
+                AdminRoute::View if !cx.config.is_clustered() => Route::Here,
+                AdminRoute::View | AdminRoute::Controller => match cx.config.shard {
                     ShardId(0) => Route::Here,
                     _ => Route::Shard(ShardId(0)),
                 },
+                AdminRoute::EveryShard(_) => Route::Split,
             }),
         }
     }
@@ -262,91 +237,6 @@ impl Parts {
     }
 
     #[inline(never)]
-    fn execute_admin(
-        &mut self,
-        cx: &mut Cx<'_>,
-        caller: Caller,
-        subject: &Subject,
-        request: AdminRequest,
-    ) {
-        let result = match request {
-            AdminRequest::TopicList(list) => topics::list(cx, subject, &list),
-            AdminRequest::TopicDescribe(describe) => {
-                let result = topics::describe(cx, &self.lanes, &describe.name);
-                if let Some(change) = topics::internal_topic_on_demand(cx, &describe.name) {
-                    self.propose_change(cx, change);
-                }
-                result
-            }
-            AdminRequest::TopicCreate(create) => match topics::creation(cx, subject, create) {
-                Ok(change) => return self.on_change(cx, caller, change),
-                Err(refusal) => Err(refusal),
-            },
-            AdminRequest::TopicAlter(alter) => match topics::alteration(alter) {
-                Ok(change) => return self.on_change(cx, caller, change),
-                Err(refusal) => Err(refusal),
-            },
-            AdminRequest::TopicDeleteById(id) => match topics::deletion_by_id(cx.view, id) {
-                Ok(change) => return self.on_change(cx, caller, change),
-                Err(refusal) => Err(refusal),
-            },
-            AdminRequest::TopicCheck(check) => topics::check(cx, subject, check),
-            AdminRequest::TopicDelete(delete) => {
-                return self.on_change(cx, caller, topics::deletion(delete));
-            }
-            AdminRequest::GroupAlter { group, edits, check_only } => {
-                match check_group_configs(cx.view.state(), &group, &edits) {
-                    Ok(()) if !check_only => {
-                        return self.on_change(
-                            cx,
-                            caller,
-                            Change::GroupAlter { group: group.into(), edits },
-                        );
-                    }
-                    checked => checked.map(|()| Reply::GroupAltered),
-                }
-            }
-            AdminRequest::Relay(request) => {
-                match self.relays.send(cx, &mut self.connections, caller, subject.clone(), request)
-                {
-                    Ok(()) => return,
-                    Err(refusal) => Err(refusal),
-                }
-            }
-            AdminRequest::Operate(operate) => {
-                return self.on_change(cx, caller, topics::operation(operate));
-            }
-            AdminRequest::AccessChange(change) => match access::change(cx, change) {
-                Ok(change) => return self.on_change(cx, caller, change),
-                Err(refusal) => Err(refusal),
-            },
-            AdminRequest::AccessDescribe(describe) => access::describe(cx, &describe),
-            AdminRequest::ClusterStatus(page) => {
-                return self.on_cluster_status_request(cx, caller, page.lanes_after);
-            }
-            AdminRequest::LiveView => Ok(live_view::reply(cx, &self.connections, &self.health)),
-            AdminRequest::Health => self.health.latest(cx.now.monotonic),
-            AdminRequest::Status(status) => {
-                Ok(Reply::Status(Box::new(self.counters().status(cx, &status.prefix))))
-            }
-            AdminRequest::ClientList(query) => {
-                Ok(Reply::ClientList(self.connections.list_clients(cx, &query.filter)))
-            }
-            AdminRequest::SlowRequests(query) => {
-                Ok(Reply::SlowRequests(self.recorder.slowest(cx, &query)))
-            }
-            AdminRequest::Space(_) => unreachable!("`fan_out` turns it into pages"),
-            AdminRequest::Directories(partitions) => {
-                Ok(Reply::Directories(self.space.report_directories(cx, &self.lanes, &partitions)))
-            }
-            AdminRequest::SpacePage(page) => {
-                Ok(Reply::Space(Box::new(self.space.report(cx, &mut self.lanes, &page))))
-            }
-        };
-        self.connections.reply(cx, caller, result);
-    }
-
-    #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
         match crate::data::produce::copy_for_forwarding(cx, &mut request, || {
             self.connections.subject_of(caller)
@@ -375,7 +265,7 @@ impl Parts {
                     .split_offsets(cx, caller, queries, |id| check(Operation::Describe, id)))
             }
             Request::Admin(request) => match *request {
-                AdminRequest::Space(request) => self.fan_outs.split_report(
+                AdminRequest::Call(AdminCall::Space(request)) => self.fan_outs.split_report(
                     cx,
                     caller,
                     AdminRequest::SpacePage(space::page(cx, request)),
@@ -441,15 +331,4 @@ impl Parts {
         self.queues().cancel(cx, callers);
         self.coordinators().cancel(cx, callers);
     }
-}
-
-/// Whether a request waits for one confirmation at most, and so holds next to nothing.
-fn is_always_admitted(request: &AdminRequest) -> bool {
-    matches!(
-        request,
-        AdminRequest::Health
-            | AdminRequest::LiveView
-            | AdminRequest::TopicList(_)
-            | AdminRequest::TopicDescribe(_)
-    )
 }

@@ -7,6 +7,7 @@
 //! | `receive` | the loop over the frames of a connection |
 //! | `kafka` | the same for Kafka's clients, and the turns of their exchanges |
 //! | `dispatch` | the one way in for requests |
+//! | `admin` | the handler of each admin request |
 //! | `denial` | requests that the rules do not allow |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
 //! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
@@ -16,6 +17,7 @@
 //! | `lifecycle` | start, new views, stop |
 //! | `observe`, `test_access` | what health and tests see of a shard |
 
+mod admin;
 mod confirm;
 mod controller;
 mod damage;

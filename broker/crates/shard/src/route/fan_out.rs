@@ -4,7 +4,7 @@
 //! answers as soon as one part has found records: the other parts then return their records so far.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{AdminRequest, Caller, Callers, FetchDialect, Refusal, Request};
+use corelog_api::{AdminRequest, AdminRoute, Caller, Callers, FetchDialect, Refusal, Request};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FETCH_BYTES_MAX;
 use corelog_protocol::ids::{PartitionId, ShardId};
@@ -115,6 +115,10 @@ impl FanOuts {
         caller: Caller,
         request: AdminRequest,
     ) -> Result<Vec<Part>, Refusal> {
+        let AdminRoute::EveryShard(report) = request.route() else {
+            unreachable!("{request:?} has one subject")
+        };
+
         // An operator needs these answers most when memory is short, so a few are always admitted.
         if self.report_count >= REPORTS_MIN
             && !cx.can_hold(usize::from(cx.config.shards) * REPORT_BYTES)
@@ -125,7 +129,7 @@ impl FanOuts {
         let shards = std::iter::once(cx.config.shard).chain(cx.other_shards());
         let shares =
             shards.map(|shard| Share { shard: Ok(shard), positions: Vec::new() }).collect();
-        Ok(self.start(caller, shares, Merge::Report(None), |_| request.clone().into()))
+        Ok(self.start(caller, shares, Merge::Report(report, None), |_| request.clone().into()))
     }
 
     fn start(
@@ -185,7 +189,7 @@ impl FanOuts {
     fn remove(&mut self, id: JobId) -> FanOut {
         let fan_out = self.jobs.remove(id).expect("the caller has found it");
         self.by_caller.remove(fan_out.caller, id);
-        self.report_count -= usize::from(matches!(fan_out.merge, Merge::Report(_)));
+        self.report_count -= usize::from(matches!(fan_out.merge, Merge::Report(..)));
         fan_out
     }
 }

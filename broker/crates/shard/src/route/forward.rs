@@ -97,7 +97,7 @@ impl Forwards {
             Request::KafkaGroup(request) => request.is_read_only(),
             Request::Queue(request) => request.is_read_only(),
             Request::Admin(request) => {
-                matches!(**request, AdminRequest::TopicList(_) | AdminRequest::TopicDescribe(_))
+                matches!(&**request, AdminRequest::Call(call) if call.is_read_only())
             }
             _ => false,
         };
@@ -216,7 +216,7 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
             _ => REQUEST_BYTES,
         },
         Request::Admin(request) if request.is_report() => REPORT_BYTES,
-        Request::Admin(request) => REQUEST_BYTES + request.config_bytes(),
+        Request::Admin(request) => REQUEST_BYTES + request.heap_bytes(),
         Request::DeleteRecords(_) => REQUEST_BYTES,
         Request::Transaction(request) => REQUEST_BYTES + request.heap_bytes(),
     }

@@ -1,14 +1,10 @@
 //! Joins the results of a fan-out's parts into one reply.
 
-use std::cmp::Reverse;
-
-use corelog_api::{Payload, Refusal, Reply};
+use corelog_api::{Payload, Refusal, Reply, Report};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{
-    FetchPartition, FetchedPartition, OffsetsAnswer, OffsetsQuery, SLOW_REQUESTS_MAX, SpaceReply,
-};
+use corelog_protocol::message::{FetchPartition, FetchedPartition, OffsetsAnswer, OffsetsQuery};
 
 use crate::Cx;
 
@@ -19,7 +15,7 @@ pub(super) enum Merge {
     /// In the order of the queries. An answer is an error until its part replaces it.
     Offsets(Vec<OffsetsAnswer>),
     /// The sum of the shards' reports. `None` until the first, which is that of this shard.
-    Report(Option<Result<Reply, Refusal>>),
+    Report(Report, Option<Result<Reply, Refusal>>),
 }
 
 #[derive(Debug)]
@@ -76,8 +72,12 @@ impl Merge {
             (Self::Offsets(answers), Err(refusal)) => {
                 positions.for_each(|position| answers[position].error = Some(refusal.code));
             }
-            (Self::Report(Some(sum)), part) => add_report(sum, part),
-            (Self::Report(first), part) => *first = Some(part),
+            (Self::Report(report, sum), part) => match (&mut *sum, part) {
+                (None, first) => *sum = Some(first),
+                (Some(Ok(sum)), Ok(part)) => (report.add)(sum, part),
+                (Some(Ok(_)), Err(refusal)) if report.needs_all_shards => *sum = Some(Err(refusal)),
+                (Some(Ok(_)), Err(_)) | (Some(Err(_)), _) => {}
+            },
             (_, Ok(reply)) => unreachable!("a part was answered with {reply:?}"),
         }
         false
@@ -90,7 +90,7 @@ impl Merge {
                 payload: Payload::Pooled(merge.pieces),
             }),
             Self::Offsets(answers) => Ok(Reply::Offsets(answers)),
-            Self::Report(sum) => sum.expect("a report has a part of this shard"),
+            Self::Report(_, sum) => sum.expect("a report has a part of this shard"),
         }
     }
 
@@ -140,46 +140,6 @@ impl FetchMerge {
         self.found.iter_mut().for_each(|fetched| fetched.bytes = 0);
         Payload::Pooled(std::mem::take(&mut self.pieces)).release(memory);
         self.bytes = 0;
-    }
-}
-
-fn add_report(sum: &mut Result<Reply, Refusal>, part: Result<Reply, Refusal>) {
-    match (&mut *sum, part) {
-        (Ok(Reply::Status(sum)), Ok(Reply::Status(part))) => {
-            sum.shards.extend(part.shards);
-            sum.shards.sort_by_key(|counters| counters.shard);
-        }
-        (Ok(Reply::SlowRequests(sum)), Ok(Reply::SlowRequests(part))) => {
-            sum.requests.extend(part.requests);
-            sum.requests.sort_by_key(|request| Reverse(request.total_us));
-            sum.requests.truncate(SLOW_REQUESTS_MAX);
-        }
-        (Ok(Reply::ClientList(sum)), Ok(Reply::ClientList(part))) => sum.add(part),
-        (Ok(Reply::Space(sum)), Ok(Reply::Space(part))) => add_space(sum, *part),
-        (Ok(Reply::Directories(sum)), Ok(Reply::Directories(part))) => {
-            for (sum, part) in sum.iter_mut().zip(part) {
-                sum.has_failed |= part.has_failed;
-                sum.replicas.extend(part.replicas);
-            }
-        }
-        // A sum of bytes without one shard would be wrong. The other reports omit a shard that could not be asked.
-        (Ok(Reply::Space(_) | Reply::Directories(_)), Err(refusal)) => *sum = Err(refusal),
-        (Err(_), _) | (_, Err(_)) => {}
-        (_, Ok(part)) => unreachable!("a part of a report was answered with {part:?}"),
-    }
-}
-
-fn add_space(sum: &mut SpaceReply, part: SpaceReply) {
-    sum.is_cleaner_paused |= part.is_cleaner_paused;
-    sum.directories.iter_mut().zip(part.directories).for_each(|(sum, part)| sum.add(part));
-    for new in part.topics {
-        match sum.topics.binary_search_by_key(&new.topic, |known| known.topic) {
-            Ok(at) => {
-                sum.topics[at].live += new.live;
-                sum.topics[at].dead += new.dead;
-            }
-            Err(at) => sum.topics.insert(at, new),
-        }
     }
 }
 

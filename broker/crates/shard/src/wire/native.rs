@@ -12,12 +12,9 @@ use corelog_base::io::memory::Piece;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    AccessChange, AccessDescribe, AuthResponse, ClientList, ClusterStatus, DeleteRecords,
-    DeleteRecordsReply, ErrorReply, Fetch, FetchReply, GroupReply, GroupRequest, Health, Hello,
-    Message, Offsets, OffsetsReply, Operate, OperateReply, PROTOCOL_VERSION_MAX,
-    PROTOCOL_VERSION_MIN, QueueReply, QueueRequest, Reauthenticate, SlowRequests, Space, Status,
-    TopicAlter, TopicAlterReply, TopicCreate, TopicCreateReply, TopicDelete, TopicDeleteReply,
-    TopicDescribe, TopicDescribeReply, TopicList, TransactionMessage, TransactionReply,
+    AdminCall, AnyMessage, AuthResponse, DataRequest, DeleteRecordsReply, ErrorReply, FetchReply,
+    GroupRequest, Hello, Message, OffsetsReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN,
+    QueueRequest, Reauthenticate, RequestFamily, TransactionMessage,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -192,102 +189,21 @@ impl Connections {
 
 /// Decodes a request without a payload.
 fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedError> {
-    use AdminRequest as Admin;
-    Ok(match kind {
-        FrameKind::Fetch => Request::Fetch(Fetch::decode(control)?, FetchDialect::Native),
-        FrameKind::Offsets => Request::Offsets(Offsets::decode(control)?.partitions),
-        FrameKind::DeleteRecords => Request::DeleteRecords(DeleteRecords::decode(control)?),
-        FrameKind::GroupHeartbeat
-        | FrameKind::GroupCommit
-        | FrameKind::GroupReset
-        | FrameKind::GroupDelete
-        | FrameKind::GroupRemoveMember
-        | FrameKind::GroupOffsets
-        | FrameKind::GroupDescribe
-        | FrameKind::GroupList => Request::Group(Box::new(GroupRequest::decode(kind, control)?)),
-        FrameKind::QueueFetch
-        | FrameKind::QueueWatch
-        | FrameKind::QueueConfigure
-        | FrameKind::QueueDelete
-        | FrameKind::QueueEdit
-        | FrameKind::QueueDescribe => {
-            Request::Queue(Box::new(QueueRequest::decode(kind, control)?))
-        }
-        FrameKind::TransactionInit
-        | FrameKind::TransactionEnd
-        | FrameKind::TransactionAbort
-        | FrameKind::TransactionWrite
-        | FrameKind::TransactionList
-        | FrameKind::TransactionProducers => {
+    // The frames of the session, batches, and frames between brokers were decoded before.
+    let family =
+        kind.request_family().ok_or(MalformedError::new("a reply instead of a request"))?;
+    Ok(match family {
+        RequestFamily::Data => match DataRequest::decode(kind, control)? {
+            DataRequest::Fetch(fetch) => Request::Fetch(fetch, FetchDialect::Native),
+            DataRequest::Offsets(offsets) => Request::Offsets(offsets.partitions),
+            DataRequest::DeleteRecords(deletion) => Request::DeleteRecords(deletion),
+        },
+        RequestFamily::Group => Request::Group(Box::new(GroupRequest::decode(kind, control)?)),
+        RequestFamily::Queue => Request::Queue(Box::new(QueueRequest::decode(kind, control)?)),
+        RequestFamily::Transaction => {
             TransactionRequest::from(TransactionMessage::decode(kind, control)?).into()
         }
-        FrameKind::TopicList => Admin::TopicList(TopicList::decode(control)?).into(),
-        FrameKind::TopicDescribe => Admin::TopicDescribe(TopicDescribe::decode(control)?).into(),
-        FrameKind::TopicCreate => Admin::TopicCreate(TopicCreate::decode(control)?).into(),
-        FrameKind::TopicAlter => Admin::TopicAlter(TopicAlter::decode(control)?).into(),
-        FrameKind::TopicDelete => Admin::TopicDelete(TopicDelete::decode(control)?).into(),
-        FrameKind::Operate => Admin::Operate(Operate::decode(control)?).into(),
-        FrameKind::ClusterStatus => Admin::ClusterStatus(ClusterStatus::decode(control)?).into(),
-        FrameKind::Health => Health::decode(control).map(|_| Admin::Health)?.into(),
-        FrameKind::Status => Admin::Status(Status::decode(control)?).into(),
-        FrameKind::ClientList => Admin::ClientList(ClientList::decode(control)?).into(),
-        FrameKind::SlowRequests => Admin::SlowRequests(SlowRequests::decode(control)?).into(),
-        FrameKind::Space => Admin::Space(Space::decode(control)?).into(),
-        FrameKind::AccessChange => Admin::AccessChange(AccessChange::decode(control)?).into(),
-        FrameKind::AccessDescribe => Admin::AccessDescribe(AccessDescribe::decode(control)?).into(),
-        // No arm is `_`, so that a new kind does not compile until it is listed.
-        FrameKind::HelloReply
-        | FrameKind::AuthChallenge
-        | FrameKind::Error
-        | FrameKind::ProduceAck
-        | FrameKind::Pong
-        | FrameKind::FetchReply
-        | FrameKind::OffsetsReply
-        | FrameKind::TopicCreateReply
-        | FrameKind::TopicListReply
-        | FrameKind::TopicDescribeReply
-        | FrameKind::TopicDeleteReply
-        | FrameKind::TopicAlterReply
-        | FrameKind::DeleteRecordsReply
-        | FrameKind::SpaceReply
-        | FrameKind::StatusReply
-        | FrameKind::SlowRequestsReply
-        | FrameKind::ClientListReply
-        | FrameKind::ClusterStatusReply
-        | FrameKind::OperateReply
-        | FrameKind::AccessChangeReply
-        | FrameKind::AccessDescribeReply
-        | FrameKind::HealthReply
-        | FrameKind::GroupHeartbeatReply
-        | FrameKind::GroupChanged
-        | FrameKind::GroupOffsetsReply
-        | FrameKind::GroupDescribeReply
-        | FrameKind::GroupListReply
-        | FrameKind::TransactionChanged
-        | FrameKind::TransactionListReply
-        | FrameKind::TransactionProducersReply
-        | FrameKind::QueueFetchReply
-        | FrameKind::QueueDescribeReply => {
-            return Err(MalformedError::new("a reply instead of a request"));
-        }
-        FrameKind::Hello
-        | FrameKind::AuthResponse
-        | FrameKind::Reauthenticate
-        | FrameKind::Ping
-        | FrameKind::Produce
-        | FrameKind::ProduceQuery
-        | FrameKind::PeerHello
-        | FrameKind::PeerHelloReply
-        | FrameKind::PeerMetadata
-        | FrameKind::PeerLane
-        | FrameKind::PeerFence
-        | FrameKind::PeerChange
-        | FrameKind::PeerChangeReply
-        | FrameKind::PeerSurvey
-        | FrameKind::PeerSurveyReply
-        | FrameKind::PeerHealth
-        | FrameKind::PeerTransaction
-        | FrameKind::PeerRelay => unreachable!("{kind} is decoded before"),
+        RequestFamily::Admin => AdminRequest::Call(AdminCall::decode(kind, control)?).into(),
     })
 }
 
@@ -325,56 +241,29 @@ impl Connections {
         self.charge_reply(cx, conn, &reply);
         macro_rules! send {
             ($message:expr) => {
-                self.send_message(cx, conn, correlation, &$message)
+                self.send_with_payload(cx, conn, correlation, $message.as_any(), Vec::new())
             };
         }
         match reply {
             Reply::Produced(ack) => self.send_ack(cx, conn, correlation, &ack),
             Reply::ProducedWithoutAck => {}
-            Reply::KeysMissing(_) => {
-                unreachable!("only the batch of a Kafka client gets this reply")
-            }
             Reply::Fetched { partitions, payload } => {
                 let pieces = payload.into_pieces(cx.memory);
-                self.send_with_payload(cx, conn, correlation, &FetchReply { partitions }, pieces);
+                let reply = FetchReply { partitions };
+                self.send_with_payload(cx, conn, correlation, reply.as_any(), pieces);
             }
             Reply::Offsets(partitions) => send!(OffsetsReply { partitions }),
             Reply::RecordsDeleted(log_start) => send!(DeleteRecordsReply { log_start }),
-            Reply::Group(reply) => match *reply {
-                GroupReply::Heartbeat(reply) => send!(reply),
-                GroupReply::Changed(reply) => send!(reply),
-                GroupReply::Offsets(reply) => send!(reply),
-                GroupReply::Describe(reply) => send!(reply),
-                GroupReply::List(reply) => send!(reply),
-            },
-            Reply::KafkaGroup(_) => unreachable!("no native frame makes such a request"),
-            Reply::Queue(reply) => match *reply {
-                QueueReply::Fetch(reply) => send!(reply),
-                QueueReply::Describe(reply) => send!(reply),
-            },
-            Reply::Transaction(reply) => match *reply {
-                TransactionReply::Changed(reply) => send!(reply),
-                TransactionReply::List(reply) => send!(reply),
-                TransactionReply::Producers(reply) => send!(reply),
-            },
-            Reply::TopicList(reply) => send!(reply),
-            Reply::TopicDescribed(topic) => send!(TopicDescribeReply { topic: *topic }),
-            Reply::TopicCreated(topic) => send!(TopicCreateReply { topic: *topic }),
-            Reply::TopicAltered(topic) => send!(TopicAlterReply { topic: *topic }),
-            Reply::TopicDeleted(id) => send!(TopicDeleteReply { id }),
-            Reply::TopicChecked => unreachable!("no native frame asks for a dry run"),
-            Reply::GroupAltered => unreachable!("no native frame changes a group's configs"),
-            Reply::Operated(result) => send!(OperateReply { result }),
-            Reply::AccessChanged(reply) => send!(reply),
-            Reply::AccessDescribed(reply) => send!(*reply),
-            Reply::ClusterStatus(reply) => send!(*reply),
-            Reply::LiveView(_) => unreachable!("no native frame asks for it"),
-            Reply::Health(reply) => send!(*reply),
-            Reply::Status(reply) => send!(*reply),
-            Reply::ClientList(reply) => send!(reply),
-            Reply::SlowRequests(reply) => send!(reply),
-            Reply::Space(reply) => send!(*reply),
-            Reply::Directories(_) => unreachable!("no native frame asks for directories"),
+            Reply::Group(reply) => send!(reply),
+            Reply::Queue(reply) => send!(reply),
+            Reply::Transaction(reply) => send!(reply),
+            Reply::Admin(reply) => send!(reply),
+            Reply::KeysMissing(_)
+            | Reply::KafkaGroup(_)
+            | Reply::TopicChecked
+            | Reply::GroupAltered
+            | Reply::LiveView(_)
+            | Reply::Directories(_) => unreachable!("only a Kafka client gets this reply"),
         }
     }
 
@@ -432,7 +321,7 @@ impl Connections {
         correlation: u64,
         message: &impl Message,
     ) {
-        self.send_with_payload(cx, conn, correlation, message, Vec::new());
+        self.send_with_payload(cx, conn, correlation, message.as_any(), Vec::new());
     }
 
     /// Sends a message with its payload. Takes over the references of the payload's pieces.
@@ -441,14 +330,14 @@ impl Connections {
         cx: &mut Cx<'_>,
         conn: Conn,
         correlation: u64,
-        message: &impl Message,
+        message: AnyMessage<'_>,
         pieces: Vec<Piece>,
     ) {
         // The encoder is taken out, since the send queue borrows all connections.
         let mut encoder = std::mem::take(&mut self.encoder);
         match self.outgoing(cx, conn) {
             Some(outgoing) => {
-                let bytes = encoder.encode(message, correlation);
+                let bytes = encoder.encode_any(message, correlation);
                 outgoing.frame(cx.memory, bytes.len()).copy_from_slice(bytes);
                 pieces.into_iter().for_each(|piece| outgoing.payload(cx.memory, piece));
             }

@@ -1,28 +1,15 @@
-//! [`Demand`]: the quotas that a request needs. Heartbeats, commits and acknowledgments need none, so a principal in debt
-//! keeps its members and its leases.
+//! [`Demand`]: the quotas that a request needs. It follows from the declared [`Cost`] of the request.
 
-use corelog_api::transaction::TransactionRequest;
-use corelog_api::{Batch, Dialect, ProduceRequest, Reply, Request};
+use corelog_api::{Batch, Cost, Dialect, ProduceRequest, Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_kafka::message::{self, Api};
+use corelog_kafka::translations;
 use corelog_log::ProducerInfo;
-use corelog_protocol::message::{GroupRequest, QueueRecord, QueueReply, QueueRequest};
+use corelog_protocol::message::{QueueRecord, QueueReply, QueueRequest};
 
 use super::accounts::{Account, BURST, Rate};
 use super::last_producer::{LastProducer, ProducerPair};
 use crate::Cx;
-
-/// Kafka's requests that keep a member in its group, end its membership, or answer its jobs.
-const KAFKA_MEMBER_KEYS: [i16; 8] = [
-    message::OffsetCommitRequest::KEY,
-    message::JoinGroupRequest::KEY,
-    message::HeartbeatRequest::KEY,
-    message::LeaveGroupRequest::KEY,
-    message::SyncGroupRequest::KEY,
-    message::ConsumerGroupHeartbeatRequest::KEY,
-    message::ShareGroupHeartbeatRequest::KEY,
-    message::ShareAcknowledgeRequest::KEY,
-];
 
 /// The use that a request will cause.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,12 +28,14 @@ impl Demand {
     }
 
     #[inline]
-    fn request() -> Self {
-        Self::default().and(Rate::Requests, 1)
-    }
-
-    fn read() -> Self {
-        Self::request().and(Rate::BytesOut, 0)
+    fn of(cost: Cost) -> Self {
+        let request = Self::default().and(Rate::Requests, 1);
+        match cost {
+            Cost::Free => Self::default(),
+            Cost::Request => request,
+            Cost::Read => request.and(Rate::BytesOut, 0),
+            Cost::Write { bytes } => request.and(Rate::BytesIn, bytes),
+        }
     }
 
     /// The demand of a native request, or of a batch in either protocol. A read is cut down to what the account allows.
@@ -57,49 +46,36 @@ impl Demand {
         last_producer: &LastProducer,
         request: &mut Request,
     ) -> Self {
+        limit_fetch(account, request);
+
+        // The acknowledgments of a worker in debt go through, but it gets no new records with them.
+        if let Request::Queue(request) = request
+            && let QueueRequest::Fetch(fetch) = &mut **request
+            && !fetch.acks.is_empty()
+            && Self::of(Cost::Read).debt(account, cx.now.monotonic).is_some()
+        {
+            fetch.records_max = 0;
+        }
+
+        let demand = Self::of(request.cost());
         match request {
-            Request::Produce(produce) => Self::of_batch(cx, account, last_producer, produce),
-            Request::Fetch(..) => {
-                limit_fetch(account, request);
-                Self::read()
+            Request::Produce(produce) => {
+                demand.with_producer_id(cx, account, last_producer, produce)
             }
-            Request::Group(request) => match **request {
-                GroupRequest::Heartbeat(_) | GroupRequest::Commit(_) => Self::default(),
-                _ => Self::request(),
-            },
-            Request::Queue(request) => match &mut **request {
-                QueueRequest::Fetch(fetch) if fetch.acks.is_empty() => Self::read(),
-                QueueRequest::Fetch(fetch) => {
-                    // The acknowledgments go through. A worker in debt gets no new records with them.
-                    if Self::read().debt(account, cx.now.monotonic).is_some() {
-                        fetch.records_max = 0;
-                    }
-                    if fetch.records_max == 0 { Self::default() } else { Self::read() }
-                }
-                _ => Self::request(),
-            },
-            Request::Transaction(request) => match &**request {
-                TransactionRequest::Write(write) => {
-                    Self::request().and(Rate::BytesIn, write.batch_bytes() as u64)
-                }
-                _ => Self::request(),
-            },
-            Request::Offsets(_)
-            | Request::DeleteRecords(_)
-            | Request::KafkaGroup(_)
-            | Request::Admin(_) => Self::request(),
+            _ => demand,
         }
     }
 
+    /// Adds a producer id if the batch may bring a new one. That depends on what its connection has sent before.
     #[inline]
-    fn of_batch(
+    fn with_producer_id(
+        mut self,
         cx: &Cx<'_>,
         account: &Account,
         last_producer: &LastProducer,
         produce: &ProduceRequest,
     ) -> Self {
-        let Batch::Received { piece, .. } = produce.batch else { return Self::default() };
-        let mut demand = Self::request().and(Rate::BytesIn, piece.len.into());
+        let Batch::Received { piece, .. } = produce.batch else { return self };
         if account.limit(Rate::ProducerIds).is_some()
             && !produce.is_query
             && let Some(batch) =
@@ -109,25 +85,27 @@ impl Demand {
             let pair =
                 ProducerPair { producer: batch.producer, partition: produce.header.partition };
             if produce.dialect != Dialect::Native && !last_producer.has_paid_for(pair) {
-                demand.new_pair = Some(pair);
+                self.new_pair = Some(pair);
             }
-            if batch.sequence == 0 || demand.new_pair.is_some() {
-                demand = demand.and(Rate::ProducerIds, 1);
+            if batch.sequence == 0 || self.new_pair.is_some() {
+                self = self.and(Rate::ProducerIds, 1);
             }
         }
-        demand
+        self
     }
 
     /// The demand of a Kafka request with this API key. A Produce request has none: each of its batches has its own.
     pub(super) fn of_kafka(key: i16) -> Self {
-        match key {
-            message::FetchRequest::KEY | message::ShareFetchRequest::KEY => Self::read(),
+        Self::of(match key {
             message::ProduceRequest::KEY
             | message::SaslHandshakeRequest::KEY
-            | message::SaslAuthenticateRequest::KEY => Self::default(),
-            _ if KAFKA_MEMBER_KEYS.contains(&key) => Self::default(),
-            _ => Self::request(),
-        }
+            | message::SaslAuthenticateRequest::KEY => Cost::Free,
+            _ => match translations().iter().find(|api| api.key == key) {
+                Some(api) => api.cost,
+                // The request will be refused as unsupported.
+                None => Cost::Request,
+            },
+        })
     }
 
     /// The needed rate whose debt is paid last, with that time. `None` if the request may run now.

@@ -1,0 +1,283 @@
+//! One declaration for each request: all that the broker must know about it before its handler runs.
+//!
+//! | part | says |
+//! | --- | --- |
+//! | `rights` | which rules must allow the request. It runs first, so names may still be invalid |
+//! | `cost` | what the request takes from its user's quotas |
+//! | `validate` | the rules that it must obey by itself, so that no handler depends on what a decoder has checked |
+//! | `audit` | the line for the log, if it is an administrative change. Names from the client are escaped |
+//! | `route` | for an admin request: which shards run it |
+//! | `freshness` | for an admin request: how current this broker's metadata must be |
+//!
+//! None of these has a default, and a request without a declaration does not compile. `reports.rs` is a short example.
+
+/// Implements [`Declaration`], and with a `route` also [`AdminDeclaration`]. Each closure gets the request first.
+macro_rules! declare {
+    ($request:ident {
+        rights: |$checked:pat_param, $check:pat_param| $rights:expr,
+        cost: |$charged:pat_param| $cost:expr,
+        validate: |$validated:pat_param| $validate:expr,
+        audit: |$audited:pat_param, $names:pat_param| $audit:expr,
+        $(
+            route: $route:expr,
+            freshness: |$asked:pat_param, $view:pat_param| $freshness:expr,
+            $( heap_bytes: |$held:pat_param| $heap_bytes:expr, )?
+        )?
+    }) => {
+        impl super::Declaration for $request {
+            fn rights(&self, $check: &mut super::Check<'_>) -> super::Verdict {
+                let $checked = self;
+                $rights
+            }
+
+            fn cost(&self) -> super::Cost {
+                let $charged = self;
+                $cost
+            }
+
+            fn validate(&self) -> Result<(), super::Invalid> {
+                let $validated = self;
+                $validate
+            }
+
+            fn audit(&self, $names: &super::View) -> Option<String> {
+                let $audited = self;
+                $audit
+            }
+        }
+
+        $( impl super::AdminDeclaration for $request {
+            fn route(&self) -> super::AdminRoute {
+                $route
+            }
+
+            fn freshness(&self, $view: &super::View) -> super::Freshness {
+                let $asked = self;
+                $freshness
+            }
+
+            $(
+                fn heap_bytes(&self) -> usize {
+                    let $held = self;
+                    $heap_bytes
+                }
+            )?
+        } )?
+    };
+}
+
+mod cluster;
+mod groups;
+mod queues;
+mod records;
+mod reports;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod transactions;
+
+use corelog_controller::View;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{GroupRequest, QueueRequest};
+use corelog_protocol::{MalformedError, match_admin_call};
+pub use topics::{config_edits, new_topic_configs};
+
+use crate::access::{Check, Verdict};
+use crate::transaction::TransactionRequest;
+use crate::{AdminRequest, Refusal, Reply, Request};
+
+/// The parts that every request declares.
+pub(crate) trait Declaration {
+    fn rights(&self, check: &mut Check<'_>) -> Verdict;
+    fn cost(&self) -> Cost;
+    fn validate(&self) -> Result<(), Invalid>;
+    fn audit(&self, view: &View) -> Option<String>;
+}
+
+/// The further parts of an admin request. Any other request runs where its partition is.
+trait AdminDeclaration: Declaration {
+    fn route(&self) -> AdminRoute;
+    fn freshness(&self, view: &View) -> Freshness;
+
+    /// Only a request with long lists declares this.
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// What a request takes from its user's quotas. It waits only for the quotas that it takes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cost {
+    /// Nothing. Heartbeats, commits and acknowledgments are free, so a user in debt keeps its members and its leases.
+    Free,
+    /// One request.
+    Request,
+    /// One request, and the records of its reply as bytes out.
+    Read,
+    /// One request, and so many bytes in.
+    Write { bytes: u64 },
+}
+
+/// The shards that run an admin request.
+#[derive(Clone, Copy, Debug)]
+pub enum AdminRoute {
+    /// The shard that has the client answers at once.
+    Here,
+    /// The answer comes from the view: on any shard of a single broker, and in a cluster on shard 0, which can confirm it.
+    View,
+    /// Shard 0, which has the controller, and links to all brokers.
+    Controller,
+    /// The request is a *report*: every shard answers a part.
+    EveryShard(Report),
+}
+
+/// How the parts of a report become one reply.
+#[derive(Clone, Copy, Debug)]
+pub struct Report {
+    /// Adds a shard's part to the sum of the earlier ones.
+    pub add: fn(&mut Reply, Reply),
+    /// Whether the report fails if a shard cannot be asked. A list may omit that shard, but a sum of bytes would be wrong.
+    pub needs_all_shards: bool,
+}
+
+/// How current this broker's view of the metadata must be for an admin request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// The answer is true in any state of the metadata.
+    Any,
+    /// The broker has caught up with the metadata since its start.
+    CaughtUp,
+    /// As `CaughtUp`. In a cluster, a quorum has also confirmed the view after the request arrived.
+    Confirmed,
+    /// `Confirmed` in a cluster, and `Any` on a single broker, whose controller refuses the changes that it cannot make.
+    ConfirmedInCluster,
+}
+
+/// A rule that a request violates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Invalid {
+    /// No correct client sends this. A connection is closed after a few such requests.
+    Malformed(&'static str),
+    /// A mistake that a user can make.
+    Refused(Refusal),
+}
+
+impl From<MalformedError> for Invalid {
+    fn from(error: MalformedError) -> Self {
+        Self::Malformed(error.reason)
+    }
+}
+
+impl From<Refusal> for Invalid {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl Request {
+    #[inline]
+    pub fn cost(&self) -> Cost {
+        self.declaration().cost()
+    }
+
+    /// Checks the rules that the request must obey by itself, whatever the state of the broker.
+    ///
+    /// # Errors
+    /// The first rule that the request violates.
+    #[inline(always)]
+    pub fn validate(&self) -> Result<(), Invalid> {
+        match self {
+            // Spares each batch an indirect call.
+            Self::Produce(produce) => produce.validate(),
+            Self::Fetch(fetch, dialect) => {
+                records::validate_fetch_size(fetch, dialect)?;
+                fetch.validate()
+            }
+            _ => self.declaration().validate(),
+        }
+    }
+
+    /// Says what the request would change, if it is an administrative change.
+    #[inline(always)]
+    pub fn describe_change(&self, view: &View) -> Option<String> {
+        match self {
+            Self::Produce(produce) => produce.audit(view),
+            _ => self.declaration().audit(view),
+        }
+    }
+
+    pub(crate) fn declaration(&self) -> &dyn Declaration {
+        match self {
+            Self::Produce(produce) => produce,
+            Self::Fetch(fetch, _) => fetch,
+            Self::Offsets(queries) => queries,
+            Self::DeleteRecords(deletion) => deletion,
+            Self::Group(request) => match &**request {
+                GroupRequest::Heartbeat(request) => request,
+                GroupRequest::Commit(request) => request,
+                GroupRequest::Reset(request) => request,
+                GroupRequest::Delete(request) => request,
+                GroupRequest::RemoveMember(request) => request,
+                GroupRequest::Offsets(request) => request,
+                GroupRequest::Describe(request) => request,
+                GroupRequest::List(request) => request,
+            },
+            Self::KafkaGroup(request) => &**request,
+            Self::Queue(request) => match &**request {
+                QueueRequest::Fetch(request) => request,
+                QueueRequest::Watch(request) => request,
+                QueueRequest::Configure(request) => request,
+                QueueRequest::Delete(request) => request,
+                QueueRequest::Edit(request) => request,
+                QueueRequest::Describe(request) => request,
+            },
+            Self::Transaction(request) => match &**request {
+                TransactionRequest::Coordinate(request) => request,
+                TransactionRequest::List(request) => request,
+                TransactionRequest::Write(request) => request,
+                TransactionRequest::Producers(request) => request,
+            },
+            Self::Admin(request) => request.declaration(),
+        }
+    }
+}
+
+impl AdminRequest {
+    pub fn route(&self) -> AdminRoute {
+        self.declaration().route()
+    }
+
+    /// Whether every shard answers a part.
+    pub fn is_report(&self) -> bool {
+        matches!(self.route(), AdminRoute::EveryShard(_))
+    }
+
+    pub fn freshness(&self, view: &View) -> Freshness {
+        self.declaration().freshness(view)
+    }
+
+    /// Estimate of the memory that the request's lists take.
+    pub fn heap_bytes(&self) -> usize {
+        self.declaration().heap_bytes()
+    }
+
+    fn declaration(&self) -> &dyn AdminDeclaration {
+        match self {
+            Self::Call(call) => match_admin_call!(call, request => request),
+            Self::TopicDeleteById(topic) => topic,
+            Self::TopicCheck(check) => check,
+            Self::GroupAlter(alter) => alter,
+            Self::Relay(request) => request,
+            Self::LiveView => &cluster::LiveViewRequest,
+            Self::SpacePage(page) => page,
+            Self::Directories(partitions) => partitions,
+        }
+    }
+}
+
+/// Returns `topic/number`, or the id if the view does not have the partition.
+fn name_partition(view: &View, id: PartitionId) -> String {
+    let topic = view.state().topic_of(id);
+    let name = topic.and_then(|topic| Some(format!("{}/{}", topic.name, topic.index_of(id)?)));
+    name.unwrap_or_else(|| format!("the partition with id {}", id.0))
+}

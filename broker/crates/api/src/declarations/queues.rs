@@ -1,0 +1,141 @@
+//! Requests about work queues. For the rules a queue counts as a group, like Kafka's share groups.
+
+use corelog_controller::View;
+use corelog_controller::topic::AUDIT_TOPIC;
+use corelog_protocol::access::Operation::{AlterConfigs, Delete, Describe, Read, Write};
+use corelog_protocol::message::{
+    EditAction, HIDDEN_TOPIC, QueueAck, QueueConfigure, QueueDelete, QueueDescribe, QueueEdit,
+    QueueFetch, QueueSettings, QueueWatch,
+};
+
+use super::{Check, Cost, Verdict, name_partition};
+use crate::refusal::AUDIT_TOPIC_RESERVED;
+
+declare!(QueueFetch {
+    rights: |fetch, check| {
+        check.membership(&fetch.queue)?;
+        check.partitions(Read, [fetch.partition])
+    },
+    cost: |fetch| {
+        let only_acknowledges = !fetch.acks.is_empty() && fetch.records_max == 0;
+        if only_acknowledges { Cost::Free } else { Cost::Read }
+    },
+    validate: |fetch| {
+        fetch.check()?;
+        Ok(fetch.acks.iter().try_for_each(QueueAck::check)?)
+    },
+    audit: |_, _| None,
+});
+
+declare!(QueueWatch {
+    rights: |watch, check| {
+        check.membership(&watch.queue)?;
+        check.partitions(Read, [watch.partition])
+    },
+    cost: |_| Cost::Request,
+    validate: |watch| Ok(watch.check()?),
+    audit: |_, _| None,
+});
+
+declare!(QueueConfigure {
+    rights: |configure, check| {
+        check.group(if configure.replace { AlterConfigs } else { Read }, &configure.queue)?;
+        // A restart can finish jobs, as a purge does.
+        if configure.restart {
+            check.group(Delete, &configure.queue)?;
+        }
+        check_dead_letter_topic(check, configure)?;
+        check.partitions(Read, [configure.partition])
+    },
+    cost: |_| Cost::Request,
+    validate: |configure| {
+        // A queue from before the cluster's key writes its dead letters without a check, so none may name this topic.
+        if configure.settings.iter().any(|settings| settings.dead_letter_topic == AUDIT_TOPIC) {
+            return Err(AUDIT_TOPIC_RESERVED.into());
+        }
+        configure.check()?;
+        Ok(configure.settings.iter().try_for_each(QueueSettings::check)?)
+    },
+    audit: |configure, view| describe_configuration(view, configure),
+});
+
+declare!(QueueDelete {
+    rights: |delete, check| {
+        check.group(Delete, &delete.queue)?;
+        check.partitions(Read, [delete.partition])
+    },
+    cost: |_| Cost::Request,
+    validate: |delete| Ok(delete.check()?),
+    audit: |delete, view| {
+        let partition = name_partition(view, delete.partition);
+        Some(format!("delete queue {:?} of {partition}", delete.queue))
+    },
+});
+
+declare!(QueueEdit {
+    rights: |edit, check| {
+        check.group(Delete, &edit.queue)?;
+        check.partitions(Read, [edit.partition])
+    },
+    cost: |_| Cost::Request,
+    validate: |edit| Ok(edit.check()?),
+    audit: |QueueEdit { partition, queue, action, first, end, .. }, view| {
+        let verb = match action {
+            EditAction::Release => "release",
+            EditAction::Cancel => "cancel",
+        };
+        let end = if end.0 == u64::MAX { String::new() } else { end.to_string() };
+        let partition = name_partition(view, *partition);
+        Some(format!("{verb} offsets {first}..{end} in queue {queue:?} of {partition}"))
+    },
+});
+
+declare!(QueueDescribe {
+    rights: |describe, check| {
+        // The handler filters the list of all queues.
+        if !describe.queue.is_empty() {
+            check.group(Describe, &describe.queue)?;
+        }
+        check.partitions(Describe, [describe.partition])
+    },
+    cost: |_| Cost::Request,
+    validate: |describe| Ok(describe.check()?),
+    audit: |_, _| None,
+});
+
+/// The broker will create and write a queue's dead-letter topic in the subject's name.
+///
+/// A worker needs no such right to copy a queue from partition 0 to another partition. That gives it nothing: the queue
+/// checks the rights again for each dead letter.
+fn check_dead_letter_topic(check: &Check<'_>, configure: &QueueConfigure) -> Verdict {
+    let Some(settings) = &configure.settings else { return Ok(()) };
+    let target = settings.dead_letter_topic.as_str();
+    let topic = check.metadata.topic_of(configure.partition);
+    let index = topic.and_then(|topic| topic.index_of(configure.partition));
+    let is_copy = !configure.replace && index != Some(0);
+    if is_copy || ["", HIDDEN_TOPIC].contains(&target) {
+        return Ok(());
+    }
+    check.topic(Write, target)?;
+    check.creation(target)
+}
+
+fn describe_configuration(view: &View, configure: &QueueConfigure) -> Option<String> {
+    let queue = &configure.queue;
+    let partition = name_partition(view, configure.partition);
+    if configure.restart {
+        return Some(format!(
+            "restart queue {queue:?} of {partition} at offset {}",
+            configure.start
+        ));
+    }
+
+    let verb = if configure.replace { "alter" } else { "create" };
+    let start = match (configure.start_at_end, configure.replay) {
+        (true, _) => ", from the end",
+        (false, true) => ", as a replay",
+        (false, false) => "",
+    };
+    let settings = configure.settings.as_ref()?;
+    Some(format!("{verb} queue {queue:?} of {partition}{start}: {settings:?}"))
+}

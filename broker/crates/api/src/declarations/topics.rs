@@ -1,0 +1,201 @@
+//! Requests that list, describe, create, alter and delete topics.
+
+use corelog_controller::topic::{AUDIT_TOPIC, is_valid_name};
+use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation::{Alter, AlterConfigs, Delete, Describe};
+use corelog_protocol::ids::TopicId;
+use corelog_protocol::message::{
+    BESIDE_CONFIG, ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicAlter, TopicChanges,
+    TopicCreate, TopicDelete, TopicDescribe, TopicList, is_state_topic,
+};
+
+use super::{AdminDeclaration, AdminRoute, Cost, Freshness, Invalid};
+use crate::refusal::{AUDIT_TOPIC_RESERVED, INTERNAL_TOPIC};
+use crate::{Refusal, TopicCheck};
+
+const INVALID_NAME: Refusal =
+    Refusal::new(ErrorCode::InvalidTopic, "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]");
+
+declare!(TopicList {
+    // The handler filters the list.
+    rights: |_, _| Ok(()),
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |_, _| None,
+    route: AdminRoute::View,
+    freshness: |_, _| Freshness::Confirmed,
+});
+
+declare!(TopicDescribe {
+    rights: |describe, check| check.topic(Describe, &describe.name),
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |_, _| None,
+    route: AdminRoute::View,
+    freshness: |describe, view| match view.topic(&describe.name) {
+        // A single broker has the only copy: topics that survive damaged metadata must stay readable.
+        Some(_) => Freshness::ConfirmedInCluster,
+        None => Freshness::Confirmed,
+    },
+});
+
+declare!(TopicCreate {
+    rights: |create, check| check.creation(&create.name),
+    cost: |_| Cost::Request,
+    validate: |create| {
+        if !is_valid_name(&create.name) {
+            return Err(INVALID_NAME.into());
+        }
+        if create.name == AUDIT_TOPIC {
+            return Err(AUDIT_TOPIC_RESERVED.into());
+        }
+        validate_config_count(create.configs.len())?;
+        new_topic_configs(create)?;
+        validate_changed_topic(&create.name)
+    },
+    audit: |create, _| {
+        let configs = describe_configs(&create.configs);
+        Some(format!("create topic {:?}: {:?}{configs}", create.name, create.settings))
+    },
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedInCluster,
+    heap_bytes: |create| {
+        create.configs.iter().map(|config| config_bytes(&config.name, &config.value)).sum()
+    },
+});
+
+declare!(TopicAlter {
+    // More partitions need Alter. Anything else needs AlterConfigs, even a request that changes nothing.
+    rights: |alter, check| {
+        let TopicChanges { partitions, force, .. } = alter.changes;
+        if partitions.is_some() {
+            check.topic(Alter, &alter.name)?;
+            let only_partitions = TopicChanges { partitions, force, ..TopicChanges::default() };
+            if alter.changes == only_partitions && alter.configs.is_empty() {
+                return Ok(());
+            }
+        }
+        check.topic(AlterConfigs, &alter.name)
+    },
+    cost: |_| Cost::Request,
+    validate: |alter| {
+        validate_config_count(alter.configs.len())?;
+        config_edits(alter)?;
+        validate_changed_topic(&alter.name)
+    },
+    audit: |alter, _| {
+        let configs = describe_configs(&alter.configs);
+        Some(format!("alter topic {:?}: {:?}{configs}", alter.name, alter.changes))
+    },
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedInCluster,
+    heap_bytes: |alter| {
+        alter.configs.iter().map(|change| config_bytes(&change.name, &change.value)).sum()
+    },
+});
+
+declare!(TopicCheck {
+    rights: |dry_run, check| dry_run.change().rights(check),
+    cost: |dry_run| dry_run.change().cost(),
+    validate: |dry_run| dry_run.change().validate(),
+    audit: |_, _| None,
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::Confirmed,
+    heap_bytes: |dry_run| dry_run.change().heap_bytes(),
+});
+
+impl TopicCheck {
+    fn change(&self) -> &dyn AdminDeclaration {
+        match self {
+            Self::Create(create) => create,
+            Self::Alter(alter) => alter,
+        }
+    }
+}
+
+declare!(TopicDelete {
+    rights: |delete, check| check.topic(Delete, &delete.name),
+    cost: |_| Cost::Request,
+    validate: |delete| validate_changed_topic(&delete.name),
+    audit: |delete, _| Some(format!("delete topic {:?}", delete.name)),
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedInCluster,
+});
+
+type TopicDeleteById = TopicId;
+
+declare!(TopicDeleteById {
+    rights: |&id, check| check.topic_by_id(Delete, id),
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |&id, view| match view.state().topic_with_id(id) {
+        Some(topic) => Some(format!("delete topic {:?}", topic.name)),
+        None => Some(format!("delete the topic with id {id}")),
+    },
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedInCluster,
+});
+
+/// The configs of a new topic, as the metadata stores them.
+///
+/// # Errors
+/// If a setting or a config is invalid.
+pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> {
+    let check = |settings: TopicSettings| match settings.broken_rule() {
+        Some(rule) => Err(Refusal::new(ErrorCode::InvalidConfig, rule)),
+        None => Ok(settings),
+    };
+    let mut configs = TopicConfigs::of(check(TopicSettings {
+        partitions: create.settings.partitions,
+        retention_ms: create.settings.retention_ms,
+        retention_bytes: create.settings.retention_bytes,
+        cleanup: create.settings.cleanup,
+    })?);
+    for config in create.configs.iter().filter(|config| config.name != BESIDE_CONFIG) {
+        let edit = ConfigEdit::new(&config.name, ConfigAction::Set, &config.value);
+        edit.and_then(|edit| configs.edit(&edit)).map_err(invalid_config)?;
+    }
+    check(configs.settings(create.settings.partitions))?;
+    Ok(configs)
+}
+
+/// The changes of a topic's configs, as the controller takes them.
+///
+/// # Errors
+/// If a name is unknown, or a value invalid.
+pub fn config_edits(alter: &TopicAlter) -> Result<Vec<ConfigEdit>, Refusal> {
+    let edit = |change: &ConfigChange| ConfigEdit::new(&change.name, change.action, &change.value);
+    alter.configs.iter().map(edit).collect::<Result<_, _>>().map_err(invalid_config)
+}
+
+fn invalid_config(error: ConfigError) -> Refusal {
+    Refusal::new(ErrorCode::InvalidConfig, error.message())
+}
+
+pub(super) fn validate_config_count(count: usize) -> Result<(), Invalid> {
+    match count {
+        0..=TOPIC_CONFIGS_MAX => Ok(()),
+        _ => Err(Invalid::Malformed("a request names up to 64 configs")),
+    }
+}
+
+fn validate_changed_topic(name: &str) -> Result<(), Invalid> {
+    if is_state_topic(name) {
+        return Err(INTERNAL_TOPIC.into());
+    }
+    // The encoding of a change has no room for a long name.
+    if !is_valid_name(name) {
+        return Err(Refusal::new(ErrorCode::UnknownTopic, "unknown topic").into());
+    }
+    Ok(())
+}
+
+/// Estimate of the memory that one config takes.
+fn config_bytes(name: &str, value: &str) -> usize {
+    64 + name.len() + value.len()
+}
+
+fn describe_configs(configs: &[impl std::fmt::Debug]) -> String {
+    if configs.is_empty() { String::new() } else { format!(", {configs:?}") }
+}

@@ -1,0 +1,127 @@
+//! Passes each admin request to its handler. `dispatch` has applied the request's declaration by now.
+
+use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Subject};
+use corelog_controller::Change;
+use corelog_protocol::message::{AdminAnswer, AdminCall};
+
+use super::Parts;
+use crate::Cx;
+use crate::admin::{access, live_view, topics};
+use crate::hosted::queues::dead_letters::check_group_configs;
+
+/// How an admin request goes on after its handler, unless it is refused.
+enum Next {
+    Reply(Reply),
+    /// The controller makes this change, and then replies.
+    Change(Change),
+    /// Another part has stored the caller, and will reply.
+    Wait,
+}
+
+impl From<AdminAnswer> for Next {
+    fn from(answer: AdminAnswer) -> Self {
+        Self::Reply(answer.into())
+    }
+}
+
+impl Parts {
+    #[inline(never)]
+    pub(super) fn execute_admin(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: AdminRequest,
+    ) {
+        match self.handle_admin(cx, caller, subject, request) {
+            Ok(Next::Reply(reply)) => self.connections.reply(cx, caller, Ok(reply)),
+            Ok(Next::Change(change)) => self.on_change(cx, caller, change),
+            Ok(Next::Wait) => {}
+            Err(refusal) => self.connections.refuse(cx, caller, refusal),
+        }
+    }
+
+    fn handle_admin(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        request: AdminRequest,
+    ) -> Result<Next, Refusal> {
+        Ok(match request {
+            AdminRequest::Call(call) => self.handle_call(cx, caller, subject, call)?,
+            AdminRequest::TopicDeleteById(id) => Next::Change(topics::deletion_by_id(cx.view, id)?),
+            AdminRequest::TopicCheck(check) => Next::Reply(topics::check(cx, subject, check)?),
+            AdminRequest::GroupAlter(GroupAlter { group, edits, check_only }) => {
+                check_group_configs(cx.view.state(), &group, &edits)?;
+                match check_only {
+                    true => Next::Reply(Reply::GroupAltered),
+                    false => Next::Change(Change::GroupAlter { group: group.into(), edits }),
+                }
+            }
+            AdminRequest::Relay(request) => {
+                self.relays.send(cx, &mut self.connections, caller, subject.clone(), request)?;
+                Next::Wait
+            }
+            AdminRequest::LiveView => {
+                Next::Reply(live_view::reply(cx, &self.connections, &self.health))
+            }
+            AdminRequest::SpacePage(page) => {
+                AdminAnswer::Space(self.space.report(cx, &mut self.lanes, &page)).into()
+            }
+            AdminRequest::Directories(partitions) => {
+                let reports = self.space.report_directories(cx, &self.lanes, &partitions);
+                Next::Reply(Reply::Directories(reports))
+            }
+        })
+    }
+
+    fn handle_call(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        call: AdminCall,
+    ) -> Result<Next, Refusal> {
+        Ok(match call {
+            AdminCall::TopicCreate(create) => Next::Change(topics::creation(cx, subject, create)?),
+            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(alter)?),
+            AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
+            AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
+            AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),
+
+            AdminCall::TopicList(list) => {
+                AdminAnswer::TopicList(topics::list(cx, subject, &list)?).into()
+            }
+            AdminCall::TopicDescribe(describe) => {
+                let described = topics::describe(cx, &self.lanes, &describe.name);
+                if let Some(change) = topics::internal_topic_on_demand(cx, &describe.name) {
+                    self.propose_change(cx, change);
+                }
+                AdminAnswer::TopicDescribe(described?).into()
+            }
+            AdminCall::AccessDescribe(describe) => {
+                AdminAnswer::AccessDescribe(access::describe(cx, &describe)?).into()
+            }
+            AdminCall::ClusterStatus(page) => {
+                self.on_cluster_status_request(cx, caller, page.lanes_after);
+                Next::Wait
+            }
+            AdminCall::Health(_) => {
+                AdminAnswer::Health(self.health.latest(cx.now.monotonic)?).into()
+            }
+
+            // This shard's part of a report.
+            AdminCall::Status(status) => {
+                AdminAnswer::Status(self.counters().status(cx, &status.prefix)).into()
+            }
+            AdminCall::ClientList(query) => {
+                AdminAnswer::ClientList(self.connections.list_clients(cx, &query.filter)).into()
+            }
+            AdminCall::SlowRequests(query) => {
+                AdminAnswer::SlowRequests(self.recorder.slowest(cx, &query)).into()
+            }
+            AdminCall::Space(_) => unreachable!("`fan_out` turns it into pages"),
+        })
+    }
+}
