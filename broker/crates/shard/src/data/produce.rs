@@ -57,6 +57,15 @@ impl From<Refusal> for NotAppended {
     }
 }
 
+/// A produce request without its batch, and the lane of its partition.
+struct Arrival {
+    caller: Caller,
+    lane: LaneIndex,
+    produce: Produce,
+    is_query: bool,
+    dialect: Dialect,
+}
+
 /// Handles produce requests and their acknowledgments.
 pub(crate) struct ProduceHandler<'a> {
     pub groups: &'a Groups,
@@ -85,57 +94,15 @@ impl ProduceHandler<'_> {
             self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
             return Flow::Done;
         };
+
+        let arrival = Arrival { caller, lane, produce, is_query, dialect };
         let outcome = match batch {
-            // A closure in place of this block is not inlined, which costs every batch.
-            Batch::Received { piece: batch, first_byte_at, last_byte_at: received_at } => 'append: {
-                if let Err(reason) = self.admit_received(cx, lane, &produce, batch, received_at) {
-                    break 'append Err(reason);
-                }
-                let bytes = cx.memory.piece(batch);
-                let checked =
-                    match CheckedBatch::of_request(dialect, is_query, produce.partition, bytes) {
-                        Ok(checked) => checked,
-                        Err(error) => break 'append Err(batch_refusal(cx, dialect, error).into()),
-                    };
-                let socket_ns = saturating_ns(received_at - first_byte_at);
-                let new =
-                    NewBatch { caller, produce, dialect, checked, batch, socket_ns, received_at };
-                if checked.is_transactional {
-                    break 'append self.on_transactional(cx, lane, new);
-                }
-                self.append_batch(cx, lane, &new)
+            Batch::Received { piece, first_byte_at, last_byte_at } => {
+                self.on_received(cx, arrival, piece, first_byte_at, last_byte_at)
             }
-            Batch::Forwarded(bytes) => {
-                CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
-                    .map_err(|error| batch_refusal(cx, dialect, error))
-                    .and_then(|checked| {
-                        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
-                        let (batch, received_at) = (cx.memory.move_in(bytes), cx.now.monotonic);
-                        let new = NewBatch {
-                            caller,
-                            produce,
-                            dialect,
-                            checked,
-                            batch,
-                            socket_ns: 0,
-                            received_at,
-                        };
-                        match checked.is_transactional {
-                            true => self.participants.push_batch(
-                                cx,
-                                self.connections,
-                                self.lanes,
-                                lane,
-                                new,
-                                sender.clone(),
-                            ),
-                            false => self.queue_forwarded(cx, lane, new),
-                        }
-                        Ok(())
-                    })
-                    .map_err(NotAppended::Refused)
-            }
+            Batch::Forwarded(bytes) => self.on_forwarded(cx, arrival, bytes, sender),
         };
+
         match outcome {
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, caller, refusal),
@@ -147,6 +114,60 @@ impl ProduceHandler<'_> {
             }
         }
         Flow::Done
+    }
+
+    /// Checks and appends a batch that lies in the receive buffer of its connection.
+    #[inline(always)]
+    fn on_received(
+        &mut self,
+        cx: &mut Cx<'_>,
+        arrival: Arrival,
+        batch: Piece,
+        first_byte_at: Monotonic,
+        received_at: Monotonic,
+    ) -> Result<(), NotAppended> {
+        let Arrival { caller, lane, produce, is_query, dialect } = arrival;
+
+        // Admission comes first: a batch that waits is dispatched again, and should not be checked each time.
+        self.admit_received(cx, lane, &produce, batch, received_at)?;
+        let bytes = cx.memory.piece(batch);
+        let checked = CheckedBatch::of_request(dialect, is_query, produce.partition, bytes)
+            .map_err(|error| batch_refusal(cx, dialect, error))?;
+
+        let socket_ns = saturating_ns(received_at - first_byte_at);
+        let new = NewBatch { caller, produce, dialect, checked, batch, socket_ns, received_at };
+        if checked.is_transactional {
+            self.on_transactional(cx, lane, new)
+        } else {
+            self.append_batch(cx, lane, &new)
+        }
+    }
+
+    /// Takes the copy of a batch from another shard. It has no receive buffer to wait in, so it joins a queue.
+    fn on_forwarded(
+        &mut self,
+        cx: &mut Cx<'_>,
+        arrival: Arrival,
+        bytes: Vec<u8>,
+        sender: &Subject,
+    ) -> Result<(), NotAppended> {
+        let Arrival { caller, lane, produce, is_query, dialect } = arrival;
+        let checked = CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
+            .map_err(|error| batch_refusal(cx, dialect, error))?;
+
+        // One copy waits in the queue, and the commit takes another one.
+        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
+        let batch = cx.memory.move_in(bytes);
+
+        let received_at = cx.now.monotonic;
+        let new = NewBatch { caller, produce, dialect, checked, batch, socket_ns: 0, received_at };
+        if checked.is_transactional {
+            let sender = sender.clone();
+            self.participants.push_batch(cx, self.connections, self.lanes, lane, new, sender);
+        } else {
+            self.queue_forwarded(cx, lane, new);
+        }
+        Ok(())
     }
 
     /// Appends a client's transactional batch, or queues a copy behind the earlier writes of its producer.
@@ -170,10 +191,8 @@ impl ProduceHandler<'_> {
             return outcome;
         }
         let copy = cx.memory.piece(new.batch).to_vec();
-        let (new, sender) = (
-            NewBatch { batch: cx.memory.move_in(copy), ..new },
-            self.connections.subject_of(new.caller),
-        );
+        let new = NewBatch { batch: cx.memory.move_in(copy), ..new };
+        let sender = self.connections.subject_of(new.caller);
         self.participants.push_batch(cx, self.connections, self.lanes, lane, new, sender);
         Ok(())
     }
