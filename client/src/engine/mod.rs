@@ -40,7 +40,7 @@
 //! | `producer` | `Producer` | records until they are delivered or failed |
 //! | `cluster` | `Context` | brokers, topics, the connections to shards, admin requests |
 //! | `connection` | `Link` | one TCP connection and its requests in flight |
-//! | `step` | | none: settings, time, events and effects |
+//! | `step` | | none: settings, time, events, effects, and the kinds of admin requests |
 //!
 //! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
 
@@ -55,7 +55,6 @@ mod worker;
 
 use std::sync::Arc;
 
-pub use cluster::admin::{AdminReply, AdminRequest, PartitionOffsets};
 use cluster::context::Context;
 pub use consumer::accept::{FetchedBatch, FetchedRecord};
 pub use consumer::consumed::{BatchRecords, ConsumedRecord};
@@ -68,7 +67,9 @@ pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance,
 use producer::objective::Objective;
 pub(crate) use producer::produce::INVALID_DELAY;
 use producer::produce::{Producer, Sendable};
+pub use step::admin::{AdminReply, AdminRequest, PartitionOffsets};
 pub use step::config::{Config, ConsumerConfig, Isolation, OutOfRange, Position, ProducerConfig};
+pub use step::counters::Counters;
 pub use step::credentials::{Credentials, Session, TokenSource};
 pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
 pub use step::ids::{AssignmentId, ConsumerId, FlushId, LinkId, RequestId};
@@ -78,50 +79,6 @@ pub use step::{config, event, time};
 pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
 use crate::{Error, Record};
-
-/// Counters since the engine was created. A plain list: no field depends on another.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Counters {
-    /// Records that the engine has accepted for delivery.
-    pub records_accepted: u64,
-    /// Records that reached their durability level.
-    pub records_delivered: u64,
-    /// Records that failed, or whose outcome is unknown.
-    pub records_failed: u64,
-    /// Batches sent, including retries.
-    pub batches_sent: u64,
-    /// Batches that were sent again after a failed attempt.
-    pub batches_retried: u64,
-    /// Producer epochs begun because a batch had been given up and left a gap in the sequence.
-    pub producer_epochs: u64,
-    /// Records received for consumers, from leaders and followers.
-    pub records_fetched: u64,
-    /// Fetched records that came from a follower in the consumer's rack. Part of `records_fetched`.
-    pub records_of_followers: u64,
-    /// Partitions asked for in fetches from leaders, summed over all fetches.
-    pub fetches_of_leaders: u64,
-    /// The same from followers in the consumer's rack.
-    pub fetches_of_followers: u64,
-    /// Times that a consumer fell back from a follower to the leader, because the follower refused, was silent or
-    /// lagged.
-    pub followers_left: u64,
-    /// Positions that were out of range and were reset, as [`OutOfRange`] says.
-    pub positions_moved: u64,
-    /// Bytes sent over all connections.
-    pub bytes_sent: u64,
-    /// Bytes that compression saved.
-    pub bytes_saved: u64,
-    /// Bytes received over all connections.
-    pub bytes_received: u64,
-    /// Connection attempts, including failed ones.
-    pub connects: u64,
-    /// Connections that went silent and were replaced by a second one.
-    pub connections_replaced: u64,
-    /// Records of level `none` whose batch was refused. They count as delivered, too. Producers are not notified of them.
-    pub records_refused_unanswered: u64,
-    /// Connections closed because the broker broke the protocol.
-    pub protocol_errors: u64,
-}
 
 /// The state machine. `T` is the driver's token for a record, returned with its outcome: a handle, a callback, a
 /// number.

@@ -1,8 +1,6 @@
 //! Admin requests: topics, partition offsets, status, and cluster operations. Each has a deadline. When a connection is
 //! lost, read-only requests are sent again. A change that was sent completely is not, since it may have been executed.
 
-mod request;
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -10,39 +8,32 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
     DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicInfo, TopicList, TopicSummary,
+    TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicSummary,
 };
-pub use request::{AdminReply, AdminRequest, PartitionOffsets};
-use request::{Answer, read_answer};
 
 use super::connections::ShardConnection;
-use super::context::{Context, RETRY_NANOS, Retry};
-use crate::engine::cluster::redirects::means_stale_metadata;
+use super::context::Context;
 use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::connection::wire::ProtocolViolation;
 use crate::engine::step::time::{MILLIS, Monotonic};
-use crate::engine::{ConsumerId, Effect, Effects, Engine, Position, RequestId};
+use crate::engine::{AdminReply, AdminRequest, ConsumerId, Effect, Effects, Position, RequestId};
 use crate::{Error, Offset, Refusal};
 
-/// Maximum number of topics in one list.
-const TOPICS_LISTED_MAX: usize = 1_000_000;
-
 #[derive(Debug)]
-struct PendingRequest {
-    request: AdminRequest,
-    deadline: Monotonic,
+pub(crate) struct PendingRequest {
+    pub request: AdminRequest,
+    pub deadline: Monotonic,
     /// The member of a group or the worker of a queue that gets the answer, instead of the driver.
     member: Option<ConsumerId>,
     /// Topic of a request to a partition's leader, which needs the topic's metadata first.
-    topic: Option<usize>,
+    pub topic: Option<usize>,
     /// The request is neither queued, in flight nor delayed: the next description of its topic sends it.
     awaits_metadata: bool,
     /// Topics received so far, for `ListTopics`.
-    listed: Vec<TopicSummary>,
+    pub listed: Vec<TopicSummary>,
     /// Consecutive retriable refusals.
-    redirects: u32,
+    pub redirects: u32,
     /// Last retriable refusal, while the request waits for its retry.
-    refusal: Option<Refusal>,
+    pub refusal: Option<Refusal>,
 }
 
 /// All admin requests without an answer.
@@ -67,6 +58,10 @@ impl Requests {
         if self.for_members.back().is_none_or(|(last, _)| *last != id) {
             self.for_members.push_back((id, None));
         }
+    }
+
+    pub(crate) fn get_mut(&mut self, id: RequestId) -> Option<&mut PendingRequest> {
+        self.pending.get_mut(&id)
     }
 
     /// Earliest deadline.
@@ -157,7 +152,7 @@ impl Context {
     }
 
     /// Queues a request on the connection to the right broker, or waits for metadata.
-    fn enqueue_request<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
+    pub(crate) fn enqueue_request<T>(&mut self, id: RequestId, effects: &mut Effects<T>) {
         let Some(request) = self.requests.pending.get_mut(&id) else { return };
         if matches!(request.request, AdminRequest::Sleep) {
             return;
@@ -408,137 +403,6 @@ impl Context {
                 let answer = answer.map_err(|error| self.with_cause(error));
                 effects.push(Effect::Answered { request: id, answer });
             }
-        }
-    }
-}
-
-impl<T> Engine<T> {
-    pub(crate) fn on_request_reply(
-        &mut self,
-        connection: usize,
-        id: RequestId,
-        kind: FrameKind,
-        control: &[u8],
-        effects: &mut Effects<T>,
-    ) -> Result<(), ProtocolViolation> {
-        let Some(pending) = self.context.requests.pending.get_mut(&id) else { return Ok(()) };
-        match read_answer(&pending.request, kind, control) {
-            Ok(Answer::Reply(reply)) => {
-                match &reply {
-                    AdminReply::Created(info) | AdminReply::Altered(info) => {
-                        self.on_topic_changed(connection, info, effects);
-                    }
-                    AdminReply::Topic(info) => self.on_topic_described(connection, info, effects),
-                    _ => {}
-                }
-                self.context.answer(id, Ok(reply), effects);
-            }
-            Ok(Answer::Page { topics, more }) => {
-                let is_progress = match (pending.listed.last(), topics.first()) {
-                    (Some(last), Some(first)) => first.name > last.name,
-                    _ => true,
-                };
-                let more = more && !topics.is_empty();
-                if !is_progress || pending.listed.len() + topics.len() > TOPICS_LISTED_MAX {
-                    let wrong = "endless list of topics";
-                    self.context.answer(id, Err(Error::Protocol(wrong)), effects);
-                    return Err(wrong);
-                }
-                pending.listed.extend(topics);
-                if more {
-                    self.context.enqueue_request(id, effects);
-                } else {
-                    let topics = std::mem::take(&mut pending.listed);
-                    self.context.answer(id, Ok(AdminReply::Topics(topics)), effects);
-                }
-            }
-            Ok(Answer::Pong) => {
-                let link = self.context.connections[connection].link.as_ref();
-                let session = link.map(|link| link.session.clone()).unwrap_or_default();
-                self.context.answer(id, Ok(AdminReply::Session(session)), effects);
-            }
-            Ok(Answer::FailedPrecondition(reason)) => {
-                self.context.answer(id, Err(Error::FailedPrecondition(reason)), effects);
-            }
-            Ok(Answer::Refused(code)) => {
-                self.on_request_refused(id, Refusal::new(code), effects);
-            }
-            Err(wrong) => {
-                self.context.answer(id, Err(Error::Protocol(wrong)), effects);
-                return Err(wrong);
-            }
-        }
-        Ok(())
-    }
-
-    /// Applies the description of a created or altered topic. Waiting records and readers continue at once, and new
-    /// partitions get records.
-    fn on_topic_changed(&mut self, connection: usize, info: &TopicInfo, effects: &mut Effects<T>) {
-        self.context.update_brokers(connection, info);
-        if let Some(topic) = self.context.topics.find(&info.name)
-            && (info.places.is_empty() || !self.on_topic_info(connection, topic, info, effects))
-        {
-            self.context.describe_topic(topic);
-        }
-    }
-
-    /// Applies a topic description if it has more partitions than known and the topic is in use.
-    fn on_topic_described(
-        &mut self,
-        connection: usize,
-        info: &TopicInfo,
-        effects: &mut Effects<T>,
-    ) {
-        let topics = &self.context.topics;
-        let known = topics.find(&info.name).map(|topic| &topics[topic]);
-        let count = info.places.len() as u32;
-        if known.is_some_and(|known| known.is_known && known.partition_count < count) {
-            self.on_topic_changed(connection, info, effects);
-        } else {
-            self.context.update_brokers(connection, info);
-        }
-    }
-
-    pub(crate) fn on_request_refused(
-        &mut self,
-        id: RequestId,
-        refusal: Refusal,
-        effects: &mut Effects<T>,
-    ) {
-        let cx = &mut self.context;
-        let Some(&PendingRequest { deadline, redirects, topic, .. }) = cx.requests.pending.get(&id)
-        else {
-            return;
-        };
-        cx.note_refusal(&refusal);
-        let is_clustered = cx.cluster.is_known();
-        // The broker may have reported this leader from stale metadata.
-        let is_stale = topic.is_some() && means_stale_metadata(refusal.code, is_clustered);
-        let hint = cx.hint_nanos(&refusal);
-        let mut wait = hint.max(RETRY_NANOS).max(cx.crowd_nanos());
-        if is_clustered {
-            wait = wait.max(cx.redirect_nanos(redirects));
-        }
-        let is_for_another = topic.is_none() && cx.must_ask_another_broker(&refusal);
-        let may_retry = refusal.code.may_retry() || is_stale || is_for_another;
-        let Some(pending) = cx.requests.pending.get_mut(&id) else { return };
-        if !may_retry || cx.now.after(wait) >= deadline {
-            let error = match topic {
-                Some(topic) => cx.refused_request(refusal, &cx.topics[topic].name),
-                None => pending.request.error(refusal),
-            };
-            return cx.answer(id, Err(error), effects);
-        }
-        pending.redirects = redirects.saturating_add(1);
-        pending.request.on_refused();
-        pending.refusal = Some(refusal.clone());
-        cx.retry_after(wait, Retry::Request(id));
-        self.try_next_address(&refusal, effects);
-        match topic {
-            Some(topic) if is_stale => self.context.describe_topic(topic),
-            Some(_) => {}
-            // Another broker may know the metadata leader.
-            None => self.context.switch_metadata_broker(),
         }
     }
 }

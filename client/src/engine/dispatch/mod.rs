@@ -2,6 +2,7 @@
 //!
 //! Start reading at `links`, which matches each answer to its request.
 
+pub(crate) mod admin;
 pub(crate) mod links;
 pub(crate) mod login;
 pub(crate) mod members;

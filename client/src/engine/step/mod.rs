@@ -1,6 +1,8 @@
-//! The input and the output of a step of the engine: settings, time, events and effects.
+//! The input and the output of a step of the engine: settings, time, events, effects, admin requests and counters.
 
+pub(crate) mod admin;
 pub mod config;
+pub(crate) mod counters;
 pub(crate) mod credentials;
 pub mod event;
 pub(crate) mod ids;

@@ -17,9 +17,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use corelog_protocol::message::{
-    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueRequest, QueueSettings,
-};
+use corelog_protocol::message::{HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueSettings};
 pub use state::Worker;
 pub(super) use state::WorkerState;
 
@@ -217,14 +215,6 @@ fn settings_by_name(settings: &QueueSettings) -> [(&'static str, String); 9] {
         dead_letter_topic,
         window_bytes
     )
-}
-
-impl super::AdminRequest {
-    /// A request about the queues of a partition.
-    #[must_use]
-    pub fn queue(topic: &str, partition: u32, request: QueueRequest) -> Self {
-        Self::Queue { topic: topic.into(), partition, request: Box::new(request) }
-    }
 }
 
 impl fmt::Display for Receipt {

@@ -1,5 +1,5 @@
 //! Tests that the source text keeps the shape that makes it quick to change: short functions, and folders of
-//! the shard that form no circle.
+//! the shard and of the client's engine that form no circle.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,10 @@ const SHARD_FOLDERS: [&str; 10] =
     ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "parts"];
 /// The names that a folder may take from the root of the crate. All but `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
+
+/// The folders of the client's engine, lowest first, as the table in its `mod.rs` has them.
+const ENGINE_FOLDERS: [&str; 8] =
+    ["step", "connection", "cluster", "producer", "consumer", "group", "worker", "dispatch"];
 
 const FUNCTION_LINES_MAX: usize = 100;
 
@@ -34,13 +38,18 @@ fn code(text: &str) -> String {
 
 /// Returns the names that a file takes from the root of its crate. `depth`: the number of `super::` that lead there.
 fn root_names(code: &str, depth: usize) -> Vec<String> {
+    names_after(code, &["crate::", &"super::".repeat(depth)])
+}
+
+/// Returns the name that follows each of these starts of a path, or the first name of each item in a list.
+fn names_after(code: &str, prefixes: &[&str]) -> Vec<String> {
     let is_in_name = |letter: char| letter.is_alphanumeric() || letter == '_';
     let first_name = |path: &str| {
         path.trim_start().chars().take_while(|letter| is_in_name(*letter)).collect::<String>()
     };
     let mut names = Vec::new();
-    for prefix in ["crate::".to_owned(), "super::".repeat(depth)] {
-        for (start, _) in code.match_indices(&prefix) {
+    for prefix in prefixes {
+        for (start, _) in code.match_indices(prefix) {
             let rest = &code[start + prefix.len()..];
             match rest.strip_prefix('{').and_then(|list| list.split_once('}')) {
                 Some((list, _)) => names.extend(list.split(',').map(first_name)),
@@ -76,6 +85,48 @@ fn folders_of_the_shard_import_only_from_lower_folders() {
         }
     }
     assert!(found.is_empty(), "imports from above:\n{}", found.join("\n"));
+}
+
+#[test]
+fn folders_of_the_engine_import_only_from_lower_folders() {
+    let root = repository().join("client/src/engine");
+    let read = |name: &str| code(&fs::read_to_string(root.join(name)).expect("readable"));
+    let engine_root = read("mod.rs");
+    let exported_by_crate = names_after(&read("../lib.rs"), &["use engine::"]);
+
+    // The unit tests of any folder may use the scenes in `tests`, which other code cannot import.
+    let mut allowed = vec!["tests".to_owned()];
+    let mut found = Vec::new();
+    for folder in ENGINE_FOLDERS {
+        // A name that `mod.rs` takes from a folder counts as that folder's.
+        allowed.push(folder.to_owned());
+        for import in engine_root.split(&format!("use {folder}::")).skip(1) {
+            let (path, _) = import.split_once(';').expect("the end of the import");
+            let names = path.rsplit("::").next().expect("a last part").split(['{', ',', '}']);
+            allowed.extend(names.map(|name| name.trim().to_owned()));
+        }
+        if folder == "dispatch" {
+            allowed.push("Engine".to_owned());
+        }
+
+        for (path, text) in files_below(&root.join(folder)) {
+            let relative = path.strip_prefix(&root).expect("below it");
+            let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
+            let code = code(&text);
+            let mut names = names_after(&code, &["crate::"]);
+            names.retain(|name| exported_by_crate.contains(name));
+            names.extend(names_after(&code, &["crate::engine::", &"super::".repeat(depth)]));
+            names.retain(|name| !allowed.contains(name));
+            found.extend(names.iter().map(|name| format!("{} imports {name}", relative.display())));
+        }
+    }
+    assert!(found.is_empty(), "imports from above:\n{}", found.join("\n"));
+
+    for entry in fs::read_dir(&root).expect("readable") {
+        let name = entry.expect("readable").file_name();
+        let mut known = ENGINE_FOLDERS.into_iter().chain(["mod.rs", "tests"]);
+        assert!(known.any(|known| name == known), "{name:?} has no place in the order");
+    }
 }
 
 #[test]

@@ -1,22 +1,18 @@
-//! The kinds of admin requests, their replies, and the decoding of a reply.
+//! The kinds of admin requests, and their replies.
 
 use std::time::Duration;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClientList,
-    ClientListReply, ClusterStatus, ClusterStatusReply, ConfigChange, DeleteRecordsReply,
-    FailedPrecondition, GROUPS_TOPIC, GroupReply, GroupRequest, HealthReply, OperateReply,
-    Operation, QueueReply, QueueRequest, SlowRequests, SlowRequestsReply, Space, SpaceReply,
-    StatusReply, TopicAlterReply, TopicChanges, TopicConfig, TopicCreateReply, TopicDeleteReply,
-    TopicInfo, TopicListReply, TopicSettings, TopicSummary, TransactionMessage, TransactionReply,
+    ClientListReply, ClusterStatus, ClusterStatusReply, ConfigChange, GROUPS_TOPIC, GroupReply,
+    GroupRequest, HealthReply, Operation, QueueReply, QueueRequest, SlowRequests,
+    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,
+    TopicSettings, TopicSummary, TransactionMessage, TransactionReply,
 };
 
-use crate::engine::connection::wire;
-use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::{Isolation, Position};
+use crate::engine::Position;
 use crate::{Error, Refusal};
 
 /// A request to the cluster, not to a partition's data.
@@ -145,6 +141,12 @@ pub struct PartitionOffsets {
 }
 
 impl AdminRequest {
+    /// A request about the queues of a partition.
+    #[must_use]
+    pub fn queue(topic: &str, partition: u32, request: QueueRequest) -> Self {
+        Self::Queue { topic: topic.into(), partition, request: Box::new(request) }
+    }
+
     /// Prepares the request for another attempt. A refused write of a coordinated transaction may have left its first batches
     /// in the log, and a lane that has forgotten the producer must not store them again.
     pub(crate) fn on_refused(&mut self) {
@@ -156,7 +158,7 @@ impl AdminRequest {
     }
 
     /// Topic and number of the partition, if only its leader can answer.
-    pub(super) fn partition(&self) -> Option<(&str, u32)> {
+    pub(crate) fn partition(&self) -> Option<(&str, u32)> {
         match self {
             Self::Offsets { topic, partition, .. }
             | Self::Layout { topic, partition }
@@ -169,7 +171,7 @@ impl AdminRequest {
     }
 
     /// Whether the request changes nothing, so that it may be sent twice.
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         if let Self::Group(request) = self {
             return request.is_read_only();
         }
@@ -196,7 +198,7 @@ impl AdminRequest {
     }
 
     /// Error for a final refusal.
-    pub(super) fn error(&self, refusal: Refusal) -> Error {
+    pub(crate) fn error(&self, refusal: Refusal) -> Error {
         match self {
             Self::DescribeTopic { name }
             | Self::DeleteTopic { name }
@@ -208,111 +210,4 @@ impl AdminRequest {
             _ => Error::Refused(refusal),
         }
     }
-}
-
-pub(super) enum Answer {
-    Reply(AdminReply),
-    Page {
-        topics: Vec<TopicSummary>,
-        more: bool,
-    },
-    /// The session of the link is alive.
-    Pong,
-    Refused(ErrorCode),
-    FailedPrecondition(FailedPrecondition),
-}
-
-pub(super) fn read_answer(
-    request: &AdminRequest,
-    kind: FrameKind,
-    control: &[u8],
-) -> Result<Answer, ProtocolViolation> {
-    const MALFORMED: ProtocolViolation = "malformed answer";
-    let reply = match (request, kind) {
-        (AdminRequest::CreateTopic { .. }, FrameKind::TopicCreateReply) => {
-            let reply = TopicCreateReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Created(reply.topic)
-        }
-        (AdminRequest::DescribeTopic { .. }, FrameKind::TopicDescribeReply) => {
-            AdminReply::Topic(wire::describe_reply(kind, control)?)
-        }
-        (AdminRequest::DeleteTopic { .. }, FrameKind::TopicDeleteReply) => {
-            TopicDeleteReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Deleted
-        }
-        (AdminRequest::AlterTopic { .. }, FrameKind::TopicAlterReply) => {
-            let reply = TopicAlterReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Altered(reply.topic)
-        }
-        (AdminRequest::Session, FrameKind::Pong) => return Ok(Answer::Pong),
-        (AdminRequest::ListTopics, FrameKind::TopicListReply) => {
-            let reply = TopicListReply::decode(control).map_err(|_| MALFORMED)?;
-            return Ok(Answer::Page { topics: reply.topics, more: reply.more });
-        }
-        (AdminRequest::Status { .. }, FrameKind::StatusReply) => {
-            AdminReply::Status(StatusReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::DeleteRecords { .. }, FrameKind::DeleteRecordsReply) => {
-            AdminReply::RecordsDeleted(
-                DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
-            )
-        }
-        (AdminRequest::ClientList(_), FrameKind::ClientListReply) => {
-            AdminReply::ClientList(ClientListReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::SlowRequests(_), FrameKind::SlowRequestsReply) => {
-            AdminReply::SlowRequests(SlowRequestsReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Space(_), FrameKind::SpaceReply) => {
-            AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::ChangeAccess(_), FrameKind::AccessChangeReply) => {
-            AdminReply::AccessChanged(AccessChangeReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::DescribeAccess(_), FrameKind::AccessDescribeReply) => {
-            AdminReply::Access(AccessDescribeReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Group(_), kind) => {
-            AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Queue { .. }, kind) => {
-            AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Transaction { .. }, kind) => {
-            AdminReply::Transaction(TransactionReply::decode(kind, control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Health, FrameKind::HealthReply) => {
-            AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Cluster(_), FrameKind::ClusterStatusReply) => {
-            AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Operate { check_only, .. }, FrameKind::OperateReply) => {
-            match OperateReply::decode(control).map_err(|_| MALFORMED)?.result {
-                Ok(version) if (version == 0) == *check_only => AdminReply::Operated(version),
-                Ok(_) => return Err("operation begun instead of checked"),
-                Err(reason) => return Ok(Answer::FailedPrecondition(reason)),
-            }
-        }
-        (AdminRequest::Offsets { at, .. }, FrameKind::OffsetsReply) => {
-            let answer = wire::offsets_reply(kind, control)?;
-            if let Some(code) = answer.error {
-                return Ok(Answer::Refused(code));
-            }
-            let (found, timestamp_ms) =
-                (at.offset_in(&answer, Isolation::ReadUncommitted), answer.timestamp);
-            let (log_start, committed_end) = (answer.log_start, answer.committed_end);
-            let age = answer.age_ms.map(Duration::from_millis);
-            AdminReply::Offsets(PartitionOffsets {
-                log_start,
-                committed_end,
-                stable_end: answer.stable_end,
-                found,
-                age,
-                timestamp_ms,
-            })
-        }
-        _ => return Err("answer of the wrong kind"),
-    };
-    Ok(Answer::Reply(reply))
 }
