@@ -47,7 +47,7 @@ pub use corelog_protocol::message::{
 };
 pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};
-pub use corelog_protocol::{Durability, ErrorCode};
+pub use corelog_protocol::{Durability, ErrorCode, message};
 pub use engine::{
     BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, Isolation,
     ObjectiveReport, ObjectiveState, OutOfRange, Position, Session,

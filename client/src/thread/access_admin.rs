@@ -11,7 +11,6 @@ use crate::access::{
     ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Mechanism,
     Membership, PasswordInfo, PasswordVerifier, Principal, Quota, QuotaKind, Rule, UserInfo,
 };
-use crate::engine::{AdminReply, AdminRequest};
 use crate::{Error, ErrorCode, Refusal, seed};
 
 /// Pages that one list may take, with all its restarts. The longest list has fewer, even with the smallest frames.
@@ -76,10 +75,7 @@ impl AsyncAdmin {
             return Err(invalid("a change of users, roles and rules has at most 256 edits"));
         }
         edits.iter().try_for_each(AccessEdit::check).map_err(|error| invalid(error.rule))?;
-        match self.ask(AdminRequest::ChangeAccess(AccessChange { edits: edits.to_vec() })).await? {
-            AdminReply::AccessChanged(reply) => Ok(reply),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(AccessChange { edits: edits.to_vec() }).await
     }
 
     /// Lists the users with a password, sorted by name.
@@ -152,10 +148,7 @@ impl AsyncAdmin {
         let mut list = AccessDescribeReply::default();
         for _ in 0..PAGES_MAX {
             let request = AccessDescribe { subject: subject.clone(), skip: list.entries() as u32 };
-            let AdminReply::Access(page) = self.ask(AdminRequest::DescribeAccess(request)).await?
-            else {
-                return Err(WRONG_KIND);
-            };
+            let page = self.call(request).await?;
             if list.entries() == 0 {
                 list = page;
             } else if page.security_version == list.security_version {

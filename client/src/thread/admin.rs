@@ -17,6 +17,7 @@ use crate::engine::{PartitionOffsets, Position};
 use crate::group::{
     GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, RankedGroup, Reset, ResetTo,
 };
+use crate::message::Call;
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
 use crate::transaction::{PartitionProducer, ProducerId, TransactionStatus};
 use crate::{
@@ -71,6 +72,11 @@ impl Admin {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { requests: self.requests.timeout(timeout) }
+    }
+
+    /// Blocking form of [`AsyncAdmin::call`], with the same errors.
+    pub fn call<R: Call>(&self, request: R) -> Result<R::Reply, Error> {
+        self.requests.inner.block_on(self.requests.call(request))
     }
 
     blocking! {

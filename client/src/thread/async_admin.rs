@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
-    CLIENT_LABEL_BYTES_MAX, ClientList, ClientListReply, ClusterStatus, SlowRequests,
-    SlowRequestsReply, Space,
+    CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus, Health, Operate,
+    SlowRequests, SlowRequestsReply, Space, Status, TopicAlter, TopicCreate, TopicDelete,
+    TopicDescribe,
 };
 
 use super::{Completion, Inner};
@@ -36,6 +36,26 @@ impl AsyncAdmin {
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
+    }
+
+    /// Sends a request of the [protocol](crate::message) to any broker, and returns its reply. Most other methods are short
+    /// forms of this one. A field `timeout_ms` is replaced by the rest of [`Self::timeout`].
+    ///
+    /// ```no_run
+    /// # let admin = corelog::Client::builder().address("127.0.0.1:7420").connect()?.admin();
+    /// let reply = admin.call(corelog::message::SlowRequests { within_ms: 60_000 })?;
+    /// println!("{} slow requests in the last minute", reply.requests.len());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked. After a lost connection, a request that
+    /// only reads is sent again. A change fails with [`Error::ConnectionLost`], and may have been made.
+    pub async fn call<R: Call>(&self, request: R) -> Result<R::Reply, Error> {
+        match self.ask(AdminRequest::call(request)).await? {
+            AdminReply::Call(answer) => R::reply_in(answer).ok_or(WRONG_KIND),
+            _ => Err(WRONG_KIND),
+        }
     }
 
     /// Waits until a broker has accepted the client, and returns the client's identity. Needs no permission.
@@ -103,15 +123,9 @@ impl AsyncAdmin {
         settings: TopicSettings,
         configs: &[TopicConfig],
     ) -> Result<TopicInfo, Error> {
-        let request = AdminRequest::CreateTopic {
-            name: name.to_owned(),
-            settings,
-            configs: configs.to_vec(),
-        };
-        match self.ask(request).await? {
-            AdminReply::Created(topic) => Ok(topic),
-            _ => Err(WRONG_KIND),
-        }
+        let configs = configs.to_vec();
+        let request = TopicCreate { name: name.to_owned(), settings, configs, timeout_ms: 0 };
+        Ok(self.call(request).await?.topic)
     }
 
     /// Lists all topics, sorted by name.
@@ -130,10 +144,7 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicInfo, Error> {
-        match self.ask(AdminRequest::DescribeTopic { name: name.to_owned() }).await? {
-            AdminReply::Topic(topic) => Ok(topic),
-            _ => Err(WRONG_KIND),
-        }
+        Ok(self.call(TopicDescribe { name: name.to_owned() }).await?.topic)
     }
 
     /// Changes the settings of a topic that `changes` contains, also while the topic is in use. Returns the changed
@@ -160,12 +171,9 @@ impl AsyncAdmin {
         changes: TopicChanges,
         configs: &[ConfigChange],
     ) -> Result<TopicInfo, Error> {
-        let request =
-            AdminRequest::AlterTopic { name: name.to_owned(), changes, configs: configs.to_vec() };
-        match self.ask(request).await? {
-            AdminReply::Altered(topic) => Ok(topic),
-            _ => Err(WRONG_KIND),
-        }
+        let configs = configs.to_vec();
+        let request = TopicAlter { name: name.to_owned(), changes, configs, timeout_ms: 0 };
+        Ok(self.call(request).await?.topic)
     }
 
     /// Deletes a topic and its data.
@@ -173,7 +181,7 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        self.ask(AdminRequest::DeleteTopic { name: name.to_owned() }).await.map(drop)
+        self.call(TopicDelete { name: name.to_owned(), timeout_ms: 0 }).await.map(drop)
     }
 
     /// Returns the first and last offsets of a partition, and the offset of a position in it.
@@ -228,7 +236,7 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn space(&self) -> Result<SpaceReply, Error> {
-        self.ask_space(Space::default()).await
+        self.call(Space::default()).await
     }
 
     /// Returns the bytes of each topic that has data on the broker that answers, ordered by id.
@@ -240,7 +248,7 @@ impl AsyncAdmin {
         const PAGES_MAX: usize = 1_000;
         let (mut topics, mut topics_from) = (Vec::new(), Some(TopicId(0)));
         for _ in 0..PAGES_MAX {
-            let page = self.ask_space(Space { topics_from, ..Space::default() }).await?;
+            let page = self.call(Space { topics_from, ..Space::default() }).await?;
             topics.extend(page.topics);
             topics_from = page.topics_next;
             if topics_from.is_none() {
@@ -256,14 +264,7 @@ impl AsyncAdmin {
     /// # Errors
     /// As [`Self::space`].
     pub async fn pause_cleaner(&self, is_paused: bool) -> Result<SpaceReply, Error> {
-        self.ask_space(Space { pause_cleaner: Some(is_paused), ..Space::default() }).await
-    }
-
-    async fn ask_space(&self, request: Space) -> Result<SpaceReply, Error> {
-        match self.ask(AdminRequest::Space(request)).await? {
-            AdminReply::Space(space) => Ok(space),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(Space { pause_cleaner: Some(is_paused), ..Space::default() }).await
     }
 
     /// Returns the broker's counters whose names start with `prefix`, by shard.
@@ -271,10 +272,7 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn status(&self, prefix: &str) -> Result<StatusReply, Error> {
-        match self.ask(AdminRequest::Status { prefix: prefix.to_owned() }).await? {
-            AdminReply::Status(status) => Ok(status),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(Status { prefix: prefix.to_owned() }).await
     }
 
     /// Returns the slowest produce requests of the broker that answers, of those that ended within this time.
@@ -283,10 +281,7 @@ impl AsyncAdmin {
     /// As [`Self::status`].
     pub async fn slow_requests(&self, within: Duration) -> Result<SlowRequestsReply, Error> {
         let within_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
-        match self.ask(AdminRequest::SlowRequests(SlowRequests { within_ms })).await? {
-            AdminReply::SlowRequests(reply) => Ok(reply),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(SlowRequests { within_ms }).await
     }
 
     /// Returns the 500 busiest client connections of the broker that answers, of those whose address, principal, name or
@@ -298,10 +293,7 @@ impl AsyncAdmin {
         if filter.len() > CLIENT_LABEL_BYTES_MAX {
             return Err(Error::InvalidArgument("the filter has more than 128 bytes"));
         }
-        match self.ask(AdminRequest::ClientList(ClientList { filter: filter.into() })).await? {
-            AdminReply::ClientList(reply) => Ok(reply),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(ClientList { filter: filter.into() }).await
     }
 
     /// Returns the status of the cluster's brokers and lanes, as known to the broker that answers.
@@ -309,10 +301,10 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn cluster(&self) -> Result<ClusterStatusReply, Error> {
-        let mut status = self.cluster_page(LaneId(0)).await?;
+        let mut status = self.call(ClusterStatus::default()).await?;
         while status.has_more_lanes {
             let last = status.lanes.last().ok_or(WRONG_KIND)?.lane;
-            let page = self.cluster_page(last).await?;
+            let page = self.call(ClusterStatus { lanes_after: last }).await?;
             if page.lanes.first().is_none_or(|first| first.lane <= last) {
                 return Err(WRONG_KIND);
             }
@@ -324,22 +316,12 @@ impl AsyncAdmin {
         Ok(status)
     }
 
-    async fn cluster_page(&self, lanes_after: LaneId) -> Result<ClusterStatusReply, Error> {
-        match self.ask(AdminRequest::Cluster(ClusterStatus { lanes_after })).await? {
-            AdminReply::Cluster(status) => Ok(status),
-            _ => Err(WRONG_KIND),
-        }
-    }
-
     /// Returns the problems of the cluster, as the broker that answers saw them in the last second. Needs no quorum.
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn health(&self) -> Result<HealthReply, Error> {
-        match self.ask(AdminRequest::Health).await? {
-            AdminReply::Health(health) => Ok(health),
-            _ => Err(WRONG_KIND),
-        }
+        self.call(Health).await
     }
 
     /// Checks whether an operation is possible now. Changes nothing.
@@ -349,7 +331,7 @@ impl AsyncAdmin {
     /// broker could be asked.
     pub async fn check(&self, operation: &Operation) -> Result<(), Error> {
         let operation = operation.clone();
-        self.ask(AdminRequest::Operate { operation, check_only: true }).await.map(drop)
+        self.call(Operate { operation, check_only: true, timeout_ms: 0 }).await.map(drop)
     }
 
     /// Begins an operation, and returns the metadata version in which it began. The operation is done when a status of
@@ -361,10 +343,8 @@ impl AsyncAdmin {
     /// broker could be asked.
     pub async fn operate(&self, operation: &Operation) -> Result<u64, Error> {
         let operation = operation.clone();
-        match self.ask(AdminRequest::Operate { operation, check_only: false }).await? {
-            AdminReply::Operated(version) => Ok(version),
-            _ => Err(WRONG_KIND),
-        }
+        let reply = self.call(Operate { operation, check_only: false, timeout_ms: 0 }).await?;
+        reply.result.map_err(Error::FailedPrecondition)
     }
 
     /// Sends a request now, and returns the future of its answer.

@@ -21,8 +21,8 @@ use corelog_protocol::ids::{
 };
 use corelog_protocol::message::{
     AuthChallenge, Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, Hello,
-    HelloReply, Message, Offsets, OffsetsAnswer, OffsetsReply, PartitionPlace, TopicDescribeReply,
-    TopicInfo, TopicListReply, TopicSettings,
+    HelloReply, Message, Offsets, OffsetsAnswer, OffsetsReply, PartitionPlace, TopicDelete,
+    TopicDescribe, TopicDescribeReply, TopicInfo, TopicListReply, TopicSettings,
 };
 use corelog_protocol::preamble::PREAMBLE_BYTES;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -200,8 +200,8 @@ impl Play {
     fn admin(&mut self, tape: &mut Tape<'_>) {
         let request = match tape.u8() % 3 {
             0 => AdminRequest::ListTopics,
-            1 => AdminRequest::DescribeTopic { name: "t".into() },
-            _ => AdminRequest::DeleteTopic { name: "t".into() },
+            1 => AdminRequest::call(TopicDescribe { name: "t".into() }),
+            _ => AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 }),
         };
         let deadline = self.now.monotonic.after(5_000_000_000);
         self.engine.request(self.now, request, deadline, &mut self.effects);

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    DeleteRecords, Health, OffsetSearch, Offsets, OffsetsQuery, Operate, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicSummary,
+    AdminCall, DeleteRecords, OffsetSearch, Offsets, OffsetsQuery, TopicList, TopicSummary,
 };
 
 use super::connections::ShardConnection;
@@ -250,33 +249,19 @@ impl Context {
         let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
         let id_of = |partition| Some(self.topics.partition(pending.topic?, partition)?.id);
         match &mut pending.request {
-            AdminRequest::CreateTopic { name, settings, configs } => {
-                TopicCreate {
-                    name: name.clone(),
-                    settings: *settings,
-                    configs: configs.clone(),
-                    timeout_ms,
+            AdminRequest::Call(call) => {
+                match call {
+                    AdminCall::TopicCreate(create) => create.timeout_ms = timeout_ms,
+                    AdminCall::TopicAlter(alter) => alter.timeout_ms = timeout_ms,
+                    AdminCall::TopicDelete(delete) => delete.timeout_ms = timeout_ms,
+                    AdminCall::Operate(operate) => operate.timeout_ms = timeout_ms,
+                    _ => {}
                 }
-                .encode(correlation, out);
+                call.encode(correlation, out);
             }
             AdminRequest::ListTopics => {
                 let after = pending.listed.last().map_or(String::new(), |last| last.name.clone());
                 TopicList { after, count_max: 0 }.encode(correlation, out);
-            }
-            AdminRequest::DescribeTopic { name } => {
-                TopicDescribe { name: name.clone() }.encode(correlation, out);
-            }
-            AdminRequest::DeleteTopic { name } => {
-                TopicDelete { name: name.clone(), timeout_ms }.encode(correlation, out);
-            }
-            AdminRequest::AlterTopic { name, changes, configs } => {
-                TopicAlter {
-                    name: name.clone(),
-                    changes: *changes,
-                    configs: configs.clone(),
-                    timeout_ms,
-                }
-                .encode(correlation, out);
             }
             AdminRequest::Offsets { partition, at, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };
@@ -292,12 +277,6 @@ impl Context {
                 let Some(partition) = id_of(*partition) else { return false };
                 DeleteRecords { partition, before: *before, timeout_ms }.encode(correlation, out);
             }
-            AdminRequest::ClientList(request) => request.encode(correlation, out),
-            AdminRequest::SlowRequests(request) => request.encode(correlation, out),
-            AdminRequest::Space(space) => space.encode(correlation, out),
-            AdminRequest::Status { prefix } => {
-                Status { prefix: prefix.clone() }.encode(correlation, out);
-            }
             AdminRequest::Group(request) => {
                 self.encoder.append_any(request.as_any(), correlation, out)
             }
@@ -310,16 +289,8 @@ impl Context {
                 self.encoder.append_any(request.as_any(), correlation, out)
             }
             AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
-            AdminRequest::ChangeAccess(change) => change.encode(correlation, out),
-            AdminRequest::DescribeAccess(describe) => describe.encode(correlation, out),
             AdminRequest::Session => {
                 out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
-            }
-            AdminRequest::Health => Health.encode(correlation, out),
-            AdminRequest::Cluster(page) => page.encode(correlation, out),
-            AdminRequest::Operate { operation, check_only } => {
-                let (operation, check_only) = (operation.clone(), *check_only);
-                Operate { operation, check_only, timeout_ms }.encode(correlation, out);
             }
         }
         true

@@ -5,10 +5,8 @@ use std::time::Duration;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{
-    AccessChangeReply, AccessDescribeReply, ClientListReply, ClusterStatusReply,
-    DeleteRecordsReply, FailedPrecondition, GroupReply, HealthReply, OperateReply, QueueReply,
-    SlowRequestsReply, SpaceReply, StatusReply, TopicAlterReply, TopicCreateReply,
-    TopicDeleteReply, TopicInfo, TopicListReply, TopicSummary, TransactionReply,
+    AdminAnswer, AdminCall, DeleteRecordsReply, FailedPrecondition, GroupReply, QueueReply,
+    TopicAlterReply, TopicCreateReply, TopicInfo, TopicListReply, TopicSummary, TransactionReply,
 };
 
 use crate::engine::cluster::admin::PendingRequest;
@@ -35,12 +33,8 @@ impl<T> Engine<T> {
         let Some(pending) = self.context.requests.get_mut(id) else { return Ok(()) };
         match read_answer(&pending.request, kind, control) {
             Ok(Answer::Reply(reply)) => {
-                match &reply {
-                    AdminReply::Created(info) | AdminReply::Altered(info) => {
-                        self.on_topic_changed(connection, info, effects);
-                    }
-                    AdminReply::Topic(info) => self.on_topic_described(connection, info, effects),
-                    _ => {}
+                if let AdminReply::Call(answer) = &reply {
+                    self.update_metadata_from(connection, answer, effects);
                 }
                 self.context.answer(id, Ok(reply), effects);
             }
@@ -80,6 +74,24 @@ impl<T> Engine<T> {
             }
         }
         Ok(())
+    }
+
+    fn update_metadata_from(
+        &mut self,
+        connection: usize,
+        answer: &AdminAnswer,
+        effects: &mut Effects<T>,
+    ) {
+        match answer {
+            AdminAnswer::TopicCreate(TopicCreateReply { topic })
+            | AdminAnswer::TopicAlter(TopicAlterReply { topic }) => {
+                self.on_topic_changed(connection, topic, effects);
+            }
+            AdminAnswer::TopicDescribe(reply) => {
+                self.on_topic_described(connection, &reply.topic, effects);
+            }
+            _ => {}
+        }
     }
 
     /// Applies the description of a created or altered topic. Waiting records and readers continue at once, and new
@@ -173,48 +185,26 @@ fn read_answer(
 ) -> Result<Answer, ProtocolViolation> {
     const MALFORMED: ProtocolViolation = "malformed answer";
     let reply = match (request, kind) {
-        (AdminRequest::CreateTopic { .. }, FrameKind::TopicCreateReply) => {
-            let reply = TopicCreateReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Created(reply.topic)
-        }
-        (AdminRequest::DescribeTopic { .. }, FrameKind::TopicDescribeReply) => {
-            AdminReply::Topic(wire::describe_reply(kind, control)?)
-        }
-        (AdminRequest::DeleteTopic { .. }, FrameKind::TopicDeleteReply) => {
-            TopicDeleteReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Deleted
-        }
-        (AdminRequest::AlterTopic { .. }, FrameKind::TopicAlterReply) => {
-            let reply = TopicAlterReply::decode(control).map_err(|_| MALFORMED)?;
-            AdminReply::Altered(reply.topic)
+        (AdminRequest::Call(call), kind) if call.as_any().kind().reply() == Some(kind) => {
+            let answer = AdminAnswer::decode(kind, control).map_err(|_| MALFORMED)?;
+            if let (AdminCall::Operate(operate), AdminAnswer::Operate(reply)) = (call, &answer) {
+                match reply.result {
+                    Ok(version) if (version == 0) == operate.check_only => {}
+                    Ok(_) => return Err("operation begun instead of checked"),
+                    Err(reason) => return Ok(Answer::FailedPrecondition(reason)),
+                }
+            }
+            AdminReply::Call(answer)
         }
         (AdminRequest::Session, FrameKind::Pong) => return Ok(Answer::Pong),
         (AdminRequest::ListTopics, FrameKind::TopicListReply) => {
             let reply = TopicListReply::decode(control).map_err(|_| MALFORMED)?;
             return Ok(Answer::Page { topics: reply.topics, more: reply.more });
         }
-        (AdminRequest::Status { .. }, FrameKind::StatusReply) => {
-            AdminReply::Status(StatusReply::decode(control).map_err(|_| MALFORMED)?)
-        }
         (AdminRequest::DeleteRecords { .. }, FrameKind::DeleteRecordsReply) => {
             AdminReply::RecordsDeleted(
                 DeleteRecordsReply::decode(control).map_err(|_| MALFORMED)?.log_start,
             )
-        }
-        (AdminRequest::ClientList(_), FrameKind::ClientListReply) => {
-            AdminReply::ClientList(ClientListReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::SlowRequests(_), FrameKind::SlowRequestsReply) => {
-            AdminReply::SlowRequests(SlowRequestsReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Space(_), FrameKind::SpaceReply) => {
-            AdminReply::Space(SpaceReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::ChangeAccess(_), FrameKind::AccessChangeReply) => {
-            AdminReply::AccessChanged(AccessChangeReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::DescribeAccess(_), FrameKind::AccessDescribeReply) => {
-            AdminReply::Access(AccessDescribeReply::decode(control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Group(_), kind) => {
             AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
@@ -224,19 +214,6 @@ fn read_answer(
         }
         (AdminRequest::Transaction { .. }, kind) => {
             AdminReply::Transaction(TransactionReply::decode(kind, control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Health, FrameKind::HealthReply) => {
-            AdminReply::Health(HealthReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Cluster(_), FrameKind::ClusterStatusReply) => {
-            AdminReply::Cluster(ClusterStatusReply::decode(control).map_err(|_| MALFORMED)?)
-        }
-        (AdminRequest::Operate { check_only, .. }, FrameKind::OperateReply) => {
-            match OperateReply::decode(control).map_err(|_| MALFORMED)?.result {
-                Ok(version) if (version == 0) == *check_only => AdminReply::Operated(version),
-                Ok(_) => return Err("operation begun instead of checked"),
-                Err(reason) => return Ok(Answer::FailedPrecondition(reason)),
-            }
         }
         (AdminRequest::Offsets { at, .. }, FrameKind::OffsetsReply) => {
             let answer = wire::offsets_reply(kind, control)?;

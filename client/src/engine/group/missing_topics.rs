@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use corelog_protocol::message::TopicDescribe;
+
 use super::member::Member;
 use crate::Error;
 use crate::engine::{AdminReply, AdminRequest, RequestId};
@@ -26,7 +28,7 @@ impl<T> Member<'_, T> {
             let inquiry = match earlier.get(&name) {
                 None => Inquiry::Suspected,
                 Some(Inquiry::Suspected) => Inquiry::Describing(
-                    self.ask_aside(AdminRequest::DescribeTopic { name: name.clone() }),
+                    self.ask_aside(AdminRequest::call(TopicDescribe { name: name.clone() })),
                 ),
                 Some(inquiry) => *inquiry,
             };

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessChange, AccessChangeReply, AccessDescribe, AccessDescribeReply, ClientList,
-    ClientListReply, ClusterStatus, ClusterStatusReply, ConfigChange, GROUPS_TOPIC, GroupReply,
-    GroupRequest, HealthReply, Operation, QueueReply, QueueRequest, SlowRequests,
-    SlowRequestsReply, Space, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,
-    TopicSettings, TopicSummary, TransactionMessage, TransactionReply,
+    AdminAnswer, AdminCall, Call, GROUPS_TOPIC, GroupReply, GroupRequest, QueueReply, QueueRequest,
+    TopicAlter, TopicDelete, TopicDescribe, TopicSummary, TransactionMessage, TransactionReply,
 };
 
 use crate::engine::Position;
@@ -19,38 +16,16 @@ use crate::{Error, Refusal};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum AdminRequest {
-    /// Creates a topic.
-    CreateTopic { name: String, settings: TopicSettings, configs: Vec<TopicConfig> },
+    /// A message for any broker. If it has a `timeout_ms`, the engine sets that to the time until the deadline.
+    Call(AdminCall),
     /// The identity under which a broker serves this client now.
     Session,
     /// Names, partitions and replicas of all topics.
     ListTopics,
-    /// Settings, partitions and leaders of a topic.
-    DescribeTopic { name: String },
-    /// Deletes a topic and its data.
-    DeleteTopic { name: String },
-    /// Changes the settings that `changes` contains, and then the configs.
-    AlterTopic { name: String, changes: TopicChanges, configs: Vec<ConfigChange> },
     /// First and last offsets of a partition, and the offset of `at`.
     Offsets { topic: String, partition: u32, at: Position },
     /// Deletes the records of a partition below an offset.
     DeleteRecords { topic: String, partition: u32, before: Offset },
-    /// Use of the answering broker's disks. May pause or resume its cleaner.
-    Space(Space),
-    /// Counters of the broker whose names start with `prefix`. Empty: all.
-    Status { prefix: String },
-    /// The slowest produce requests of the answering broker.
-    SlowRequests(SlowRequests),
-    /// The connections of the answering broker's clients.
-    ClientList(ClientList),
-    /// Status of the cluster's brokers, and of a page of its lanes.
-    Cluster(ClusterStatus),
-    /// Health of the cluster.
-    Health,
-    /// Changes users, roles and rules.
-    ChangeAccess(AccessChange),
-    /// One page of users, memberships or rules, or a decision.
-    DescribeAccess(AccessDescribe),
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
     /// A request about a transaction, for the leader of a partition. That is a partition of `__transactions` for requests to
@@ -62,52 +37,21 @@ pub enum AdminRequest {
     Sleep,
     /// A request about the queues of a partition. The engine fills in the partition's id.
     Queue { topic: String, partition: u32, request: Box<QueueRequest> },
-    /// Begins a planned change of the cluster, or only checks whether it is possible now.
-    Operate {
-        /// The requested change.
-        operation: Operation,
-        /// Checks the preconditions and changes nothing.
-        check_only: bool,
-    },
 }
 
 /// The answer to an [`AdminRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminReply {
-    /// The new topic.
-    Created(TopicInfo),
+    /// The reply to a call. An operation with a failed precondition ends with [`Error::FailedPrecondition`] instead.
+    Call(AdminAnswer),
     /// The result of the login.
     Session(crate::Session),
     /// All topics, sorted by name.
     Topics(Vec<TopicSummary>),
-    /// The described topic.
-    Topic(TopicInfo),
-    /// The topic is deleted.
-    Deleted,
-    /// The changed topic, effective on every shard.
-    Altered(TopicInfo),
     /// Offsets of the requested partition.
     Offsets(PartitionOffsets),
     /// The partition's committed log start.
     RecordsDeleted(Offset),
-    /// Use of one broker's disks.
-    Space(SpaceReply),
-    /// Counters of one broker.
-    Status(StatusReply),
-    /// The slowest produce requests of one broker.
-    SlowRequests(SlowRequestsReply),
-    /// The connections of one broker's clients.
-    ClientList(ClientListReply),
-    /// Status of the cluster, as known to the broker that answers.
-    Cluster(ClusterStatusReply),
-    /// Health of the cluster, as the broker that answers sees it.
-    Health(HealthReply),
-    /// Metadata version in which the operation has begun. 0: it was only checked, and is possible.
-    Operated(u64),
-    /// The change of users, roles and rules is committed.
-    AccessChanged(AccessChangeReply),
-    /// One page of users, memberships or rules, or a decision.
-    Access(AccessDescribeReply),
     /// The answer of a group's coordinator.
     Group(GroupReply),
     /// The answer about a queue.
@@ -141,6 +85,12 @@ pub struct PartitionOffsets {
 }
 
 impl AdminRequest {
+    /// Sends this message to any broker.
+    #[must_use]
+    pub fn call(request: impl Call) -> Self {
+        Self::Call(request.into_call())
+    }
+
     /// A request about the queues of a partition.
     #[must_use]
     pub fn queue(topic: &str, partition: u32, request: QueueRequest) -> Self {
@@ -172,39 +122,28 @@ impl AdminRequest {
 
     /// Whether the request changes nothing, so that it may be sent twice.
     pub(crate) fn is_read_only(&self) -> bool {
-        if let Self::Group(request) = self {
-            return request.is_read_only();
+        match self {
+            Self::Call(call) => call.is_read_only(),
+            Self::Group(request) => request.is_read_only(),
+            Self::Queue { request, .. } => request.is_read_only(),
+            Self::Transaction { request, .. } => request.is_read_only(),
+            Self::DeleteRecords { .. } => false,
+            Self::Session
+            | Self::ListTopics
+            | Self::Offsets { .. }
+            | Self::Layout { .. }
+            | Self::Sleep => true,
         }
-        if let Self::Transaction { request, .. } = self {
-            return match &**request {
-                TransactionMessage::List(_) => true,
-                TransactionMessage::Producers(producers) => producers.abort == ProducerId::NONE,
-                _ => false,
-            };
-        }
-        if let Self::Queue { request, .. } = self {
-            return request.is_read_only();
-        }
-        !matches!(
-            self,
-            Self::CreateTopic { .. }
-                | Self::DeleteTopic { .. }
-                | Self::AlterTopic { .. }
-                | Self::DeleteRecords { .. }
-                | Self::ChangeAccess(_)
-                | Self::Space(Space { pause_cleaner: Some(_), .. })
-                | Self::Operate { check_only: false, .. }
-        )
     }
 
     /// Error for a final refusal.
     pub(crate) fn error(&self, refusal: Refusal) -> Error {
         match self {
-            Self::DescribeTopic { name }
-            | Self::DeleteTopic { name }
-            | Self::AlterTopic { name, .. }
-                if refusal.code == ErrorCode::UnknownTopic =>
-            {
+            Self::Call(
+                AdminCall::TopicDescribe(TopicDescribe { name })
+                | AdminCall::TopicDelete(TopicDelete { name, .. })
+                | AdminCall::TopicAlter(TopicAlter { name, .. }),
+            ) if refusal.code == ErrorCode::UnknownTopic => {
                 Error::UnknownTopic(name.as_str().into())
             }
             _ => Error::Refused(refusal),

@@ -14,7 +14,12 @@ use crate::{Error, Partitioner};
 
 fn alter(scene: &mut Scene, partitions: u32) -> Vec<ClientRequest> {
     let changes = TopicChanges { partitions: Some(partitions), ..TopicChanges::default() };
-    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes, configs: Vec::new() });
+    scene.ask(AdminRequest::call(TopicAlter {
+        name: "t".into(),
+        changes,
+        configs: Vec::new(),
+        timeout_ms: 0,
+    }));
     let requests = scene.requests();
     assert_eq!(requests.len(), 1);
     let sent = TopicAlter::decode(&requests[0].control).unwrap();
@@ -27,7 +32,8 @@ fn client_that_adds_partitions_uses_them_at_once() {
     let mut scene = Scene::with_topic(config(), &[0]);
     let requests = alter(&mut scene, 2);
     scene.answer(&requests[0], &TopicAlterReply { topic: topic("t", &[0, 0]) });
-    assert_eq!(scene.reports, [Report::Answered(Ok(AdminReply::Altered(topic("t", &[0, 0]))))]);
+    let altered = AdminAnswer::TopicAlter(TopicAlterReply { topic: topic("t", &[0, 0]) });
+    assert_eq!(scene.reports, [Report::Answered(Ok(AdminReply::Call(altered)))]);
     scene.send("t", Some(1), "now", QuorumDurable, 2).unwrap();
     assert_eq!(scene.requests()[0].produce().partition, PartitionId(101));
 }

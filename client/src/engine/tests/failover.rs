@@ -2,6 +2,7 @@
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
+use corelog_protocol::message::{AdminAnswer, TopicDelete, TopicDeleteReply};
 use corelog_protocol::random::Random;
 
 use super::consuming::{take, values};
@@ -332,9 +333,10 @@ fn change_after_an_idle_time_moves_to_another_broker_when_the_first_is_silent() 
     let mut cluster = started();
     cluster.run(2_000);
     cluster.broker(1).is_silent = true;
-    cluster.scene.ask(AdminRequest::DeleteTopic { name: "t".into() });
+    cluster.scene.ask(AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 }));
     cluster.run(1_500);
-    assert_eq!(cluster.scene.reports(), [Report::Answered(Ok(AdminReply::Deleted))]);
+    let deleted = AdminAnswer::TopicDelete(TopicDeleteReply { id: crate::TopicId(1) });
+    assert_eq!(cluster.scene.reports(), [Report::Answered(Ok(AdminReply::Call(deleted)))]);
     assert_eq!([1, 2, 3].map(|id| cluster.count(id, FrameKind::TopicDelete)), [0, 1, 0]);
 }
 

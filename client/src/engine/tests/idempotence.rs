@@ -3,6 +3,7 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
 use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::TopicAlter;
 
 use super::peer::*;
 use crate::Durability::{LeaderDurable, None as Unanswered, QuorumDurable};
@@ -467,7 +468,12 @@ fn batch_above_the_limit_of_its_topic_is_split_until_its_parts_fit() {
 fn record_without_a_key_stays_out_of_an_unacknowledged_batch_for_a_compacted_topic() {
     let mut scene = lingering_scene();
     let changes = crate::TopicChanges::default();
-    scene.ask(AdminRequest::AlterTopic { name: "t".into(), changes, configs: Vec::new() });
+    scene.ask(AdminRequest::call(TopicAlter {
+        name: "t".into(),
+        changes,
+        configs: Vec::new(),
+        timeout_ms: 0,
+    }));
     let (request, mut topic) = (scene.requests().remove(0), topic("t", &[0]));
     topic.settings = crate::TopicSettings::compacted(1);
     scene.answer(&request, &corelog_protocol::message::TopicAlterReply { topic });

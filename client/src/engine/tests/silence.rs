@@ -3,7 +3,7 @@
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::HelloReply;
+use corelog_protocol::message::{HelloReply, TopicDelete};
 
 use super::peer::*;
 use crate::engine::*;
@@ -92,7 +92,7 @@ fn dead_connection_is_noticed_at_level_none_and_in_a_long_poll() {
 fn change_after_an_idle_time_is_not_lost_in_a_dead_connection() {
     let mut scene = scene();
     scene.sleep(60_000);
-    let delete = AdminRequest::DeleteTopic { name: "t".into() };
+    let delete = AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 });
     scene.engine.request(scene.now, delete, Monotonic(u64::MAX), &mut scene.effects);
     scene.apply_effects();
     assert_eq!(replace(&mut scene, FrameKind::TopicDelete).len(), 1);

@@ -10,7 +10,9 @@ use corelog_controller::access::AccessTable;
 use corelog_protocol::access::Operation::{All, Describe, Read, Write};
 use corelog_protocol::access::ResourceKind::{Group, Topic};
 use corelog_protocol::access::{Membership, Pattern, Permission, Principal, Rule};
-use corelog_protocol::message::{AccessChange, AccessEdit, GROUPS_TOPIC, TopicSettings};
+use corelog_protocol::message::{
+    AccessChange, AccessEdit, AdminAnswer, GROUPS_TOPIC, TopicCreate, TopicDescribe, TopicSettings,
+};
 
 use super::ADMIN;
 use crate::check::attempts::{CLUBS, VAULTS};
@@ -35,7 +37,7 @@ pub fn create_users(cx: &mut Cx) {
     edits.extend(application_rules(&principal(APPLICATION)).map(AccessEdit::AddRule));
     edits.extend(application_rules(&role(STAFF)).map(AccessEdit::AddRule));
     edits.extend(create_intruder(Password::First));
-    cx.ask(ADMIN, AdminRequest::ChangeAccess(AccessChange { edits }));
+    cx.ask(ADMIN, AdminRequest::call(AccessChange { edits }));
 }
 
 /// Reads the answer to [`create_users`]. An earlier request whose answer was lost may have created them.
@@ -69,16 +71,17 @@ impl AccessOperator {
         let state = cx.latest_metadata();
         let table = state.access().clone();
         let request = match VAULTS.into_iter().find(|name| state.topic(name).is_none()) {
-            Some(name) => AdminRequest::CreateTopic {
+            Some(name) => AdminRequest::call(TopicCreate {
                 name: name.into(),
                 settings: TopicSettings::unlimited(2),
                 configs: Vec::new(),
-            },
+                timeout_ms: 0,
+            }),
             // The brokers create the topic of all groups when a client first asks for it.
             None if state.topic(GROUPS_TOPIC).is_none() => {
-                AdminRequest::DescribeTopic { name: GROUPS_TOPIC.into() }
+                AdminRequest::call(TopicDescribe { name: GROUPS_TOPIC.into() })
             }
-            None => AdminRequest::ChangeAccess(AccessChange { edits: self.draw_edits(cx, &table) }),
+            None => AdminRequest::call(AccessChange { edits: self.draw_edits(cx, &table) }),
         };
         cx.line(|| format!("the operator asks for {request:?}"));
         self.request = Some((cx.ask(self.client, request), table.version() + 1));
@@ -86,7 +89,7 @@ impl AccessOperator {
 
     pub fn on_answered(&mut self, cx: &mut Cx, id: RequestId, answer: &Result<AdminReply, Error>) {
         let Some((_, version)) = self.request.take_if(|(open, _)| *open == id) else { return };
-        let Ok(AdminReply::AccessChanged(reply)) = answer else {
+        let Ok(AdminReply::Call(AdminAnswer::AccessChange(reply))) = answer else {
             return cx.plan_work(self.client, 10 * MILLIS);
         };
         cx.count("changes of access");

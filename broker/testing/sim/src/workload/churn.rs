@@ -3,7 +3,7 @@
 
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{Durability, Error, ErrorCode};
-use corelog_protocol::message::TopicSettings;
+use corelog_protocol::message::{TopicCreate, TopicDelete, TopicSettings};
 
 use super::records::Sender;
 use super::{Role, topic_name};
@@ -50,7 +50,12 @@ impl Churn {
         match step {
             ChurnStep::Create => {
                 let settings = TopicSettings::unlimited(PARTITIONS);
-                asked = Some(AdminRequest::CreateTopic { name, settings, configs: Vec::new() });
+                asked = Some(AdminRequest::call(TopicCreate {
+                    name,
+                    settings,
+                    configs: Vec::new(),
+                    timeout_ms: 0,
+                }));
             }
             ChurnStep::Fill(left) => {
                 for _ in 0..BURST {
@@ -65,7 +70,7 @@ impl Churn {
             }
             ChurnStep::Delete => {
                 cx.checks_mut().history.on_deleting(topic);
-                asked = Some(AdminRequest::DeleteTopic { name });
+                asked = Some(AdminRequest::call(TopicDelete { name, timeout_ms: 0 }));
             }
         }
         let asked = asked.map(|request| cx.ask(client, request));

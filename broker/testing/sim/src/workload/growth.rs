@@ -9,6 +9,7 @@ use corelog::cluster::{
 };
 use corelog::engine::{AdminReply, AdminRequest};
 use corelog::{BrokerId, Error, LaneId};
+use corelog_protocol::message::{AdminAnswer, ClusterStatus, Operate, OperateReply};
 
 use super::operator::{begun_name, done_name};
 use crate::world::Cx;
@@ -49,11 +50,14 @@ impl GrowthOperator {
         match self.status.take().and_then(|status| self.next_operation(cx, &status)) {
             Some(operation) => {
                 self.request = Request::Operate(operation.clone());
-                cx.ask(client, AdminRequest::Operate { operation, check_only: false });
+                cx.ask(
+                    client,
+                    AdminRequest::call(Operate { operation, check_only: false, timeout_ms: 0 }),
+                );
             }
             None => {
                 self.request = Request::Status;
-                cx.ask(client, AdminRequest::Cluster(Default::default()));
+                cx.ask(client, AdminRequest::call(ClusterStatus::default()));
             }
         }
     }
@@ -107,11 +111,14 @@ impl GrowthOperator {
         let pause = 1 + cx.below(40_000_000);
         cx.plan_work(client, pause);
         match (answer, std::mem::take(&mut self.request)) {
-            (Ok(AdminReply::Operated(version)), Request::Operate(operation)) => {
+            (
+                Ok(AdminReply::Call(AdminAnswer::Operate(OperateReply { result: Ok(version) }))),
+                Request::Operate(operation),
+            ) => {
                 cx.count(begun_name(&operation));
                 self.begun = Some((operation, version));
             }
-            (Ok(AdminReply::Cluster(status)), _) => {
+            (Ok(AdminReply::Call(AdminAnswer::ClusterStatus(status))), _) => {
                 self.count_progress(cx, &status);
                 self.status = Some(status);
             }

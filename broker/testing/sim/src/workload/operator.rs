@@ -6,6 +6,7 @@ use corelog::cluster::{
 };
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{BrokerId, Error, LaneId};
+use corelog_protocol::message::{AdminAnswer, ClusterStatus, Operate, OperateReply};
 
 use crate::world::Cx;
 
@@ -77,8 +78,8 @@ impl Operator {
         let check_only = cx.chance(1, 8);
         self.asked = request.clone().map(|operation| (operation, check_only));
         let request = match request {
-            None => AdminRequest::Cluster(Default::default()),
-            Some(operation) => AdminRequest::Operate { operation, check_only },
+            None => AdminRequest::call(ClusterStatus::default()),
+            Some(operation) => AdminRequest::call(Operate { operation, check_only, timeout_ms: 0 }),
         };
         self.request = Some(cx.ask(client, request));
     }
@@ -97,14 +98,19 @@ impl Operator {
         cx.plan_work(client, pause);
         self.request = None;
         let name = match (answer, self.asked.take()) {
-            (Ok(AdminReply::Operated(version)), Some((operation, false))) => {
+            (
+                Ok(AdminReply::Call(AdminAnswer::Operate(OperateReply { result: Ok(version) }))),
+                Some((operation, false)),
+            ) => {
                 let name = begun_name(&operation);
                 self.begun = Some((operation, version));
                 name
             }
-            (Ok(AdminReply::Operated(_)), _) => "operations asked about and possible",
+            (Ok(AdminReply::Call(AdminAnswer::Operate(_))), _) => {
+                "operations asked about and possible"
+            }
             (Err(Error::FailedPrecondition(_)), _) => "operations obstructed",
-            (Ok(AdminReply::Cluster(status)), _) => {
+            (Ok(AdminReply::Call(AdminAnswer::ClusterStatus(status))), _) => {
                 self.goes.take_if(|goes| status.broker(*goes).is_none());
                 self.status = status.clone();
                 let begun = self.begun.take_if(|(_, version)| *version <= status.version);

@@ -2,7 +2,7 @@
 
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{Error, ErrorCode};
-use corelog_protocol::message::{TopicChanges, TopicSettings};
+use corelog_protocol::message::{TopicAlter, TopicChanges, TopicCreate, TopicSettings};
 
 use super::{ADMIN, topic_name};
 use crate::world::Cx;
@@ -44,15 +44,21 @@ impl Topics {
                 retention_bytes: topic.kept.bytes,
                 cleanup: topic.kept.cleanup,
             };
-            AdminRequest::CreateTopic {
+            AdminRequest::call(TopicCreate {
                 name: topic_name(self.created),
                 settings,
                 configs: Vec::new(),
-            }
+                timeout_ms: 0,
+            })
         } else {
             let partitions = Some(cx.plan().topics[self.grown].partitions);
             let changes = TopicChanges { partitions, force: true, ..TopicChanges::default() };
-            AdminRequest::AlterTopic { name: topic_name(self.grown), changes, configs: Vec::new() }
+            AdminRequest::call(TopicAlter {
+                name: topic_name(self.grown),
+                changes,
+                configs: Vec::new(),
+                timeout_ms: 0,
+            })
         };
         self.request = Some(cx.ask(ADMIN, request));
     }

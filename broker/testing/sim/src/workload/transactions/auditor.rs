@@ -14,7 +14,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     BESIDE_CONFIG, GROUPS_TOPIC, GroupOffsets, GroupReply, GroupRequest, QueueConfigure,
     QueueDescribe, QueueReply, QueueRequest, QueueSettings, TRANSACTIONS_TOPIC, TopicConfig,
-    TopicSettings,
+    TopicCreate, TopicDescribe, TopicSettings,
 };
 
 use super::wire::Wire;
@@ -67,10 +67,13 @@ impl Auditor {
     pub fn new(client: usize) -> Self {
         let config =
             |name: &str, value: &str| TopicConfig { name: name.into(), value: value.into() };
-        let create = |name: &str, configs| AdminRequest::CreateTopic {
-            name: name.into(),
-            settings: TopicSettings::unlimited(PARTITIONS),
-            configs,
+        let create = |name: &str, configs| {
+            AdminRequest::call(TopicCreate {
+                name: name.into(),
+                settings: TopicSettings::unlimited(PARTITIONS),
+                configs,
+                timeout_ms: 0,
+            })
         };
         let compacted = [
             ("cleanup.policy", "compact"),
@@ -84,7 +87,7 @@ impl Auditor {
         ];
         requests.extend(
             [GROUPS_TOPIC, TRANSACTIONS_TOPIC]
-                .map(|name| AdminRequest::DescribeTopic { name: name.into() }),
+                .map(|name| AdminRequest::call(TopicDescribe { name: name.into() })),
         );
         let settings =
             Some(QueueSettings { lease_ms: 200, deliveries_max: 0, ..QueueSettings::default() });
