@@ -61,7 +61,7 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     if matches!(name, "." | "..") { Err(TopicNameError::Dots) } else { Ok(()) }
 }
 
-/// Settings of a topic.
+/// Settings of a topic. This list is closed: any further setting is a [`TopicConfig`], by name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
     /// Number of partitions: 1 to [`PARTITIONS_PER_TOPIC_MAX`].
