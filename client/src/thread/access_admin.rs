@@ -74,7 +74,11 @@ impl AsyncAdmin {
         if edits.len() > ACCESS_EDITS_MAX {
             return Err(invalid("a change of users, roles and rules has at most 256 edits"));
         }
-        edits.iter().try_for_each(AccessEdit::check).map_err(|error| invalid(error.rule))?;
+        for edit in edits {
+            if let Err(error) = edit.check() {
+                return Err(invalid(&format!("principal {:?}: {}", edit.subject(), error.rule)));
+            }
+        }
         self.call(AccessChange { edits: edits.to_vec() }).await
     }
 

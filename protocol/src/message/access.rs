@@ -108,6 +108,25 @@ impl AccessEdit {
         }
     }
 
+    /// The name of the user, or the principal, that the edit is about.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        match self {
+            Self::CreateUser { name, .. }
+            | Self::SetPassword { name, .. }
+            | Self::DeleteUser { name }
+            | Self::SetVerifier { name, .. }
+            | Self::RemoveVerifier { name, .. } => name,
+            Self::AddRule(rule) | Self::RemoveRule(rule) => rule.principal.as_str(),
+            Self::AddMember(membership) | Self::RemoveMember(membership) => {
+                membership.member.as_str()
+            }
+            Self::SetQuota(Quota { principal, .. }) | Self::RemoveQuota { principal, .. } => {
+                principal.as_str()
+            }
+        }
+    }
+
     /// Whether the edit changes only a quota. That needs AlterConfigs on the cluster, and any other edit needs Alter.
     #[must_use]
     pub fn is_about_quota(&self) -> bool {

@@ -47,7 +47,7 @@ impl ChangeOutcome {
             Ok(_) => Self::Done,
             Err(refusal) if !refusal.code.is_definite() => Self::Unknown(refusal.message),
             Err(refusal) if refusal.code.may_retry() => Self::Routine,
-            Err(refusal) => Self::Refused(refusal.message.into()),
+            Err(refusal) => Self::Refused(refusal.to_string()),
         }
     }
 }

@@ -32,7 +32,7 @@ pub use access::{
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
 pub use change::ChangeOutcome;
 pub use declarations::{
-    AdminRoute, Cost, Freshness, Invalid, Report, config_edits, new_topic_configs,
+    AdminRoute, Cost, Freshness, Invalid, Report, config_edits, invalid_config, new_topic_configs,
 };
 pub use refusal::Refusal;
 pub use relay::{LeaderRequest, Relay};

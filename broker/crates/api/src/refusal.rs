@@ -1,8 +1,12 @@
 //! [`Refusal`]: why a request failed. The refusals that several handlers give are here; the rest are with their handler.
 
+use std::fmt;
+
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::ResourceKind;
+
+use crate::Reply;
 
 /// Why a request failed. The code says whether the request may have taken effect all the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -10,41 +14,112 @@ pub struct Refusal {
     pub code: ErrorCode,
     /// When the client should try again. 0: no hint.
     pub retry_after_ms: u32,
-    /// The reason, for people.
+    /// The reason, for people. `Display` puts the name from the `detail` before it.
     pub message: &'static str,
+    pub detail: Detail,
+}
+
+/// The subject of a refusal. A client knows which topic or group it has asked about, so a name here is that of a part of
+/// the request: the one config among ten that is wrong.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Detail {
+    None,
+    /// A right on this kind of resource is missing.
+    Denied(ResourceKind),
+    Config(ShortName),
+    /// A second topic that the request names.
+    Topic(ShortName),
+    /// A user or a role.
+    Principal(ShortName),
+}
+
+/// The start of a name from a client. It lies inline, so that a refusal never allocates, and stays `Copy`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ShortName {
+    bytes: [u8; Self::BYTES_MAX],
+    len: u8,
+    is_cut: bool,
+}
+
+impl ShortName {
+    /// The longest name of a config has 39 bytes.
+    const BYTES_MAX: usize = 45;
+}
+
+// Every result of a produce request has room for a refusal. So a refusal must be no larger than a reply.
+const _: () = assert!(size_of::<Refusal>() <= size_of::<Reply>());
+
+impl From<&str> for ShortName {
+    fn from(name: &str) -> Self {
+        let len = name.floor_char_boundary(Self::BYTES_MAX);
+        let mut bytes = [0; Self::BYTES_MAX];
+        bytes[..len].copy_from_slice(&name.as_bytes()[..len]);
+        Self { bytes, len: len as u8, is_cut: len < name.len() }
+    }
+}
+
+/// Quotes and escapes the name, since it also goes into log lines.
+impl fmt::Debug for ShortName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = String::from_utf8_lossy(&self.bytes[..usize::from(self.len)]);
+        write!(f, "{name:?}{}", if self.is_cut { "..." } else { "" })
+    }
 }
 
 impl Refusal {
     pub const fn new(code: ErrorCode, message: &'static str) -> Self {
-        Self { code, retry_after_ms: 0, message }
+        Self { code, retry_after_ms: 0, message, detail: Detail::None }
     }
 
     /// A refusal whose cause will probably be gone after a short pause.
     pub const fn retry_soon(code: ErrorCode, message: &'static str) -> Self {
-        Self { code, retry_after_ms: RETRY_AFTER_MS, message }
+        Self { retry_after_ms: RETRY_AFTER_MS, ..Self::new(code, message) }
+    }
+
+    /// A right on this kind of resource is missing.
+    pub const fn denied(kind: ResourceKind, message: &'static str) -> Self {
+        Self::new(ErrorCode::AccessDenied, message).about(Detail::Denied(kind))
+    }
+
+    #[must_use]
+    pub const fn about(self, detail: Detail) -> Self {
+        Self { detail, ..self }
     }
 
     /// The kind of resource on which a right is missing, if that is the reason.
     pub fn denied_kind(&self) -> Option<ResourceKind> {
-        match *self {
-            TOPIC_DENIED => Some(ResourceKind::Topic),
-            GROUP_DENIED => Some(ResourceKind::Group),
-            TRANSACTIONAL_ID_DENIED => Some(ResourceKind::TransactionalId),
+        match self.detail {
+            Detail::Denied(kind) => Some(kind),
+            // Another broker's refusal arrives as its code alone.
             _ => (self.code == ErrorCode::AccessDenied).then_some(ResourceKind::Cluster),
         }
     }
 }
 
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.detail {
+            Detail::None | Detail::Denied(_) => {}
+            Detail::Config(name) => write!(f, "config {name:?}: ")?,
+            Detail::Topic(name) => write!(f, "topic {name:?}: ")?,
+            Detail::Principal(name) => write!(f, "principal {name:?}: ")?,
+        }
+        f.write_str(self.message)
+    }
+}
+
 pub const TOPIC_DENIED: Refusal =
-    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the topic");
+    Refusal::denied(ResourceKind::Topic, "no rule allows this operation on the topic");
 
 pub const GROUP_DENIED: Refusal =
-    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the group or queue");
+    Refusal::denied(ResourceKind::Group, "no rule allows this operation on the group or queue");
 
-pub const TRANSACTIONAL_ID_DENIED: Refusal =
-    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the transactional id");
+pub const TRANSACTIONAL_ID_DENIED: Refusal = Refusal::denied(
+    ResourceKind::TransactionalId,
+    "no rule allows this operation on the transactional id",
+);
 pub const CLUSTER_DENIED: Refusal =
-    Refusal::new(ErrorCode::AccessDenied, "no rule allows this operation on the cluster");
+    Refusal::denied(ResourceKind::Cluster, "no rule allows this operation on the cluster");
 
 pub const OVERLOADED: Refusal =
     Refusal::retry_soon(ErrorCode::Overloaded, "the shard's memory budget is used up");
@@ -61,8 +136,10 @@ pub const RECOVERING: Refusal =
 pub const NOT_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "this broker does not lead the partition");
 
-pub const STOPPING: Refusal =
-    Refusal { code: ErrorCode::Stopping, retry_after_ms: 1_000, message: "the broker is stopping" };
+pub const STOPPING: Refusal = Refusal {
+    retry_after_ms: 1_000,
+    ..Refusal::new(ErrorCode::Stopping, "the broker is stopping")
+};
 
 pub const REMOVED: Refusal =
     Refusal::new(ErrorCode::BrokerRemoved, "this broker was removed from the cluster");
@@ -99,3 +176,26 @@ pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
 /// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.
 pub const CANCELED: Refusal =
     Refusal::new(ErrorCode::OutcomeUnknown, "the client's connection is closed");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_from_a_client_is_escaped_and_cut_between_characters() {
+        let text = |name: &str| {
+            Refusal::new(ErrorCode::InvalidConfig, "no")
+                .about(Detail::Config(name.into()))
+                .to_string()
+        };
+        assert_eq!(text("a\nb"), "config \"a\\nb\": no");
+        assert_eq!(text(&"ß".repeat(500)), format!("config {:?}...: no", "ß".repeat(22)));
+    }
+
+    #[test]
+    fn denied_kind_does_not_depend_on_the_wording() {
+        let reworded = Refusal { message: "ask an admin", ..GROUP_DENIED };
+        assert_eq!(reworded.denied_kind(), Some(ResourceKind::Group));
+        assert_eq!(OVERLOADED.denied_kind(), None);
+    }
+}

@@ -258,7 +258,7 @@ impl State {
         let lanes_from = topic.settings.partitions;
         let partitions = changes.partitions.unwrap_or(lanes_from);
         let added = partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
-        let (_, configs) = topic.altered(changes, edits).ok_or(Outcome::Invalid)?;
+        let (_, configs) = topic.altered(changes, edits).or(Err(Outcome::Invalid))?;
         // A lane may have lost replicas since the config was set. That must not block other changes.
         let sets_copies = edits.iter().any(|edit| edit.key() == ConfigKey::MIN_INSYNC_REPLICAS);
         if sets_copies && !self.has_quorum_for(&configs) {
@@ -451,7 +451,7 @@ impl State {
         let Some(added) = changes.partitions.unwrap_or(had).checked_sub(had) else {
             return Outcome::FewerPartitions;
         };
-        let Some((settings, configs)) = topic.altered(changes, edits) else {
+        let Ok((settings, configs)) = topic.altered(changes, edits) else {
             return Outcome::Invalid;
         };
 

@@ -35,12 +35,22 @@ impl TopicSettings {
     /// The first rule that these settings break, as a text for the user.
     pub fn broken_rule(&self) -> Option<&'static str> {
         let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = self.cleanup;
-        let times = [self.retention_ms, Some(lag_ms_min), lag_ms_max, Some(tombstone_ms)];
-        if !(1..=PARTITIONS_PER_TOPIC_MAX).contains(&self.partitions)
-            || [self.retention_ms, self.retention_bytes, lag_ms_max].contains(&Some(0))
-            || times.into_iter().flatten().any(|ms| i64::try_from(ms).is_err())
-        {
-            Some("a topic setting is out of range")
+        let is_too_long = |ms: u64| i64::try_from(ms).is_err();
+        let is_invalid_limit = |ms: u64| ms == 0 || is_too_long(ms);
+        const { assert!(PARTITIONS_PER_TOPIC_MAX == 10_000, "a text below names this bound") };
+
+        if !(1..=PARTITIONS_PER_TOPIC_MAX).contains(&self.partitions) {
+            Some("a topic has 1 to 10,000 partitions")
+        } else if self.retention_ms.is_some_and(is_invalid_limit) {
+            Some("the retention by age must be at least 1 ms, and below 2^63 ms")
+        } else if self.retention_bytes == Some(0) {
+            Some("the retention by size must be at least 1 byte")
+        } else if is_too_long(lag_ms_min) {
+            Some("the minimum compaction lag must be below 2^63 ms")
+        } else if lag_ms_max.is_some_and(is_invalid_limit) {
+            Some("the maximum compaction lag must be at least 1 ms, and below 2^63 ms")
+        } else if is_too_long(tombstone_ms) {
+            Some("the retention of tombstones must be below 2^63 ms")
         } else if lag_ms_max.is_some_and(|ms| ms < lag_ms_min) {
             Some("the maximum compaction lag is below the minimum")
         } else if policy == CleanupPolicy::Compact
@@ -164,20 +174,24 @@ impl Topic {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
     }
 
-    /// Returns the settings and configs after `changes` and then `edits`. `None` if they are not valid.
-    pub(crate) fn altered(
+    /// Returns the settings and configs after an alteration.
+    ///
+    /// # Errors
+    /// The first rule that they would break, as a text for the user.
+    pub fn altered(
         &self,
         changes: TopicChanges,
         edits: &[ConfigEdit],
-    ) -> Option<(TopicSettings, TopicConfigs)> {
-        let changed = Some(self.settings.with(changes)).filter(TopicSettings::is_valid)?;
+    ) -> Result<(TopicSettings, TopicConfigs), &'static str> {
+        let checked = |settings: TopicSettings| settings.broken_rule().map_or(Ok(settings), Err);
+        let changed = checked(self.settings.with(changes))?;
         let mut configs = self.configs.clone();
         configs.adopt(changed);
         for edit in edits {
-            configs.edit(edit).ok()?;
+            configs.edit(edit).map_err(crate::ConfigError::message)?;
         }
-        let settings = configs.settings(changed.partitions);
-        settings.is_valid().then_some((settings, configs))
+        let settings = checked(configs.settings(changed.partitions))?;
+        Ok((settings, configs))
     }
 
     /// The lane that stores new records of the partition. `None` if the topic does not have this partition.

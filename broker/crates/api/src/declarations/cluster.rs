@@ -8,6 +8,7 @@ use corelog_protocol::message::{
 };
 
 use super::{AdminRoute, Cost, Freshness, Invalid};
+use crate::refusal::Detail;
 use crate::{LeaderRequest, Refusal};
 
 declare!(ClusterStatus {
@@ -75,7 +76,12 @@ declare!(AccessChange {
             return Err(Invalid::Malformed("access change: too many edits"));
         }
         for edit in &change.edits {
-            edit.check().map_err(|error| Refusal::new(ErrorCode::InvalidConfig, error.rule))?;
+            if let Err(error) = edit.check() {
+                let subject = Detail::Principal(edit.subject().into());
+                return Err(Refusal::new(ErrorCode::InvalidConfig, error.rule)
+                    .about(subject)
+                    .into());
+            }
         }
         Ok(())
     },

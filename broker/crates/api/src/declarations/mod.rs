@@ -80,7 +80,7 @@ use corelog_controller::View;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{GroupRequest, QueueRequest};
 use corelog_protocol::{MalformedError, match_admin_call};
-pub use topics::{config_edits, new_topic_configs};
+pub use topics::{config_edits, invalid_config, new_topic_configs};
 
 use crate::access::{Check, Verdict};
 use crate::transaction::TransactionRequest;

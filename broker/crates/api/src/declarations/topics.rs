@@ -11,7 +11,7 @@ use corelog_protocol::message::{
 };
 
 use super::{AdminDeclaration, AdminRoute, Cost, Freshness, Invalid};
-use crate::refusal::{AUDIT_TOPIC_RESERVED, INTERNAL_TOPIC};
+use crate::refusal::{AUDIT_TOPIC_RESERVED, Detail, INTERNAL_TOPIC};
 use crate::{Refusal, TopicCheck};
 
 const INVALID_NAME: Refusal =
@@ -154,7 +154,8 @@ pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> 
     })?);
     for config in create.configs.iter().filter(|config| config.name != BESIDE_CONFIG) {
         let edit = ConfigEdit::new(&config.name, ConfigAction::Set, &config.value);
-        edit.and_then(|edit| configs.edit(&edit)).map_err(invalid_config)?;
+        edit.and_then(|edit| configs.edit(&edit))
+            .map_err(|error| invalid_config(&config.name, error))?;
     }
     check(configs.settings(create.settings.partitions))?;
     Ok(configs)
@@ -165,12 +166,22 @@ pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> 
 /// # Errors
 /// If a name is unknown, or a value invalid.
 pub fn config_edits(alter: &TopicAlter) -> Result<Vec<ConfigEdit>, Refusal> {
-    let edit = |change: &ConfigChange| ConfigEdit::new(&change.name, change.action, &change.value);
-    alter.configs.iter().map(edit).collect::<Result<_, _>>().map_err(invalid_config)
+    let edit = |ConfigChange { name, action, value }: &ConfigChange| {
+        ConfigEdit::new(name, *action, value).map_err(|error| invalid_config(name, error))
+    };
+    alter.configs.iter().map(edit).collect()
 }
 
-fn invalid_config(error: ConfigError) -> Refusal {
-    Refusal::new(ErrorCode::InvalidConfig, error.message())
+/// The refusal of the config with this name.
+pub fn invalid_config(name: &str, error: ConfigError) -> Refusal {
+    let refusal = Refusal::new(ErrorCode::InvalidConfig, error.message());
+    match error {
+        ConfigError::UnknownName | ConfigError::NotAList => {
+            refusal.about(Detail::Config(name.into()))
+        }
+        // These messages have the name already.
+        ConfigError::Value(_) | ConfigError::NoRemoteStorage => refusal,
+    }
 }
 
 pub(super) fn validate_config_count(count: usize) -> Result<(), Invalid> {

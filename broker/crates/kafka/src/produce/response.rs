@@ -1,9 +1,9 @@
 //! [`OpenProduce`]: collects the results of a request's batches into its response.
 
-use corelog_api::refusal::TRANSACTIONAL_ID_DENIED;
 use corelog_api::{Refusal, Reply};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
+use corelog_protocol::access::ResourceKind;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::stream::TopicName;
@@ -257,7 +257,9 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
                 KafkaError::UNKNOWN_TOPIC_OR_PARTITION
             }
-            ErrorCode::AccessDenied if refusal == TRANSACTIONAL_ID_DENIED => {
+            ErrorCode::AccessDenied
+                if refusal.denied_kind() == Some(ResourceKind::TransactionalId) =>
+            {
                 KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             }
             ErrorCode::AccessDenied => KafkaError::TOPIC_AUTHORIZATION_FAILED,

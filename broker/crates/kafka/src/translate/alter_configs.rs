@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::{AdminRequest, GroupAlter, TopicCheck};
+use corelog_api::{AdminRequest, GroupAlter, TopicCheck, invalid_config};
 use corelog_controller::{ConfigEdit, ConfigError, ConfigKey, GroupConfigEdit, GroupConfigKey};
 use corelog_protocol::access;
 use corelog_protocol::message::{
@@ -144,8 +144,9 @@ async fn alter(
 }
 
 fn config_changes(operations: &[Operation]) -> Result<Vec<ConfigChange>, Failure> {
-    if !repeated(operations.iter().map(|operation| &operation.name)).is_empty() {
-        return Err(Failure::invalid_request("the request names a config more than once"));
+    if let Some(name) = repeated(operations.iter().map(|operation| &operation.name)).first() {
+        let reason = "the request names it more than once";
+        return Err(Failure::of_config(KafkaError::INVALID_REQUEST, name, reason));
     }
     operations.iter().map(config_change).collect()
 }
@@ -153,13 +154,13 @@ fn config_changes(operations: &[Operation]) -> Result<Vec<ConfigChange>, Failure
 fn config_change(operation: &Operation) -> Result<ConfigChange, Failure> {
     let Operation { name, config_operation, value } = operation;
     let Some(action) = ConfigAction::from_wire(config_operation.cast_unsigned()) else {
-        return Err(Failure::invalid_request("unknown operation on a config"));
+        return Err(Failure::of_config(KafkaError::INVALID_REQUEST, name, "unknown operation"));
     };
     if action == ConfigAction::Delete {
         return Ok(ConfigChange::delete(name));
     }
     let Some(value) = value else {
-        return Err(Failure::invalid_request("a config's value is null"));
+        return Err(Failure::of_config(KafkaError::INVALID_REQUEST, name, "its value is null"));
     };
     Ok(ConfigChange { name: name.clone(), action, value: value.clone() })
 }
@@ -198,16 +199,10 @@ fn topic_alteration(
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
 }
 
-/// Checks a change of a topic's config. `dispatch` does that too, but its refusal cannot repeat an unknown name.
+/// Checks a change of a topic's config. `dispatch` does that too, but Kafka reports this error before others.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
-    let message = match ConfigEdit::new(name, action, value) {
-        Ok(_) => return Ok(()),
-        Err(ConfigError::UnknownName) => {
-            format!("no topic config has the name {}", shortened(name, QUOTED_BYTES_MAX))
-        }
-        Err(error) => error.message().into(),
-    };
-    Err(Failure::new(KafkaError::INVALID_CONFIG, message))
+    ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
+    Ok(())
 }
 
 /// A change of a config that is the same for all groups is accepted only if it is true already.
@@ -225,7 +220,7 @@ fn group_edits(
     for ConfigChange { name, action, value } in changes {
         match (GroupConfigKey::with_name(name), action) {
             (_, ConfigAction::Append | ConfigAction::Subtract) => {
-                return Err(invalid(ConfigError::NotAList.message()));
+                return Err(invalid_config(name, ConfigError::NotAList).into());
             }
             (Some(key), ConfigAction::Set) => _ = values.insert(key, Some(value.trim())),
             (Some(key), ConfigAction::Delete) => _ = values.insert(key, None),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corelog_api::refusal::TOPIC_DENIED;
+use corelog_api::refusal::{ShortName, TOPIC_DENIED};
 use corelog_api::{AdminRequest, Denial, Refusal, Reply};
 use corelog_base::io::time::Nanos;
 use corelog_controller::View;
@@ -35,6 +35,11 @@ impl Failure {
 
     pub fn invalid_request(message: &str) -> Self {
         Self::new(KafkaError::INVALID_REQUEST, message)
+    }
+
+    /// Names the config that has failed, in the same form as a refusal does.
+    pub fn of_config(code: KafkaError, name: &str, reason: &str) -> Self {
+        Self::new(code, format!("config {:?}: {reason}", ShortName::from(name)))
     }
 
     pub fn unknown_topic() -> Self {
@@ -75,7 +80,7 @@ impl From<Refusal> for Failure {
             // Nothing was changed. The client reads the metadata again, and repeats its request.
             _ => KafkaError::NOT_CONTROLLER,
         };
-        Self::new(code, refusal.message)
+        Self::new(code, refusal.to_string())
     }
 }
 

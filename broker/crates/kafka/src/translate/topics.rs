@@ -115,7 +115,11 @@ fn check_new_topic(
     let mut create = creation_with_defaults(broker, &topic.name);
     for config in &topic.configs {
         let Some(value) = &config.value else {
-            return Err(Failure::new(KafkaError::INVALID_CONFIG, "a config's value is null"));
+            return Err(Failure::of_config(
+                KafkaError::INVALID_CONFIG,
+                &config.name,
+                "its value is null",
+            ));
         };
         check_config(&config.name, ConfigAction::Set, value)?;
         // The last value of a name counts.

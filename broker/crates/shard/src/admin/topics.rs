@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
+use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
 use corelog_api::{Refusal, Reply, Rights, Subject, TopicCheck, config_edits, new_topic_configs};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
@@ -25,6 +25,11 @@ use crate::cluster::topic_info::{TOPIC_BYTES, describe_topic, replicas_of, topic
 use crate::lanes::Lanes;
 
 const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
+
+const NO_NEIGHBOR: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "`beside` names it, but it does not exist: create it first",
+);
 
 const TOPIC_PENDING: Refusal =
     Refusal { message: "the internal topic is being created", ..NOT_LEADER };
@@ -138,25 +143,26 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
         .view
         .topic(name)
         .filter(|_| Rights::new(subject, cx.view.state()).on_topic(Operation::Describe, name));
-    topic.map(|topic| topic.id).ok_or(Refusal::new(
-        ErrorCode::InvalidConfig,
-        "the topic that `beside` names does not exist: create it first",
-    ))
+    topic.map(|topic| topic.id).ok_or(NO_NEIGHBOR.about(Detail::Topic(name.into())))
 }
 
-pub(crate) fn alteration(alter: TopicAlter) -> Result<Change, Refusal> {
-    Ok(Change::TopicAlter {
-        edits: config_edits(&alter)?,
-        changes: alter.changes,
-        name: alter.name.into(),
-    })
+/// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
+pub(crate) fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
+    let edits = config_edits(&alter)?;
+    if cx.is_view_caught_up()
+        && let Some(topic) = cx.view.topic(&alter.name)
+        && let Err(rule) = topic.altered(alter.changes, &edits)
+    {
+        return Err(Refusal::new(ErrorCode::InvalidConfig, rule));
+    }
+    Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 
 /// Makes a change in a copy of the view, and returns its refusal if there is one.
 pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, check: TopicCheck) -> Result<Reply, Refusal> {
     let change = match check {
         TopicCheck::Create(create) => creation(cx, subject, create)?,
-        TopicCheck::Alter(alter) => alteration(alter)?,
+        TopicCheck::Alter(alter) => alteration(cx, alter)?,
     };
     let mut state = cx.view.state().clone();
     let outcome = match change.command(&state, None) {

@@ -155,7 +155,7 @@ impl ControllerHandler<'_> {
             }
             ChangeResult::Refused { code, retry_after_ms } => {
                 let message = "refused by the controller leader";
-                let refusal = Refusal { code, retry_after_ms, message };
+                let refusal = Refusal { retry_after_ms, ..Refusal::new(code, message) };
                 self.answer_client(cx, local, Err(refusal));
             }
         }

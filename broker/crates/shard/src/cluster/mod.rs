@@ -30,7 +30,6 @@ pub mod topic_info;
 mod view_check;
 
 use corelog_api::Refusal;
-use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_controller::membership::member_id;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::BrokerId;
@@ -49,11 +48,8 @@ const LINK_LOST: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "lost the connection to the controller leader; the outcome is unknown",
 );
-const NO_LEADER: Refusal = Refusal {
-    code: ErrorCode::NotLeader,
-    retry_after_ms: RETRY_AFTER_MS,
-    message: "no controller leader is known yet; try again",
-};
+const NO_LEADER: Refusal =
+    Refusal::retry_soon(ErrorCode::NotLeader, "no controller leader is known yet; try again");
 
 /// True if a broker was removed and its vote is not needed any more, so that this one does not connect to it.
 pub(crate) fn is_gone(cx: &Cx<'_>, controller: Option<&Controller>, broker: BrokerId) -> bool {

@@ -85,7 +85,7 @@ impl Parts {
     ) -> Result<Next, Refusal> {
         Ok(match call {
             AdminCall::TopicCreate(create) => Next::Change(topics::creation(cx, subject, create)?),
-            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(alter)?),
+            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(cx, alter)?),
             AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),

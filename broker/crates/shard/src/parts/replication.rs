@@ -21,11 +21,10 @@ use crate::lanes::replication::{
 use crate::{Cx, LaneIndex};
 
 /// The outcome of the batch is open: the next leader may have it or not.
-const LEADER_CHANGED: Refusal = Refusal {
-    code: ErrorCode::OutcomeUnknown,
-    retry_after_ms: 0,
-    message: "leadership changed before the batch was committed: it may or may not be stored",
-};
+const LEADER_CHANGED: Refusal = Refusal::new(
+    ErrorCode::OutcomeUnknown,
+    "leadership changed before the batch was committed: it may or may not be stored",
+);
 
 /// Inputs for the replicas.
 impl Parts {

@@ -278,8 +278,11 @@ impl Connections {
         if refusal.code == ErrorCode::Overloaded && is_planted(Bug::RefusalDropped) {
             return;
         }
-        let mut error = ErrorReply::new(refusal.code, ticket.tag, refusal.message);
-        error.retry_after_ms = refusal.retry_after_ms;
+        let error = ErrorReply {
+            message: refusal.to_string(),
+            retry_after_ms: refusal.retry_after_ms,
+            ..ErrorReply::new(refusal.code, ticket.tag, "")
+        };
         self.send_error(cx, conn, ticket.number, &error);
     }
 

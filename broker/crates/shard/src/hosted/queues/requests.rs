@@ -7,7 +7,7 @@ use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, Refusal, Rights, Subject};
 use corelog_coordinator::queue::{Availability, Fetcher, Queue, Refused};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::access::Operation;
+use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::message::{
     CleanupPolicy, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDelete, QueueDescribe,
     QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
@@ -29,8 +29,8 @@ const HIDDEN_TARGET: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the queue's dead-letter topic is hidden from this user: name one that it may write",
 );
-const ORDER_DENIED: Refusal = Refusal::new(
-    ErrorCode::AccessDenied,
+const ORDER_DENIED: Refusal = Refusal::denied(
+    ResourceKind::Topic,
     "order by key keeps the topic from getting partitions, and so needs Alter on the topic: \
      let an admin create the queue, or grant that right",
 );

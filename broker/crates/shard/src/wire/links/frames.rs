@@ -205,7 +205,7 @@ fn decode_relay_result(
                 tracing::warn!(%leader, "the leader of a partition has refused a relayed request: {message}");
             }
             let message = "the leader of the partition has refused the request: this broker's log has the reason";
-            Err(Refusal { code, retry_after_ms, message })
+            Err(Refusal { retry_after_ms, ..Refusal::new(code, message) })
         }
         _ => return None,
     })

@@ -163,9 +163,11 @@ impl Failure {
                 "the broker cannot check the login now: try again",
             ),
             Self::TooManyConnections => Refusal {
-                code: ErrorCode::QuotaExceeded,
                 retry_after_ms: 1_000,
-                message: "the user has used up its quota of connections on this broker",
+                ..Refusal::new(
+                    ErrorCode::QuotaExceeded,
+                    "the user has used up its quota of connections on this broker",
+                )
             },
             Self::TooManyFailures => Refusal::retry_soon(
                 ErrorCode::Overloaded,

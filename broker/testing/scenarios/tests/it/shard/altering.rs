@@ -5,12 +5,12 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    CleanupPolicy, ConfigChange, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueDelete,
-    QueueSettings, TopicAlter, TopicAlterReply, TopicChanges, TopicInfo,
+    CleanupPolicy, ConfigAction, ConfigChange, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure,
+    QueueDelete, QueueSettings, TopicAlter, TopicAlterReply, TopicChanges, TopicConfig, TopicInfo,
 };
 
 use super::data::{fetch_of, records};
-use super::world::{Client, World, batch, codes};
+use super::world::{Client, World, batch, codes, topic_create};
 
 fn alter(world: &mut World, client: Client, changes: TopicChanges) -> TopicInfo {
     let frame = world.call(
@@ -204,4 +204,35 @@ fn configs_by_name_are_changed_together_or_not_at_all() {
     let configs: Vec<_> =
         topic.configs.iter().map(|config| (&*config.name, &*config.value)).collect();
     assert_eq!(configs, [("retention.ms", "60000"), ("retention.bytes", "0"), ("segment.ms", "5")]);
+}
+
+#[test]
+fn refusal_names_the_config_that_is_wrong() {
+    let mut world = World::new(2);
+    let client = world.client(1);
+    world.create_topic(client, "orders", 1);
+
+    let appended =
+        ConfigChange { action: ConfigAction::Append, ..ConfigChange::set("flush.ms", "5") };
+    for wrong in
+        [ConfigChange::set("retension.bytes", "5"), ConfigChange::set("flush.ms", "x"), appended]
+    {
+        let configs = vec![ConfigChange::set("retention.ms", "5"), wrong.clone()];
+        let changes = TopicChanges::default();
+        let alter = TopicAlter { name: "orders".into(), changes, configs, timeout_ms: 0 };
+        let error = world.call(client, 1, &alter).error();
+        assert_eq!(error.code, ErrorCode::InvalidConfig);
+        assert_eq!(error.message.matches(&wrong.name).count(), 1, "{error:?}");
+    }
+
+    // These refusals come from shard 0.
+    let changes = TopicChanges { retention_ms: Some(u64::MAX), ..TopicChanges::default() };
+    let alter = TopicAlter { name: "orders".into(), changes, configs: Vec::new(), timeout_ms: 0 };
+    let error = world.call(client, 2, &alter).error();
+    assert!(error.message.starts_with("the retention by age"), "{error:?}");
+
+    let mut create = topic_create("new", 1);
+    create.configs.push(TopicConfig { name: "beside".into(), value: "odrers".into() });
+    let error = world.call(client, 2, &create).error();
+    assert!(error.message.contains("odrers"), "{error:?}");
 }

@@ -447,3 +447,18 @@ fn broker_that_is_cut_off_gives_no_final_answer_about_a_topic() {
     assert_eq!(response.responses[0].error_code, KafkaError::NOT_CONTROLLER);
     assert!(cluster.world(0).is_closed(describing));
 }
+
+#[test]
+fn error_message_names_the_config_that_is_wrong() {
+    let mut world = lone_broker();
+    let misspelled = new_topic("t", 1, 1, &[("retension.bytes", "5")]);
+    let mut null = new_topic("t", 1, 1, &[("flush.ms", "")]);
+    null.configs[0].value = None;
+
+    for topic in [misspelled, null] {
+        let name = topic.configs[0].name.clone();
+        let answer = call(&mut world, &creation(vec![topic])).topics.remove(0);
+        assert_eq!(answer.error_code, KafkaError::INVALID_CONFIG);
+        assert!(answer.error_message.as_ref().unwrap().contains(&name), "{answer:?}");
+    }
+}
