@@ -5,13 +5,21 @@
 //! `offsets` connects a transaction to a group's member, and `outcome` says what the application may conclude.
 
 mod admin;
+#[path = "../../engine/transaction/atomic.rs"]
 mod atomic;
+#[path = "../../engine/transaction/frames.rs"]
 mod frames;
+#[path = "../../engine/transaction/offsets.rs"]
 mod offsets;
+#[path = "../../engine/transaction/open.rs"]
 mod open;
+#[path = "../../engine/transaction/outcome.rs"]
 mod outcome;
+#[path = "../../engine/transaction/parts.rs"]
 mod parts;
+#[path = "../../engine/transaction/producer.rs"]
 mod producer;
+#[path = "../../engine/transaction/requests.rs"]
 mod requests;
 
 pub(super) use atomic::AtomicIds;
