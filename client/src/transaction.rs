@@ -17,9 +17,9 @@ pub use corelog_protocol::message::{
 };
 
 use crate::TopicConfig;
+pub use crate::engine::transaction::TransactionalConfig;
 pub use crate::thread::transaction::{
-    AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalConfig,
-    TransactionalProducer,
+    AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalProducer,
 };
 
 /// Returns the config that creates a topic in the lanes of another one. Partitions with the same number then share a

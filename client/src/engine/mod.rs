@@ -33,6 +33,7 @@
 //!
 //! | folder | owner | state |
 //! | --- | --- | --- |
+//! | [`transaction`] | the futures of an application | open transactions, their retries and outcomes |
 //! | `dispatch` | [`Engine`] | all owners below |
 //! | `worker` | `Workers` | leased records and their answers in queues |
 //! | `group` | `Members` | sessions, partitions and commits in consumer groups |
@@ -51,6 +52,7 @@ mod dispatch;
 mod group;
 mod producer;
 mod step;
+pub mod transaction;
 mod worker;
 
 use std::sync::Arc;
@@ -102,6 +104,7 @@ pub struct Engine<T> {
     consumers: Consumers,
     members: group::Members,
     workers: worker::Workers,
+    atomic_ids: transaction::AtomicIds,
     is_closed: bool,
 }
 
@@ -127,6 +130,7 @@ impl<T> Engine<T> {
             consumers: Consumers::default(),
             members: group::Members::new(),
             workers: worker::Workers::new(),
+            atomic_ids: transaction::AtomicIds::default(),
             is_closed: false,
         }
     }

@@ -48,8 +48,8 @@ type Next<D> = fn(&mut Member<'_, Token>) -> Option<GroupEvent<D>>;
 /// The partitions of a [`GroupConsumer`]. No method blocks.
 #[derive(Debug)]
 pub struct Membership {
-    inner: Arc<Inner>,
-    id: ConsumerId,
+    pub(super) inner: Arc<Inner>,
+    pub(super) id: ConsumerId,
 }
 
 impl Client {
@@ -236,16 +236,7 @@ impl Membership {
         self.act(|member| member.rewind_to_committed());
     }
 
-    /// Another handle of the same member. It does not keep the member in its group.
-    pub(super) fn share(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), id: self.id }
-    }
-
-    pub(super) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.inner, &other.inner) && self.id == other.id
-    }
-
-    pub(super) fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
+    fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
         let mut step = self.inner.shared.step();
         let core = &mut *step.core;
         let result = core.engine.member(step.now, self.id, &mut core.effects, act);

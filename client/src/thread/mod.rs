@@ -94,7 +94,8 @@ struct Inner {
     delivery_max: Duration,
     /// The client may be dropped on an async runtime, so another thread waits for its end.
     is_async: AtomicBool,
-    atomic_ids: transaction::AtomicIds,
+    /// Zero point of the deadlines of transactions.
+    started: Instant,
 }
 
 /// Settings of a [`Client`]. Only the address has no default.
@@ -189,7 +190,7 @@ const DROP_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Inner {
     fn new(shared: Arc<Shared>, delivery_max: Duration) -> Self {
-        Self { shared, delivery_max, is_async: false.into(), atomic_ids: Default::default() }
+        Self { shared, delivery_max, is_async: false.into(), started: Instant::now() }
     }
 
     /// Sends lingering batches and waits until all records sent before are delivered or failed, at most until `until`.

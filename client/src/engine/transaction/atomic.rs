@@ -1,25 +1,21 @@
 //! A whole transaction in one request to one lane, without a coordinator.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::message::TransactionMessage;
+use corelog_protocol::time::{Monotonic, Nanos, Wall};
 
 use super::frames::{Framer, Limits};
-use super::outcome::{Commit, block_on_commit};
+use super::outcome::Commit;
 use super::parts::{Keyless, Parts};
 use super::producer::Verdict;
 use super::requests::{Requests, Route};
-use super::{Identity, TransactionError};
-use crate::engine::Wall;
-use crate::thread::{AsyncClient, Client, Inner, Job};
-use crate::{Error, ErrorCode, Record, Refusal, seed};
+use super::{Driver, HeldJob, Identity, Outcome};
+use crate::{Error, ErrorCode, Record, Refusal};
 
 /// Brokers forget idle producers first, so a producer id is not used again after this time.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Nanos = Nanos::from_secs(60);
 /// A lane recognizes a retry for at least a day. Half of that is left for a jump of the broker's clock.
-const RETRY_AGE_MAX: Duration = Duration::from_secs(12 * 3_600);
+const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
 /// A producer id is retired once it has a sequence in so many partitions.
 const PARTITIONS_MAX: usize = 4_096;
 
@@ -28,44 +24,30 @@ const TOO_LARGE: Error = Error::InvalidArgument(
     "an atomic write must fit one frame of the broker, and accept at most 1,000 jobs: use a transactional id",
 );
 
-/// Records and acceptances of jobs that one lane commits together, with one flush. It needs no transactional id.
-///
-/// All parts must lie in one lane: create the topics [`beside`](crate::transaction::beside) each other. A record without
-/// key and partition goes to the lane of the other parts. Dropping the write releases its jobs.
-///
-/// ```no_run
-/// # use corelog::{Builder, Record};
-/// let client = Builder::from_env().connect()?;
-/// for job in client.queue("orders".into())?.iter_blocking() {
-///     let job = job?;
-///     let invoice = format!("invoice for {:?}", job.value());
-///     client.atomic().send(&Record::to("invoices").value(&invoice)).accept(job).commit_blocking()?;
-/// }
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// Records and acceptances of jobs that one lane commits together.
 #[derive(Debug)]
 #[must_use = "nothing is sent before the commit"]
-pub struct AtomicWrite {
-    inner: Arc<Inner>,
-    parts: Parts,
+pub struct AtomicWrite<D: Driver> {
+    driver: D,
+    parts: Parts<D>,
     /// The first error of a part.
     failure: Option<Error>,
 }
 
 /// A write that may have been sent.
 #[derive(Debug)]
-pub(super) struct AtomicCommit {
-    inner: Arc<Inner>,
+pub(super) struct AtomicCommit<D: Driver> {
+    driver: D,
     id: AtomicId,
     route: Route,
     write: TransactionMessage,
-    jobs: Vec<Job>,
-    retry_until: SystemTime,
+    jobs: Vec<D::Job>,
+    retry_until: Wall,
 }
 
 /// The producer ids of a client that have no write in flight, the last used one last.
 #[derive(Debug, Default)]
-pub(in crate::thread) struct AtomicIds(Mutex<Vec<AtomicId>>);
+pub(in crate::engine) struct AtomicIds(Vec<AtomicId>);
 
 /// A producer id whose writes have all committed. It is dropped after any other outcome, because a lane remembers only the latest.
 #[derive(Debug)]
@@ -73,151 +55,123 @@ struct AtomicId {
     framer: Framer,
     /// Number of the last write.
     number: u64,
-    used_at: Instant,
+    used_at: Monotonic,
 }
 
-impl Client {
-    /// Begins a transaction within one lane. Sends no request.
-    pub fn atomic(&self) -> AtomicWrite {
-        AtomicWrite { inner: Arc::clone(&self.inner), parts: Parts::default(), failure: None }
+impl<D: Driver> AtomicWrite<D> {
+    /// Begins an empty write. Sends no request.
+    pub fn new(driver: &D) -> Self {
+        Self { driver: driver.clone(), parts: Parts::new(), failure: None }
     }
-}
 
-impl AsyncClient {
-    /// Begins a transaction within one lane. Sends no request.
-    pub fn atomic(&self) -> AtomicWrite {
-        self.client.atomic()
+    pub(crate) fn driver(&self) -> &D {
+        &self.driver
     }
-}
 
-impl AtomicWrite {
     /// Adds a copy of a record. If the record is invalid, the commit fails.
     pub fn send(mut self, record: &Record<'_>) -> Self {
-        let added = self.parts.add_record(record, usize::MAX);
+        let added = self.parts.add_record(&self.driver, record, usize::MAX);
         self.failure = self.failure.or(added.err());
         self
     }
 
-    /// Accepts a job if the write commits, and releases it otherwise. The commit fails if the job's lease has ended.
-    pub fn accept(mut self, job: Job) -> Self {
+    /// Accepts a job if the write commits, and releases it otherwise.
+    pub fn accept(mut self, job: D::Job) -> Self {
         self.parts.add_job(job);
         self
     }
 
-    /// Sends the write, and repeats it for at most the client's delivery timeout. A canceled call leaves the outcome unknown.
-    ///
-    /// # Errors
-    /// Each variant of [`TransactionError`] says whether the write took effect. The cause of an abort may be a refusal
-    /// with `NotOneLane` or `LeaseEnded`, or [`Error::InvalidArgument`] if the parts exceed one frame.
-    pub async fn commit(self) -> Result<(), TransactionError> {
-        match self.prepare().await.map_err(TransactionError::Aborted)? {
-            Some(commit) => commit.run(false).await,
-            None => Ok(()),
+    /// Sends the write, and repeats it for at most the client's delivery timeout.
+    pub async fn commit(self) -> Outcome<D> {
+        match self.prepare().await {
+            Ok(Some(commit)) => commit.run(false).await,
+            Ok(None) => Outcome::Committed,
+            Err(cause) => Outcome::Aborted(cause),
         }
     }
 
-    /// Blocks for [`commit`](Self::commit).
-    ///
-    /// # Errors
-    /// As for [`commit`](Self::commit).
-    pub fn commit_blocking(self) -> Result<(), TransactionError> {
-        block_on_commit(&Arc::clone(&self.inner), self.commit())
-    }
-
     /// Builds the request. None: the write is empty.
-    async fn prepare(self) -> Result<Option<AtomicCommit>, Error> {
-        let Self { inner, mut parts, failure } = self;
+    async fn prepare(self) -> Result<Option<AtomicCommit<D>>, Error> {
+        let Self { driver, mut parts, failure } = self;
         failure.map_or(Ok(()), Err)?;
+
         let mut lanes =
-            parts.take_by_lane(&Requests::new(&inner), Keyless::SameLane).await?.into_parts();
+            parts.take_by_lane(&Requests::new(&driver), Keyless::SameLane).await?.into_parts();
         let Some(lane) = lanes.pop() else { return Ok(None) };
         if !lanes.is_empty() {
             let message = NOT_ONE_LANE.into();
             return Err(Error::Refused(Refusal { message, ..Refusal::new(ErrorCode::NotOneLane) }));
         }
-        let (mut id, route) = (inner.atomic_ids.take(), lane.route.clone());
-        let writes = id.framer.cut(lane, Limits::of(&inner).with_largest_batches())?;
-        let [mut write] = <[_; 1]>::try_from(writes).or(Err(TOO_LARGE))?;
+
+        let now = driver.now();
+        let idle = driver.with_engine(|engine, _, _| engine.atomic_ids.take(now.monotonic));
+        let mut id = idle.unwrap_or_else(|| AtomicId::draw(&driver));
         id.number += 1;
+
+        let route = lane.route.clone();
+        let limits = driver.with_engine(|engine, _, _| Limits::of(engine));
+        let writes = id.framer.cut(lane, limits.with_largest_batches())?;
+        let [mut write] = <[_; 1]>::try_from(writes).or(Err(TOO_LARGE))?;
         write.atomic_number = id.number;
-        let (write, jobs) = (TransactionMessage::Write(write), parts.take_jobs());
-        let retry_until = SystemTime::now() + RETRY_AGE_MAX;
-        Ok(Some(AtomicCommit { inner, id, route, write, jobs, retry_until }))
+
+        Ok(Some(AtomicCommit {
+            driver,
+            id,
+            route,
+            write: TransactionMessage::Write(write),
+            jobs: parts.take_jobs(),
+            retry_until: Wall(now.wall.0 + RETRY_AGE_MS_MAX),
+        }))
     }
 }
 
-impl AtomicCommit {
-    pub fn inner(&self) -> &Arc<Inner> {
-        &self.inner
+impl<D: Driver> AtomicCommit<D> {
+    pub fn driver(&self) -> &D {
+        &self.driver
     }
 
     /// Dropped jobs are released. That is safe with an unknown outcome too: the release or the write finds the lease ended.
-    pub async fn run(self, sent_before: bool) -> Result<(), TransactionError> {
-        let requests = Requests::new(&self.inner).retry_until(self.retry_until);
+    pub async fn run(self, sent_before: bool) -> Outcome<D> {
+        let requests = Requests::new(&self.driver).retry_until(self.retry_until);
         let answer = requests.change(&self.route, &self.write, sent_before).await;
         match answer.map(Verdict::Committed).or_else(Verdict::of_failure) {
             Ok(Verdict::Committed(_)) => {
-                self.jobs.into_iter().for_each(Job::forget);
-                self.inner.atomic_ids.give_back(self.id);
-                Ok(())
+                self.jobs.into_iter().for_each(HeldJob::forget);
+                let id = AtomicId { used_at: self.driver.now().monotonic, ..self.id };
+                self.driver.with_engine(|engine, _, _| engine.atomic_ids.give_back(id));
+                Outcome::Committed
             }
-            Ok(Verdict::Aborted(cause)) => Err(TransactionError::Aborted(cause)),
-            Ok(Verdict::Indeterminate(cause)) => Err(TransactionError::Indeterminate(cause)),
-            Err(cause) => Err(TransactionError::unknown(Commit::Atomic(self), cause)),
+            Ok(Verdict::Aborted(cause)) => Outcome::Aborted(cause),
+            Ok(Verdict::Indeterminate(cause)) => Outcome::Indeterminate(cause),
+            Err(cause) => Outcome::unknown(Commit::Atomic(self), cause),
         }
     }
 }
 
 impl AtomicIds {
-    fn lock(&self) -> MutexGuard<'_, Vec<AtomicId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn take(&mut self, now: Monotonic) -> Option<AtomicId> {
+        let expired = self.0.partition_point(|id| now - id.used_at > IDLE_MAX);
+        self.0.drain(..expired);
+        self.0.pop()
     }
 
-    fn take(&self) -> AtomicId {
-        let mut idle = self.lock();
-        let expired = idle.partition_point(|id| id.used_at.elapsed() > IDLE_MAX);
-        idle.drain(..expired);
-        idle.pop().unwrap_or_else(AtomicId::draw)
-    }
-
-    fn give_back(&self, id: AtomicId) {
+    fn give_back(&mut self, id: AtomicId) {
         if id.framer.partition_count() < PARTITIONS_MAX {
-            self.lock().push(AtomicId { used_at: Instant::now(), ..id });
+            self.0.push(id);
         }
     }
 }
 
 impl AtomicId {
-    fn draw() -> Self {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let producer = ProducerId::draw(Wall(since_epoch.as_millis() as i64), seed::fresh());
+    fn draw(driver: &impl Driver) -> Self {
+        let now = driver.now();
+        let producer = ProducerId::draw(now.wall, driver.random());
         // 48 random bits keep two clients that have drawn the same id from sharing an outcome.
-        let number = seed::fresh() >> 16;
+        let number = driver.random() >> 16;
         Self {
             framer: Framer::new(Identity { producer, epoch: 0 }),
             number,
-            used_at: Instant::now(),
+            used_at: now.monotonic,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn write_that_a_lane_may_have_forgotten_is_not_sent_again() {
-        let builder = Client::builder().address("127.0.0.1:1");
-        let client = builder.delivery_timeout(Duration::from_millis(50)).connect_lazy().unwrap();
-        let resolve = |retry_until| {
-            let (inner, id) = (Arc::clone(&client.inner), AtomicId::draw());
-            let route = Route { topic: "orders".into(), partition: 0 };
-            let write = TransactionMessage::Write(Default::default());
-            let commit = AtomicCommit { inner, id, route, write, jobs: Vec::new(), retry_until };
-            block_on_commit(&client.inner, commit.run(true))
-        };
-        let now = SystemTime::now();
-        assert!(matches!(resolve(now + RETRY_AGE_MAX), Err(TransactionError::Unknown(_))));
-        assert!(matches!(resolve(now - IDLE_MAX), Err(TransactionError::Indeterminate(_))));
     }
 }

@@ -11,7 +11,7 @@ use corelog_protocol::message::{
 
 use super::Identity;
 use super::parts::{LaneParts, OwnedRecord};
-use crate::thread::Inner;
+use crate::engine::Engine;
 use crate::{Compression, Error};
 
 /// Upper bound of a write without parts: the frame's header, its table, and the names of group and member.
@@ -39,10 +39,9 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub fn of(inner: &Inner) -> Self {
-        let core = inner.shared.lock();
-        let config = core.engine.producer_config();
-        Self::new(core.engine.peer_frame_bytes(), config.batch_bytes_max, config.compression)
+    pub fn of<T>(engine: &Engine<T>) -> Self {
+        let config = engine.producer_config();
+        Self::new(engine.peer_frame_bytes(), config.batch_bytes_max, config.compression)
     }
 
     fn new(frame_bytes: usize, batch_bytes: usize, compression: Compression) -> Self {
@@ -169,7 +168,7 @@ mod tests {
     fn lane_with(partitions: u32, records: usize, value_bytes: usize) -> LaneParts {
         let (mut lanes, value) = (Lanes::default(), vec![7; value_bytes]);
         for partition in 0..partitions {
-            let records = (0..records).map(|_| OwnedRecord::new(&Record::to("t").value(&value)));
+            let records = (0..records).map(|_| OwnedRecord::new(&Record::to("t").value(&value), 0));
             lanes
                 .parts_in(LaneId(1), "t", 0)
                 .records

@@ -2,30 +2,37 @@
 
 use corelog_protocol::message::{GROUPS_TOPIC, TransactionWrite, group_home};
 
+use super::Driver;
 use super::parts::Lanes;
 use super::requests::Requests;
 use crate::Error;
-use crate::engine::{Claim, ClaimEnd};
-use crate::thread::Membership;
+use crate::engine::{Claim, ClaimEnd, ConsumerId, Member};
 
 const LEFT: Error = Error::InvalidArgument("the consumer has left its group");
 
 /// A claim and its member. Dropping it counts as an abort, unless the commit may have been sent.
 #[derive(Debug)]
-pub(super) struct GroupOffsets {
-    membership: Membership,
+pub(super) struct GroupOffsets<D: Driver> {
+    membership: Membership<D>,
     claim: Claim,
     is_committing: bool,
 }
 
-impl GroupOffsets {
-    pub fn claim(membership: &Membership) -> Result<Self, Error> {
+/// The member of a group. It may belong to another client than the transaction.
+#[derive(Debug)]
+pub(super) struct Membership<D> {
+    pub driver: D,
+    pub id: ConsumerId,
+}
+
+impl<D: Driver> GroupOffsets<D> {
+    pub fn claim(membership: Membership<D>) -> Result<Self, Error> {
         let claim = membership.act(|member| member.claim(None)).ok_or(LEFT)??;
-        Ok(Self { membership: membership.share(), claim, is_committing: false })
+        Ok(Self { membership, claim, is_committing: false })
     }
 
     /// Moves the claim to the member's present positions.
-    pub fn renew(&mut self, membership: &Membership) -> Result<(), Error> {
+    pub fn renew(&mut self, membership: &Membership<D>) -> Result<(), Error> {
         if !self.membership.is_same(membership) {
             return Err(Error::InvalidArgument(
                 "a transaction commits the offsets of one consumer",
@@ -36,7 +43,7 @@ impl GroupOffsets {
     }
 
     /// Adds the offsets to the lane of the group's home.
-    pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests) -> Result<(), Error> {
+    pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests<D>) -> Result<(), Error> {
         let home = group_home(self.claim.group());
         let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?[home as usize];
         let check = self.membership.act(|member| {
@@ -70,10 +77,21 @@ impl GroupOffsets {
     }
 }
 
-impl Drop for GroupOffsets {
+impl<D: Driver> Drop for GroupOffsets<D> {
     fn drop(&mut self) {
         if !self.is_committing {
             self.end(ClaimEnd::Aborted);
         }
+    }
+}
+
+impl<D: Driver> Membership<D> {
+    fn is_same(&self, other: &Self) -> bool {
+        self.driver.is_same(&other.driver) && self.id == other.id
+    }
+
+    /// None: the member has left its group.
+    fn act<R>(&self, act: impl FnOnce(&mut Member<'_, D::Token>) -> R) -> Option<R> {
+        self.driver.with_engine(|engine, now, effects| engine.member(now, self.id, effects, act))
     }
 }

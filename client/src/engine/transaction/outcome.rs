@@ -1,97 +1,59 @@
 //! The outcomes of a commit.
 
-use std::sync::Arc;
-
+use super::Driver;
 use super::atomic::AtomicCommit;
 use super::open::CoordinatedCommit;
 use crate::Error;
-use crate::thread::Inner;
 
-/// The reason for which a commit has not succeeded. Each variant says whether the transaction took effect.
-#[derive(Debug, thiserror::Error)]
-pub enum TransactionError {
-    /// Nothing of the transaction takes effect, whatever [`Error::is_definite`] says of the cause. Its jobs are released.
-    /// Rewind its consumer, and begin the next transaction.
-    #[error("the transaction was aborted: {0}")]
-    Aborted(#[source] Error),
-    /// Nothing of the transaction takes effect, and a successor has the transactional id. Stop this producer.
-    #[error("the transaction was aborted: another producer has taken over its transactional id")]
+/// The result of a commit. [`TransactionError`](crate::transaction::TransactionError) says how an application goes on.
+#[derive(Debug)]
+#[must_use = "the commit may have failed"]
+pub enum Outcome<D: Driver> {
+    /// All parts take effect.
+    Committed,
+    /// No part takes effect.
+    Aborted(Error),
+    /// No part takes effect, and a successor has the transactional id.
     Fenced,
-    /// The commit may take effect. [`PendingCommit::resolve`] asks again.
-    #[error("the outcome of the commit is not known yet: {}", .0.cause)]
-    Unknown(PendingCommit),
-    /// The commit may have taken effect, and asking again cannot tell. An answer was lost, and then a successor took over
-    /// the transactional id, or the broker forgot the write. Committed offsets, queues and topics show the true outcome.
-    #[error("the commit may have taken effect, and its outcome can no longer be asked for: {0}")]
-    Indeterminate(#[source] Error),
+    /// The commit may take effect, and asking again may tell.
+    Unknown(PendingCommit<D>),
+    /// The commit may have taken effect, and asking again cannot tell.
+    Indeterminate(Error),
 }
 
-/// A commit without an answer. It cannot be aborted any more, and dropping it leaves the outcome open.
+/// A commit without an answer.
 #[derive(Debug)]
-#[must_use = "the commit may or may not take effect"]
-pub struct PendingCommit {
-    commit: Box<Commit>,
-    cause: Error,
+pub struct PendingCommit<D: Driver> {
+    commit: Box<Commit<D>>,
+    /// The error of the last attempt.
+    pub cause: Error,
 }
 
 #[derive(Debug)]
-pub(super) enum Commit {
-    Coordinated(CoordinatedCommit),
-    Atomic(AtomicCommit),
+pub(super) enum Commit<D: Driver> {
+    Coordinated(CoordinatedCommit<D>),
+    Atomic(AtomicCommit<D>),
 }
 
-impl TransactionError {
-    /// Whether it is certain that nothing of the transaction takes effect.
-    #[must_use]
-    pub fn is_definite(&self) -> bool {
-        matches!(self, Self::Aborted(_) | Self::Fenced)
-    }
-
-    pub(super) fn unknown(commit: Commit, cause: Error) -> Self {
+impl<D: Driver> Outcome<D> {
+    pub(super) fn unknown(commit: Commit<D>, cause: Error) -> Self {
         Self::Unknown(PendingCommit { commit: Box::new(commit), cause })
     }
 }
 
-impl PendingCommit {
-    /// The error of the last attempt.
-    #[must_use]
-    pub fn cause(&self) -> &Error {
-        &self.cause
-    }
-
-    /// Repeats the commit, for at most the client's delivery timeout. The transaction takes effect at most once.
-    /// An atomic write is not repeated after 12 hours, since its lane may have forgotten it.
-    ///
-    /// # Errors
-    /// [`TransactionError::Aborted`], [`TransactionError::Indeterminate`], or [`TransactionError::Unknown`] again.
-    pub async fn resolve(self) -> Result<(), TransactionError> {
+impl<D: Driver> PendingCommit<D> {
+    /// Repeats the commit, for at most the client's delivery timeout.
+    pub async fn resolve(self) -> Outcome<D> {
         match *self.commit {
             Commit::Coordinated(commit) => commit.run(true).await,
             Commit::Atomic(commit) => commit.run(true).await,
         }
     }
 
-    /// Blocks for [`resolve`](Self::resolve).
-    ///
-    /// # Errors
-    /// As for [`resolve`](Self::resolve).
-    pub fn resolve_blocking(self) -> Result<(), TransactionError> {
-        let inner = Arc::clone(match &*self.commit {
-            Commit::Coordinated(commit) => commit.inner(),
-            Commit::Atomic(commit) => commit.inner(),
-        });
-        if let Err(cause) = inner.shared.check_may_block() {
-            return Err(TransactionError::Unknown(Self { cause, ..self }));
+    pub(crate) fn driver(&self) -> &D {
+        match &*self.commit {
+            Commit::Coordinated(commit) => commit.driver(),
+            Commit::Atomic(commit) => commit.driver(),
         }
-        block_on_commit(&inner, self.resolve())
     }
-}
-
-/// Runs a commit on this thread. If the thread must not block, the commit is not begun.
-pub(super) fn block_on_commit(
-    inner: &Inner,
-    commit: impl Future<Output = Result<(), TransactionError>>,
-) -> Result<(), TransactionError> {
-    inner.shared.check_may_block().map_err(TransactionError::Aborted)?;
-    inner.block_on(async { Ok(commit.await) }).map_err(TransactionError::Indeterminate)?
 }

@@ -1,25 +1,24 @@
 //! The parts of a transaction that are not sent yet, and their lanes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
 use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
 
 use super::requests::{Requests, Route};
+use super::{Driver, HeldJob};
 use crate::engine::INVALID_DELAY;
-use crate::thread::Job;
 use crate::{Error, Header, Record, partition_of_key};
 
 /// The unsent records of a transaction, by topic, and the jobs that it accepts.
-#[derive(Debug, Default)]
-pub(super) struct Parts {
+#[derive(Debug)]
+pub(super) struct Parts<D: Driver> {
     records: BTreeMap<String, Vec<OwnedRecord>>,
     /// Memory of the records.
     bytes: usize,
     /// Held until the transaction ends, which keeps their leases. Dropping them releases them.
-    jobs: Vec<Job>,
+    jobs: Vec<D::Job>,
     /// Number of jobs whose acceptance has been taken for sending.
     jobs_taken: usize,
 }
@@ -54,9 +53,18 @@ pub(super) enum Keyless {
     SameLane,
 }
 
-impl Parts {
+impl<D: Driver> Parts<D> {
+    pub fn new() -> Self {
+        Self { records: BTreeMap::new(), bytes: 0, jobs: Vec::new(), jobs_taken: 0 }
+    }
+
     /// Copies a record. One record is always accepted, whatever `bytes_max` is.
-    pub fn add_record(&mut self, record: &Record<'_>, bytes_max: usize) -> Result<(), Error> {
+    pub fn add_record(
+        &mut self,
+        driver: &D,
+        record: &Record<'_>,
+        bytes_max: usize,
+    ) -> Result<(), Error> {
         let mut delays = Delays::default();
         delays.add(record.headers.iter().copied());
         if delays.has_invalid {
@@ -68,18 +76,20 @@ impl Parts {
         if self.bytes > 0 && self.bytes + bytes > bytes_max {
             return Err(Error::Full);
         }
+
+        let timestamp = record.timestamp_ms.unwrap_or_else(|| driver.now().wall.0);
+        let owned = OwnedRecord::new(record, timestamp);
         self.bytes += bytes;
-        self.records.entry(record.topic.to_owned()).or_default().push(OwnedRecord::new(record));
+        self.records.entry(record.topic.to_owned()).or_default().push(owned);
         Ok(())
     }
 
-    pub fn add_job(&mut self, mut job: Job) {
-        job.take_from_runner();
+    pub fn add_job(&mut self, job: D::Job) {
         self.jobs.push(job);
     }
 
     /// Takes the jobs, for the end of the transaction.
-    pub fn take_jobs(&mut self) -> Vec<Job> {
+    pub fn take_jobs(&mut self) -> Vec<D::Job> {
         self.jobs_taken = 0;
         std::mem::take(&mut self.jobs)
     }
@@ -87,7 +97,7 @@ impl Parts {
     /// Takes the unsent parts, and finds their partitions and lanes.
     pub async fn take_by_lane(
         &mut self,
-        requests: &Requests,
+        requests: &Requests<D>,
         keyless: Keyless,
     ) -> Result<Lanes, Error> {
         let mut lanes = Lanes::default();
@@ -112,7 +122,7 @@ impl Parts {
             topics.push((topic, layout, records));
         }
         for (topic, layout, records) in topics {
-            let free_choice = lanes.choose_partition(&layout, keyless);
+            let free_choice = lanes.choose_partition(&layout, keyless, requests.driver().random());
             for record in records {
                 let number = record.fixed_partition(layout.len()).unwrap_or(free_choice);
                 let (partition, lane) = layout[number as usize];
@@ -125,17 +135,15 @@ impl Parts {
 }
 
 impl OwnedRecord {
-    pub fn new(record: &Record<'_>) -> Self {
+    pub fn new(record: &Record<'_>, timestamp: i64) -> Self {
         let own = |header: &Header<'_>| (header.name.to_owned(), header.value.map(Vec::from));
         let mut headers: Vec<_> = record.headers.iter().map(own).collect();
         if let Some((name, value)) = record.due.map(|due| due.header()) {
             headers.push(own(&Header { name, value: Some(value.as_bytes()) }));
         }
-        let now_ms =
-            || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
         Self {
             partition: record.partition,
-            timestamp: record.timestamp_ms.unwrap_or_else(now_ms),
+            timestamp,
             key: record.key.map(Vec::from),
             value: record.value.map(Vec::from),
             headers,
@@ -168,8 +176,13 @@ impl Lanes {
     }
 
     /// Chooses a partition at random, in a layout that is not empty.
-    fn choose_partition(&self, layout: &[(PartitionId, LaneId)], keyless: Keyless) -> u32 {
-        let first = crate::seed::fresh() as usize % layout.len();
+    fn choose_partition(
+        &self,
+        layout: &[(PartitionId, LaneId)],
+        keyless: Keyless,
+        random: u64,
+    ) -> u32 {
+        let first = random as usize % layout.len();
         let is_suitable = |number: &usize| {
             let (_, lane) = layout[*number];
             keyless == Keyless::AnyLane || self.0.contains_key(&lane)

@@ -9,9 +9,8 @@ use corelog_protocol::message::{
     is_transactional_id,
 };
 
-use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of};
-use super::{Identity, Transaction};
-use crate::thread::{AsyncClient, Client, Inner};
+use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of, delivery_timeout};
+use super::{Driver, Identity, Transaction};
 use crate::{Error, ErrorCode, Refusal};
 
 /// A transactional id, and the timeout of its transactions.
@@ -27,65 +26,34 @@ pub struct TransactionalConfig {
 }
 
 /// Runs transactions under a transactional id, one after the other.
-///
-/// This loop turns each order into exactly one invoice, through crashes and rebalances:
-///
-/// ```no_run
-/// use corelog::group::{Commits, GroupConfig};
-/// use corelog::transaction::TransactionError;
-/// use corelog::{Builder, Record};
-///
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let client = Builder::from_env().connect_async().await?;
-/// let mut producer = client.transactional("billing-3").await?;
-/// let config = GroupConfig { commits: Commits::Manual, ..GroupConfig::new("billing", ["orders"]) };
-/// let mut consumer = client.join(config)?;
-/// loop {
-///     let orders = consumer.recv_batch().await?;
-///     let mut transaction = producer.begin();
-///     for order in orders.records() {
-///         transaction.send(&Record::to("invoices").value(order.value.unwrap_or_default()))?;
-///     }
-///     transaction.commit_offsets(&consumer);
-///     let mut outcome = transaction.commit().await;
-///     while let Err(TransactionError::Unknown(pending)) = outcome {
-///         outcome = pending.resolve().await;
-///     }
-///     match outcome {
-///         Err(TransactionError::Aborted(_)) => consumer.rewind_to_committed(),
-///         outcome => outcome?,
-///     }
-/// }
-/// # }
-/// ```
 #[derive(Debug)]
-pub struct TransactionalProducer {
-    coordinator: Coordinator,
-    state: State,
+pub struct TransactionalProducer<D> {
+    coordinator: Coordinator<D>,
+    state: State<D>,
 }
 
 #[derive(Debug)]
-enum State {
+enum State<D> {
     /// Nothing has been written in this epoch.
     Ready(Identity),
     /// A write of this epoch may have arrived, and no commit can.
     Written(Identity),
     /// The commit may have been sent.
-    Committing(Arc<Decision>),
+    Committing(Arc<Decision<D>>),
     Fenced,
 }
 
 /// The way to the coordinator of one id.
 #[derive(Clone, Debug)]
-struct Coordinator {
-    inner: Arc<Inner>,
+struct Coordinator<D> {
+    driver: D,
     config: TransactionalConfig,
 }
 
 /// The commit of one epoch. The producer and a pending commit share it, since the coordinator remembers only the last outcome.
 #[derive(Debug)]
-pub(super) struct Decision {
-    coordinator: Coordinator,
+pub(super) struct Decision<D> {
+    coordinator: Coordinator<D>,
     identity: Identity,
     verdict: OnceLock<Verdict>,
 }
@@ -129,46 +97,21 @@ impl From<&str> for TransactionalConfig {
     }
 }
 
-pub(super) fn check_id(id: &str) -> Result<(), Error> {
+pub(crate) fn check_id(id: &str) -> Result<(), Error> {
     let invalid = Error::InvalidArgument("a transactional id has 1 to 1,024 bytes");
     is_transactional_id(id).then_some(()).ok_or(invalid)
 }
 
-impl Client {
-    /// Blocks for [`AsyncClient::transactional`].
+impl<D: Driver> TransactionalProducer<D> {
+    /// Takes over a transactional id, and fences its earlier producer.
     ///
     /// # Errors
-    /// As for [`AsyncClient::transactional`].
-    pub fn transactional(
-        &self,
-        config: impl Into<TransactionalConfig>,
-    ) -> Result<TransactionalProducer, Error> {
-        self.inner.block_on(TransactionalProducer::new(&self.inner, config.into()))
-    }
-}
-
-impl AsyncClient {
-    /// Takes over a transactional id, and fences its earlier producer. Returns when the last transaction of that producer
-    /// has ended in all lanes; an open one is aborted.
-    ///
-    /// # Errors
-    /// - [`Error::InvalidArgument`] if the id or the timeout is out of bounds.
-    /// - A refusal with `UpgradeRequired` before `corelog cluster upgrade`, or with `AccessDenied` without Write on the id.
-    /// - The reason for which the coordinator did not answer within the client's delivery timeout.
-    pub async fn transactional(
-        &self,
-        config: impl Into<TransactionalConfig>,
-    ) -> Result<TransactionalProducer, Error> {
-        TransactionalProducer::new(&self.client.inner, config.into()).await
-    }
-}
-
-impl TransactionalProducer {
-    async fn new(inner: &Arc<Inner>, config: TransactionalConfig) -> Result<Self, Error> {
+    /// As for [`AsyncClient::transactional`](crate::AsyncClient::transactional).
+    pub async fn new(driver: &D, config: TransactionalConfig) -> Result<Self, Error> {
         config.check()?;
-        let coordinator = Coordinator { inner: Arc::clone(inner), config };
+        let coordinator = Coordinator { driver: driver.clone(), config };
         let none = Identity { producer: ProducerId::NONE, epoch: 0 };
-        let identity = coordinator.init(&Requests::new(inner), none).await?;
+        let identity = coordinator.init(&Requests::new(driver), none).await?;
         Ok(Self { coordinator, state: State::Ready(identity) })
     }
 
@@ -179,12 +122,12 @@ impl TransactionalProducer {
     }
 
     /// Begins a transaction. Sends no request.
-    pub fn begin(&mut self) -> Transaction<'_> {
+    pub fn begin(&mut self) -> Transaction<'_, D> {
         Transaction::new(self)
     }
 
-    pub(super) fn inner(&self) -> &Arc<Inner> {
-        &self.coordinator.inner
+    pub(super) fn driver(&self) -> &D {
+        &self.coordinator.driver
     }
 
     pub(super) fn is_fenced(&self) -> bool {
@@ -192,14 +135,14 @@ impl TransactionalProducer {
     }
 
     /// Ends the previous transaction if that is still necessary, and returns the identity for the writes of a new one.
-    pub(super) async fn open(&mut self, requests: &Requests) -> Result<Identity, Error> {
+    pub(super) async fn open(&mut self, requests: &Requests<D>) -> Result<Identity, Error> {
         let identity = self.settle(requests).await?;
         self.state = State::Written(identity);
         Ok(identity)
     }
 
     /// Takes the producer to an epoch without writes.
-    async fn settle(&mut self, requests: &Requests) -> Result<Identity, Error> {
+    async fn settle(&mut self, requests: &Requests<D>) -> Result<Identity, Error> {
         loop {
             self.state = match &self.state {
                 State::Ready(identity) => return Ok(*identity),
@@ -225,7 +168,7 @@ impl TransactionalProducer {
         }
         if let State::Written(identity) = self.state {
             let requests =
-                Requests::within(self.inner(), ATTEMPT_MAX.min(self.inner().delivery_max));
+                Requests::within(self.driver(), ATTEMPT_MAX.min(delivery_timeout(self.driver())));
             self.state = self.coordinator.abort(&requests, identity).await?;
         }
         Ok(())
@@ -235,12 +178,12 @@ impl TransactionalProducer {
     pub(super) fn abort_in_background(&self) {
         if let State::Written(identity) = self.state {
             let request = self.coordinator.route().request(self.coordinator.end(identity, false));
-            drop(Requests::new(self.inner()).attempt(request));
+            drop(Requests::new(self.driver()).attempt(request));
         }
     }
 
     /// Notes that the commit may be sent. From now on the producer aborts this epoch only after a verdict.
-    pub(super) fn begin_commit(&mut self, identity: Identity) -> Arc<Decision> {
+    pub(super) fn begin_commit(&mut self, identity: Identity) -> Arc<Decision<D>> {
         let coordinator = self.coordinator.clone();
         let decision = Arc::new(Decision { coordinator, identity, verdict: OnceLock::new() });
         self.state = State::Committing(Arc::clone(&decision));
@@ -248,7 +191,7 @@ impl TransactionalProducer {
     }
 }
 
-impl Coordinator {
+impl<D: Driver> Coordinator<D> {
     fn route(&self) -> Route {
         Route::to_coordinator(&self.config.id)
     }
@@ -262,7 +205,7 @@ impl Coordinator {
         })
     }
 
-    async fn init(&self, requests: &Requests, current: Identity) -> Result<Identity, Error> {
+    async fn init(&self, requests: &Requests<D>, current: Identity) -> Result<Identity, Error> {
         let (id, timeout_ms) = (self.config.id.clone(), self.config.timeout.as_millis() as u32);
         let Identity { producer, epoch } = current;
         let init = TransactionMessage::Init(TransactionInit { id, timeout_ms, producer, epoch });
@@ -270,7 +213,7 @@ impl Coordinator {
     }
 
     /// Aborts an epoch, and returns the producer's next state.
-    async fn abort(&self, requests: &Requests, identity: Identity) -> Result<State, Error> {
+    async fn abort(&self, requests: &Requests<D>, identity: Identity) -> Result<State<D>, Error> {
         let ended = requests.change(&self.route(), &self.end(identity, false), false).await;
         let mut next = ended.map_err(|failure| failure.error);
         // The id has expired, or the epoch has ended with a commit whose answer was lost. Unless the id has another producer,
@@ -289,13 +232,13 @@ impl Coordinator {
     }
 }
 
-impl Decision {
-    pub fn inner(&self) -> &Arc<Inner> {
-        &self.coordinator.inner
+impl<D: Driver> Decision<D> {
+    pub fn driver(&self) -> &D {
+        &self.coordinator.driver
     }
 
     /// Sends the commit, unless its verdict is known. An error leaves the outcome open.
-    pub async fn ask(&self, requests: &Requests, sent_before: bool) -> Result<Verdict, Error> {
+    pub async fn ask(&self, requests: &Requests<D>, sent_before: bool) -> Result<Verdict, Error> {
         if let Some(verdict) = self.verdict.get() {
             return Ok(verdict.clone());
         }
@@ -307,7 +250,7 @@ impl Decision {
         Ok(self.verdict.get_or_init(|| verdict).clone())
     }
 
-    fn state_after(&self, verdict: &Verdict) -> State {
+    fn state_after(&self, verdict: &Verdict) -> State<D> {
         match verdict {
             Verdict::Committed(next) => State::Ready(*next),
             // The abort returns the next epoch, or shows that the producer is fenced.

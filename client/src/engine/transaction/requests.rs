@@ -1,9 +1,8 @@
 //! Sends the requests of transactions, and repeats them. A repetition takes effect at most once.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
@@ -11,10 +10,8 @@ use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TransactionMessage, TransactionReply, transaction_home,
 };
 
-use super::Identity;
-use crate::engine::{AdminReply, AdminRequest};
-use crate::thread::async_admin::WRONG_KIND;
-use crate::thread::{AsyncAdmin, Inner};
+use super::{Driver, Identity};
+use crate::engine::{AdminReply, AdminRequest, Monotonic, Wall};
 use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
@@ -23,9 +20,11 @@ pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
+
 /// A partition whose leader gets a request.
 #[derive(Clone, Debug)]
-pub(super) struct Route {
+pub(crate) struct Route {
     pub topic: String,
     pub partition: u32,
 }
@@ -40,12 +39,11 @@ pub(super) struct Failure {
 
 /// Sends requests until a common deadline.
 #[derive(Clone, Debug)]
-pub(super) struct Requests {
-    inner: Arc<Inner>,
-    /// None: too far away for the clock.
-    deadline: Option<Instant>,
-    /// No request that is in doubt is repeated after this time. Unlike `Instant`, it passes while the host is suspended.
-    retry_until: Option<SystemTime>,
+pub(crate) struct Requests<D> {
+    driver: D,
+    deadline: Monotonic,
+    /// No request that is in doubt is repeated after this time. Only the wall clock goes on while the host is suspended.
+    retry_until: Option<Wall>,
 }
 
 impl Route {
@@ -59,44 +57,43 @@ impl Route {
     }
 }
 
-impl Requests {
+impl<D: Driver> Requests<D> {
     /// Requests that end within the client's delivery timeout.
-    pub fn new(inner: &Arc<Inner>) -> Self {
-        Self::within(inner, inner.delivery_max)
+    pub fn new(driver: &D) -> Self {
+        Self::within(driver, delivery_timeout(driver))
     }
 
-    pub fn within(inner: &Arc<Inner>, patience: Duration) -> Self {
-        let deadline = Instant::now().checked_add(patience);
-        Self { inner: Arc::clone(inner), deadline, retry_until: None }
+    pub fn within(driver: &D, patience: Duration) -> Self {
+        let patience_nanos = patience.as_nanos().try_into().unwrap_or(u64::MAX);
+        let deadline = driver.now().monotonic.after(patience_nanos);
+        Self { driver: driver.clone(), deadline, retry_until: None }
     }
 
-    pub fn retry_until(self, time: SystemTime) -> Self {
+    pub fn retry_until(self, time: Wall) -> Self {
         Self { retry_until: Some(time), ..self }
     }
 
-    pub fn inner(&self) -> &Arc<Inner> {
-        &self.inner
+    pub fn driver(&self) -> &D {
+        &self.driver
     }
 
     fn time_left(&self) -> Duration {
-        self.deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
+        Duration::from_nanos(self.deadline.since(self.driver.now().monotonic))
     }
 
     /// Sends one attempt now. It goes on if its future is dropped.
     pub fn attempt(
         &self,
         request: AdminRequest,
-    ) -> impl Future<Output = Result<AdminReply, Error>> + use<> {
-        AsyncAdmin::new(Arc::clone(&self.inner))
-            .timeout(self.time_left().min(ATTEMPT_MAX))
-            .ask(request)
+    ) -> impl Future<Output = Result<AdminReply, Error>> + use<D> {
+        self.driver.request(request, self.time_left().min(ATTEMPT_MAX))
     }
 
     /// Waits before another attempt. Returns false if the deadline or the end of the client allows none.
     pub async fn pause(&self, attempts: u32) -> bool {
         let pause = (PAUSE_MIN * (1 << attempts.min(8))).min(PAUSE_MAX);
-        let timer = AsyncAdmin::new(Arc::clone(&self.inner)).timeout(pause);
-        2 * pause < self.time_left() && timer.ask(AdminRequest::Sleep).await.is_ok()
+        2 * pause < self.time_left()
+            && self.driver.request(AdminRequest::Sleep, pause).await.is_ok()
     }
 
     /// Repeats a request while its error is temporary or indefinite. `build` is told whether an attempt is in doubt.
@@ -107,11 +104,12 @@ impl Requests {
     ) -> Result<AdminReply, Failure> {
         let mut attempts = 0;
         loop {
-            if is_in_doubt && self.retry_until.is_some_and(|end| SystemTime::now() > end) {
+            if is_in_doubt && self.retry_until.is_some_and(|end| self.driver.now().wall > end) {
                 let message = "the write is too old to be repeated safely".into();
                 let refusal = Refusal { message, ..Refusal::new(ErrorCode::DuplicateForgotten) };
                 return Err(Failure { error: Error::Refused(refusal), is_in_doubt });
             }
+
             let mut request = build(is_in_doubt);
             if attempts > 0 {
                 request.on_refused();
@@ -120,7 +118,13 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
+
+            // A definite error speaks only of its own attempt, so the doubt about an earlier one stays.
             is_in_doubt |= !error.is_definite();
+            if self.driver.is_retry_bug_planted() {
+                is_in_doubt = !error.is_definite();
+            }
+
             let may_pass = error.may_retry() || !error.is_definite();
             let is_forgotten = code_of(&error) == Some(ErrorCode::DuplicateForgotten);
             if !may_pass || is_forgotten || !self.pause(attempts).await {
@@ -131,7 +135,7 @@ impl Requests {
     }
 
     /// Sends a request that changes a transaction, and returns the identity for further writes.
-    pub async fn change(
+    pub(super) async fn change(
         &self,
         route: &Route,
         message: &TransactionMessage,
@@ -167,6 +171,11 @@ impl Requests {
             _ => Err(WRONG_KIND),
         }
     }
+}
+
+pub(super) fn delivery_timeout(driver: &impl Driver) -> Duration {
+    let nanos = driver.with_engine(|engine, _, _| engine.producer_config().delivery_nanos_max);
+    Duration::from_nanos(nanos)
 }
 
 pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {

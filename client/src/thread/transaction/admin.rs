@@ -7,9 +7,8 @@ use corelog_protocol::message::{
     TransactionStatus, transaction_home,
 };
 
-use super::producer::check_id;
-use super::requests::{Requests, Route};
 use crate::engine::AdminReply;
+use crate::engine::transaction::{Requests, Route, check_id};
 use crate::thread::AsyncAdmin;
 use crate::thread::async_admin::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};

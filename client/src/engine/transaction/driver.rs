@@ -1,0 +1,57 @@
+//! All that transactions need from the world around them.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use crate::Error;
+use crate::engine::{AdminReply, AdminRequest, Effects, Engine, Now, Receipt};
+
+/// A handle of one running [`Engine`]. Its clones share that engine.
+pub trait Driver: Clone + Debug {
+    /// The engine's token for a record.
+    type Token;
+    /// The jobs that transactions accept.
+    type Job: HeldJob;
+
+    /// Reads both clocks.
+    fn now(&self) -> Now;
+
+    /// Returns 64 random bits. Producer ids are made of them, so two clients must not draw the same.
+    fn random(&self) -> u64;
+
+    /// Passes a request to [`Engine::request`], and returns its answer. The request is sent even if the future is dropped
+    /// before its first poll.
+    fn request(
+        &self,
+        request: AdminRequest,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<AdminReply, Error>> + use<Self>;
+
+    /// Calls the engine, and carries out its effects. The call must not use the driver.
+    fn with_engine<R>(
+        &self,
+        call: impl FnOnce(&mut Engine<Self::Token>, Now, &mut Effects<Self::Token>) -> R,
+    ) -> R;
+
+    /// Whether both handles have the same engine.
+    fn is_same(&self, other: &Self) -> bool;
+
+    /// A planted bug, which proves the simulator's checker: a retry forgets that an earlier attempt may have taken effect.
+    /// Only the simulator overrides this method, so an application's client cannot have the bug.
+    #[doc(hidden)]
+    fn is_retry_bug_planted(&self) -> bool {
+        false
+    }
+}
+
+/// A leased job of a queue. Dropping it releases it.
+pub trait HeldJob: Debug {
+    /// Names of the job's topic and queue.
+    fn topic_and_queue(&self) -> (&str, &str);
+
+    /// Partition, offset and lease.
+    fn receipt(&self) -> Receipt;
+
+    /// Ends the job without an answer: its transaction decides about it.
+    fn forget(self);
+}
