@@ -205,6 +205,15 @@ impl Error {
             _ => false,
         }
     }
+
+    /// Whether a request that the client has built, and that is safe to repeat, may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        // The client builds only valid requests, so a malformed one was damaged on its way. The lanes of a removed broker
+        // have other leaders.
+        let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
+        let will_pass = matches!(self, Self::Refused(refusal) if passing.contains(&refusal.code));
+        self.may_retry() || !self.is_definite() || will_pass
+    }
 }
 
 /// The text of [`Error::QuorumLost`].

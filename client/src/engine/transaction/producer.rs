@@ -267,7 +267,7 @@ impl Verdict {
             Some(ErrorCode::TransactionAborted) => Ok(Self::Aborted(error)),
             Some(ErrorCode::DuplicateForgotten) => Ok(Self::Indeterminate(error)),
             // A final error, such as `ProducerFenced`, says nothing about the earlier attempt, and would come again.
-            _ if error.is_definite() && !error.may_retry() => Ok(Self::Indeterminate(error)),
+            _ if !error.is_temporary() => Ok(Self::Indeterminate(error)),
             _ => Err(error),
         }
     }

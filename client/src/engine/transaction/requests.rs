@@ -125,9 +125,8 @@ impl<D: Driver> Requests<D> {
                 is_in_doubt = !error.is_definite();
             }
 
-            let may_pass = error.may_retry() || !error.is_definite();
             let is_forgotten = code_of(&error) == Some(ErrorCode::DuplicateForgotten);
-            if !may_pass || is_forgotten || !self.pause(attempts).await {
+            if !error.is_temporary() || is_forgotten || !self.pause(attempts).await {
                 return Err(Failure { error, is_in_doubt });
             }
             attempts += 1;

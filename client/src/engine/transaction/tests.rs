@@ -128,3 +128,11 @@ fn write_that_a_lane_may_have_forgotten_is_not_sent_again() {
     assert!(matches!(resolve_after(&script(), 11), Outcome::Committed));
     assert!(matches!(resolve_after(&script(), 13), Outcome::Indeterminate(_)));
 }
+
+#[test]
+fn retry_that_is_damaged_in_transit_does_not_give_the_outcome_up() {
+    let damaged = || refused(ErrorCode::Malformed);
+    let script = Script::failing_with([Error::ConnectionLost, damaged(), damaged()]);
+    let Outcome::Unknown(pending) = script.commit() else { panic!("the outcome is given up") };
+    assert!(matches!(block_on(pending.resolve()), Outcome::Committed));
+}

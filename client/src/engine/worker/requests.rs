@@ -329,7 +329,8 @@ impl<T> Worker<'_, T> {
         mut report_deadline: Option<Monotonic>,
     ) {
         let (now, is_stopping) = (self.cx.now, self.state.is_stopping());
-        report_deadline.take_if(|deadline| !is_temporary(error) || is_stopping && *deadline <= now);
+        report_deadline
+            .take_if(|deadline| !error.is_temporary() || is_stopping && *deadline <= now);
         let Some(source) = self.state.sources.get_mut(partition as usize) else { return };
         if matches!(sent, Sent::Fetch(_)) && !error.is_definite() {
             source.fetches.on_lost();
@@ -416,7 +417,7 @@ impl<T> Worker<'_, T> {
     }
 
     fn on_failed(&mut self, partition: u32, sent: Sent, error: Error) {
-        let (now, is_temporary) = (self.cx.now, is_temporary(&error));
+        let (now, is_temporary) = (self.cx.now, error.is_temporary());
         if matches!(sent, Sent::Check) {
             self.state.settings_check = SettingsCheck::Due;
         }
@@ -456,13 +457,4 @@ impl<T> Worker<'_, T> {
             self.effects.push(Effect::Readable { consumer: self.id });
         }
     }
-}
-
-/// Whether the same request may succeed later.
-fn is_temporary(error: &Error) -> bool {
-    // A worker builds only valid requests, so a malformed one was damaged on its way. The lanes of a removed broker have
-    // other leaders.
-    let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
-    let will_pass = matches!(error, Error::Refused(refusal) if passing.contains(&refusal.code));
-    error.may_retry() || !error.is_definite() || will_pass
 }
