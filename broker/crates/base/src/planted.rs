@@ -341,6 +341,8 @@ pub enum Bug {
     TornTransactionCommitted,
     /// The retry of an aborted atomic write is acknowledged.
     RetryOfAbortedAcknowledged,
+    /// The client reports a commit as aborted if its last attempt has failed for certain, although an earlier answer was lost.
+    RetryForgetsLostAnswer,
 }
 
 impl Bug {
@@ -495,6 +497,8 @@ impl Bug {
         Bug::TornTransactionCommitted,
         Bug::RetryOfAbortedAcknowledged,
     ];
+    /// Bugs in the client's transactions, caught by the simulator with `--transactions`.
+    pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer];
     /// Bugs that give an outdated final answer (I19).
     pub const STALE_ANSWERS: &[Bug] = &[Bug::LeadershipNotConfirmed, Bug::ViewNotConfirmed];
 

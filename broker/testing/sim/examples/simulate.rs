@@ -253,6 +253,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::ACCESS,
         Bug::GROWTH,
         Bug::TRANSACTIONS,
+        Bug::CLIENT,
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
         Bug::LEADERS,
@@ -432,6 +433,7 @@ const TRANSACTION_BUGS: &[Bug] = &[
     Bug::CompactionBeyondStableOffset,
     Bug::ThinningDropsAttributes,
     Bug::MarkerDeliveredAsJob,
+    Bug::RetryForgetsLostAnswer,
 ];
 
 fn planted(options: &Options) -> ExitCode {

@@ -79,6 +79,11 @@ fn planted_bugs_of_access_control_are_caught() {
     catch_all(Bug::ACCESS);
 }
 
+#[test]
+fn planted_bugs_of_the_client_are_caught() {
+    catch_all(Bug::CLIENT);
+}
+
 fn catch_all(bugs: &[Bug]) {
     let is_missed = |bug: &&Bug| {
         let caught = seeds_until_caught(**bug, 1, 1, 150);

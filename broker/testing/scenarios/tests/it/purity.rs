@@ -53,6 +53,11 @@ const ALLOWED: &[(&str, &[&str], &str)] = &[
         "the settings of a member are durations, which read no clock",
     ),
     (
+        "../client/src/engine/transaction",
+        &["std::time"],
+        "timeouts are durations, which read no clock",
+    ),
+    (
         "testing/sim/src/threads.rs",
         &["std::thread", "thread::", "Mutex"],
         "simulations run side by side; each is on one thread and none sees another",
@@ -148,6 +153,8 @@ fn code_outside_the_driver_does_no_io() {
     }
     // Settings are read by the driver, but parsed without I/O.
     sources(&root.join("crates/driver/src/config"), &mut files);
+    // These futures must take their time from their driver, which may be the simulator.
+    sources(&root.join("../client/src/engine/transaction"), &mut files);
     let mut found = Vec::new();
     let mut looked_at = BTreeSet::new();
     for file in &files {

@@ -25,9 +25,9 @@ pub enum Input {
         partition: PartitionId,
         offset: u64,
     },
-    /// The transaction moves the group's offset from here to the next one.
+    /// The transaction moves the group's offset past this record.
     Offset {
-        group: String,
+        group: &'static str,
         partition: PartitionId,
         offset: u64,
     },
@@ -48,6 +48,8 @@ struct Transaction {
     /// The partition of each record, and whether that is compacted.
     records: Vec<(PartitionId, bool)>,
     inputs: Vec<Input>,
+    /// The offsets that it commits, by group and partition. Markers and aborted records may lie between an input and these.
+    positions: BTreeMap<(&'static str, PartitionId), u64>,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +83,7 @@ impl TransactionCheck {
             fate: Fate::Open,
             records: Vec::new(),
             inputs: Vec::new(),
+            positions: BTreeMap::new(),
         });
         self.transactions.len() as u32 - 1
     }
@@ -98,6 +101,25 @@ impl TransactionCheck {
 
     pub fn add_input(&mut self, transaction: u32, input: Input) {
         self.transactions[transaction as usize].inputs.push(input);
+    }
+
+    pub fn add_position(
+        &mut self,
+        transaction: u32,
+        group: &'static str,
+        partition: PartitionId,
+        offset: u64,
+    ) {
+        self.transactions[transaction as usize].positions.insert((group, partition), offset);
+    }
+
+    /// The client has told its application an outcome. It may be in doubt only about a commit that it has tried to send.
+    pub fn on_reported(&mut self, number: u32, fate: Fate, now: u64) -> Checked {
+        if fate == Fate::InDoubt && self.transactions[number as usize].fate == Fate::Open {
+            let text = format!("transaction {number} is reported as in doubt without a commit");
+            return Err(Violation::new("T1", text));
+        }
+        self.on_fate(number, fate, now)
     }
 
     /// The producer has asked for the commit or was told the outcome, or a reader has got a record.
@@ -243,6 +265,27 @@ impl TransactionCheck {
         Ok(())
     }
 
+    /// Checks that committed transactions have consumed exactly those records of a full read that lie below a group's offsets.
+    pub fn check_consumed(
+        &self,
+        group: &'static str,
+        found: &BTreeSet<(PartitionId, u64)>,
+    ) -> Checked {
+        let positions = self.offsets_of(group);
+        for &(partition, offset) in found {
+            let is_passed = positions.get(&partition).is_some_and(|position| offset < *position);
+            let is_consumed =
+                self.consumed.contains_key(&Input::Offset { group, partition, offset });
+            if is_passed != is_consumed {
+                let deed = if is_passed { "skipped" } else { "consumed" };
+                let text =
+                    format!("{group} has {deed} {offset} of {partition}, and is at {positions:?}");
+                return Err(Violation::new("T4", text));
+            }
+        }
+        Ok(())
+    }
+
     /// Number of jobs of a partition that committed transactions have accepted.
     pub fn accepted_count(&self, partition: PartitionId) -> u64 {
         self.consumed
@@ -253,12 +296,17 @@ impl TransactionCheck {
 
     /// The offsets that committed transactions have left a group with.
     pub fn offsets_of(&self, name: &str) -> BTreeMap<PartitionId, u64> {
-        let offsets = self.consumed.keys().filter_map(|input| match input {
-            Input::Offset { group, partition, offset } if group == name => {
-                Some((*partition, offset + 1))
+        let committed =
+            self.transactions.iter().filter(|transaction| transaction.fate == Fate::Committed);
+        let mut offsets = BTreeMap::new();
+        for (&(group, partition), &offset) in
+            committed.flat_map(|transaction| &transaction.positions)
+        {
+            if group == name {
+                let highest = offsets.entry(partition).or_insert(offset);
+                *highest = offset.max(*highest);
             }
-            _ => None,
-        });
-        offsets.collect()
+        }
+        offsets
     }
 }

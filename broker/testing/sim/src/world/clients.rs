@@ -1,6 +1,8 @@
 //! The clients: real engines, whose effects the world carries out.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use corelog::engine::{
     AdminReply, Config, Effect, Effects, Engine, Event, LinkId, Monotonic, Now, RequestId, Wall,
@@ -27,7 +29,8 @@ pub struct Notice {
 }
 
 pub struct Client {
-    engine: Engine<RecordId>,
+    /// Shared with the futures of transactions.
+    pub engine: Rc<RefCell<Engine<RecordId>>>,
     effects: Effects<RecordId>,
     pub links: BTreeMap<LinkId, usize>,
     wake_at: Option<u64>,
@@ -62,7 +65,7 @@ impl World {
             engine.set_salted_password(Password::First.salted());
         }
         self.clients.push(Client {
-            engine,
+            engine: Rc::new(RefCell::new(engine)),
             effects: Vec::new(),
             links: BTreeMap::new(),
             wake_at: None,
@@ -100,7 +103,7 @@ impl World {
     ) -> R {
         let now = self.client_now();
         let state = &mut self.clients[client];
-        let result = call(&mut state.engine, now, &mut state.effects);
+        let result = call(&mut state.engine.borrow_mut(), now, &mut state.effects);
         self.after_client(client);
         result
     }
@@ -114,7 +117,7 @@ impl World {
         if state.effects.is_empty() {
             state.effects = effects;
         }
-        let wake_at = state.engine.next_wake().map(|at| at.0.max(self.now));
+        let wake_at = state.engine.borrow().next_wake().map(|at| at.0.max(self.now));
         if let Some(at) = wake_at
             && state.wake_at.is_none_or(|planned| at < planned)
         {

@@ -290,6 +290,7 @@ pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
 /// Further counters for runs with transactions.
 pub const TRANSACTIONS: &[&str] = &[
     "checked T2 records",
+    "checked T2 records of members",
     "checked T4 jobs",
     "checked T4 offsets",
     "checked T5 transactions ended",
@@ -300,6 +301,11 @@ pub const TRANSACTIONS: &[&str] = &[
     "transactions aborted",
     "transactions aborted by the broker",
     "transactional producers fenced",
+    "transactional applications crashed",
+    "commits reported as aborted",
+    "commits reported as fenced",
+    "commits reported as unknown",
+    "commits reported as indeterminate",
     "producer ids used up",
     "aborted batches skipped",
     "reads that ended at an open transaction",

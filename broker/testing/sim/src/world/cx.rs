@@ -2,8 +2,10 @@
 //!
 //! No method here steps a shard or calls a workload. A client's immediate results are queued until the workload returns.
 
+use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
+use std::rc::Rc;
 
 use corelog::engine::{
     AdminRequest, AssignmentId, Config, Effects, Engine, LinkId, Monotonic, Now, RequestId,
@@ -58,6 +60,11 @@ impl Cx<'_> {
     /// Virtual time, ns.
     pub fn now(&self) -> u64 {
         self.world.now
+    }
+
+    /// Both clocks of all clients.
+    pub fn client_now(&self) -> Now {
+        self.world.client_now()
     }
 
     /// The wall clock of all clients, ms since the Unix epoch.
@@ -154,6 +161,11 @@ impl Cx<'_> {
         call: impl FnOnce(&mut Engine<RecordId>, Now, &mut Effects<RecordId>) -> R,
     ) -> R {
         self.world.with_client(client, call)
+    }
+
+    /// A client's engine, for a future that outlives this context. Its effects must be passed to [`Self::with_client`].
+    pub fn share_engine(&self, client: usize) -> Rc<RefCell<Engine<RecordId>>> {
+        Rc::clone(&self.world.clients[client].engine)
     }
 
     pub fn ask(&mut self, client: usize, request: AdminRequest) -> RequestId {

@@ -439,15 +439,20 @@ impl Plan {
     /// Whether a broker may forget a producer: its batches get damaged, or a lane with tiny segments has more producers
     /// than fit into a checkpoint.
     pub fn may_forget_producers(&self) -> bool {
+        self.spare_sequences().is_none()
+    }
+
+    /// Further pairs of producer and partition that a lane can remember. None: it may forget some anyway.
+    pub fn spare_sequences(&self) -> Option<usize> {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
         let kafka = self.kafka.map_or(0, |_| crate::workload::kafka::PRODUCERS);
         let entries = (self.producers.len() + kafka + 1) * partitions
             + if self.churns { 24 } else { 0 }
             + if self.has_transactions { 48 } else { 0 };
-        matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay)
-            || self.has_few_epochs()
-            || entries * PRODUCER_IMAGE_BYTES > self.segment_bytes as usize / 8
+        let is_damaging = matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay);
+        let room = self.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES;
+        room.checked_sub(entries).filter(|_| !is_damaging && !self.has_few_epochs())
     }
 
     /// Adds transactional producers, and readers of their records.

@@ -284,6 +284,7 @@ impl Auditor {
             }
             Phase::FullRead { unread, found } if unread.is_empty() => {
                 judge(cx, check.check_full_read(found, &cx.checks().commits.expired));
+                judge(cx, check.check_consumed(GROUPS[0], found));
                 self.ask_for_state();
             }
             // The outcome reaches groups and queues with a commit of their own.

@@ -1,7 +1,5 @@
-//! The steps of a transaction as requests, and their answers in common terms.
+//! The steps of a transaction as Kafka's requests, and their answers in common terms.
 
-use corelog::Error;
-use corelog::engine::{AdminReply, AdminRequest};
 use corelog_base::producer::ProducerEpoch;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -9,16 +7,11 @@ use corelog_kafka::message::{
     ProduceRequest, TransactionTopic, TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic, decode_response,
 };
-use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{Offset, ProducerId};
-use corelog_protocol::message::{
-    GROUPS_TOPIC, TRANSACTIONS_TOPIC, TransactionAcceptance, TransactionBatch, TransactionEnd,
-    TransactionInit, TransactionMessage, TransactionOffset, TransactionReply, TransactionWrite,
-    group_home, transaction_home,
-};
+use corelog_protocol::ids::ProducerId;
+use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, group_home, transaction_home};
 
 use super::wire::Wire;
-use super::{GROUPS, PLAIN, leader_of, partition_id};
+use super::{PLAIN, leader_of};
 use crate::scene::kafka_produce;
 use crate::world::Cx;
 
@@ -32,11 +25,11 @@ pub enum Call {
     /// Version 1 only.
     AddPartition(&'static str, u32),
     AddOffsets,
-    /// Batches for the partitions with this number, and jobs from there. Kafka's requests take one batch.
+    /// A batch for the partition with this number.
     Write {
+        topic: &'static str,
         index: u32,
-        batches: Vec<(&'static str, Vec<u8>)>,
-        jobs: Vec<TransactionAcceptance>,
+        batch: Vec<u8>,
     },
     /// The next offset of the partition of `PLAIN` with this number.
     Offset {
@@ -54,10 +47,6 @@ pub enum Answer {
     Done(Option<ProducerEpoch>),
     /// The call should be repeated, and may have taken effect.
     Again,
-    /// An earlier copy of the write may have taken effect, and the lane cannot tell any more.
-    Forgotten,
-    /// The transaction is aborted for certain.
-    Aborted,
     /// A successor has the id, or the transaction has timed out. Kafka's errors do not say which.
     Fenced,
     /// The broker does not take this part.
@@ -66,73 +55,13 @@ pub enum Answer {
 
 /// The sender of a call.
 #[derive(Debug)]
-pub struct Sender<'a> {
+pub struct Sender {
     pub client: usize,
     pub id: &'static str,
     pub producer: ProducerEpoch,
-    /// Name and epoch of a native member.
-    pub member: (&'a str, i32),
-    /// Not 0: the number of an atomic write.
-    pub atomic_number: u64,
-    pub sent_before: bool,
 }
 
 impl Call {
-    pub fn native(&self, cx: &Cx, sender: &Sender<'_>) -> AdminRequest {
-        let (id, ProducerEpoch { id: producer, epoch }) = (sender.id.to_owned(), sender.producer);
-        let coordinator = (TRANSACTIONS_TOPIC, transaction_home(sender.id));
-        let (atomic_number, sent_before) = (sender.atomic_number, sender.sent_before);
-        let write =
-            TransactionWrite { producer, epoch, atomic_number, sent_before, ..Default::default() };
-        let ((topic, partition), request) = match *self {
-            Self::Init { timeout_ms, current } => {
-                let (producer, epoch) =
-                    current.map_or((ProducerId::NONE, 0), |current| (current.id, current.epoch));
-                (
-                    coordinator,
-                    TransactionMessage::Init(TransactionInit { id, timeout_ms, producer, epoch }),
-                )
-            }
-            Self::End { commit } => (
-                coordinator,
-                TransactionMessage::End(TransactionEnd { id, producer, epoch, commit }),
-            ),
-            Self::Write { index, ref batches, ref jobs } => {
-                let batch = |(topic, bytes): &(&str, Vec<u8>)| TransactionBatch {
-                    partition: partition_id(cx, topic, index),
-                    bytes: Some(bytes.clone()),
-                };
-                let write = TransactionWrite {
-                    batches: batches.iter().map(batch).collect(),
-                    acceptances: jobs.clone(),
-                    ..write
-                };
-                ((PLAIN, index), TransactionMessage::Write(write))
-            }
-            Self::Offset { index, offset } => {
-                let offsets = vec![TransactionOffset {
-                    partition: partition_id(cx, PLAIN, index),
-                    offset: Offset(offset),
-                    ..Default::default()
-                }];
-                let (group, member, member_epoch) =
-                    (GROUPS[0].into(), sender.member.0.into(), sender.member.1);
-                (
-                    (GROUPS_TOPIC, group_home(GROUPS[0])),
-                    TransactionMessage::Write(TransactionWrite {
-                        group,
-                        member,
-                        member_epoch,
-                        offsets,
-                        ..write
-                    }),
-                )
-            }
-            Self::AddPartition(..) | Self::AddOffsets => unreachable!("only Kafka's clients add"),
-        };
-        AdminRequest::Transaction { topic: topic.into(), partition, request: Box::new(request) }
-    }
-
     /// The version of the call's request in version 1 or 2 of Kafka's transactions.
     fn version(&self, is_two: bool) -> i16 {
         match self {
@@ -143,7 +72,7 @@ impl Call {
         }
     }
 
-    pub fn send_kafka(&self, cx: &mut Cx, wire: &mut Wire, sender: &Sender<'_>, is_two: bool) {
+    pub fn send(&self, cx: &mut Cx, wire: &mut Wire, sender: &Sender, is_two: bool) {
         let (client, version, transactional_id, group_id) =
             (sender.client, self.version(is_two), sender.id.to_owned(), sender.id.to_owned());
         let (producer_id, producer_epoch) =
@@ -207,7 +136,7 @@ impl Call {
                     true,
                 );
             }
-            Self::Write { index, ref batches, .. } => {
+            Self::Write { topic, index, ref batch } => {
                 let (leader, may_be_delayed) =
                     (leader_of(cx, PLAIN, index), !cx.plan().may_forget_producers());
                 wire.send(
@@ -215,7 +144,7 @@ impl Call {
                     client,
                     leader,
                     version,
-                    &kafka_produce(batches[0].0, index.cast_signed(), &batches[0].1),
+                    &kafka_produce(topic, index.cast_signed(), batch),
                     may_be_delayed,
                 );
             }
@@ -243,7 +172,7 @@ impl Call {
         }
     }
 
-    pub fn kafka_answer(&self, response: &[u8], is_two: bool) -> Answer {
+    pub fn answer(&self, response: &[u8], is_two: bool) -> Answer {
         fn decode<R: Api>(response: &[u8], version: i16) -> R::Response {
             decode_response::<R>(response, version).expect("a valid response").1
         }
@@ -292,23 +221,5 @@ impl Call {
             }
             _ => Answer::Again,
         }
-    }
-}
-
-pub fn native_answer(answer: &Result<AdminReply, Error>) -> Answer {
-    match answer {
-        Ok(AdminReply::Transaction(TransactionReply::Changed(next))) => {
-            Answer::Done(Some(ProducerEpoch { id: next.producer, epoch: next.epoch }))
-        }
-        Err(Error::Refused(refusal)) => match refusal.code {
-            ErrorCode::TransactionAborted => Answer::Aborted,
-            ErrorCode::ProducerFenced | ErrorCode::UnknownTransactionalId => Answer::Fenced,
-            ErrorCode::DuplicateForgotten => Answer::Forgotten,
-            // The request was damaged in transit.
-            ErrorCode::Malformed => Answer::Again,
-            code if code.may_retry() || !code.is_definite() => Answer::Again,
-            _ => Answer::Refused,
-        },
-        _ => Answer::Again,
     }
 }

@@ -1,19 +1,29 @@
 //! Transactions in all their forms, beside readers of committed records. `check/transactions.rs` judges them.
+//! The producers share a few transactional ids, and so fence each other.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `producer.rs` | producers that share a few transactional ids, and so fence each other. They write records, accept jobs, and move offsets |
-//! | `calls.rs` | their requests: native, atomic, and Kafka's in versions 1 and 2 |
+//! | `application.rs` | applications of the client that ships. They write records, accept jobs, and move offsets |
+//! | `script.rs` | the calls that make one of their transactions |
+//! | `driver.rs` | requests, time and random numbers for the client's futures |
+//! | `transport.rs` | delays those requests, and loses their answers |
+//! | `producer.rs` | an imitation of Kafka's producer, since no real one runs in virtual time |
+//! | `calls.rs` | its requests, in versions 1 and 2 of Kafka's transactions |
 //! | `auditor.rs` | creates the topics, reads them from any replica, and compares everything after the faults |
 //! | `wire.rs` | connections to Kafka's port, on which a request may be delivered much later |
 
+mod application;
 mod auditor;
 mod calls;
+mod driver;
 mod producer;
+mod script;
+mod transport;
 mod wire;
 
 use std::collections::BTreeMap;
 
+use application::Application;
 use auditor::Auditor;
 use corelog::Error;
 use corelog::engine::AdminReply;
@@ -34,31 +44,57 @@ const PLAIN: &str = "ledger";
 const KEYED: &str = "accounts";
 const PARTITIONS: u32 = 3;
 const QUEUE: &str = "transfers";
-/// Native producers are members of the first group. Each transactional id of Kafka's producers has one of the others to itself.
+/// The applications are members of the first group. Each transactional id of Kafka's producers has one of the others to itself.
 pub(super) const GROUPS: [&str; 4] = ["copiers", "id-0", "id-1", "id-2"];
 
 #[derive(Debug, Default)]
 pub struct Transactions {
     check: TransactionCheck,
     auditor: Option<Auditor>,
+    applications: BTreeMap<usize, Application>,
     producers: BTreeMap<usize, Producer>,
+}
+
+/// A record that the checker knows.
+#[derive(Debug)]
+struct DrawnRecord {
+    key: [u8; 8],
+    value: Vec<u8>,
 }
 
 impl Transactions {
     pub fn work(&mut self, cx: &mut Cx, client: usize) {
+        if let Some(application) = self.applications.get_mut(&client) {
+            return application.work(cx, &mut self.check);
+        }
         if let Some(producer) = self.producers.get_mut(&client) {
             return producer.work(cx, &mut self.check);
         }
         let auditor = self.auditor.get_or_insert_with(|| Auditor::new(client));
         auditor.work(cx);
         if auditor.is_prepared() && self.producers.is_empty() {
-            let others = [Dialect::Native, Dialect::Atomic, Dialect::KafkaOne, Dialect::KafkaTwo];
-            for dialect in others.into_iter().chain([Dialect::Native, others[cx.below(4) as usize]])
-            {
-                let client = cx.add_client(Role::Transactions, |_| {});
-                self.producers.insert(client, Producer::new(cx, client, dialect));
-                cx.plan_work(client, 1);
-            }
+            self.add_producers(cx);
+        }
+    }
+
+    /// Adds a producer of each kind, a second member of the group, and one more of any kind.
+    fn add_producers(&mut self, cx: &mut Cx) {
+        let mut are_atomic = vec![false, false, true];
+        let mut dialects = vec![Dialect::KafkaOne, Dialect::KafkaTwo];
+        match cx.chance(1, 2) {
+            true => are_atomic.push(cx.chance(1, 2)),
+            false => dialects.push(dialects[cx.below(2) as usize]),
+        }
+
+        for is_atomic in are_atomic {
+            let (client, application) = Application::new(cx, is_atomic);
+            self.applications.insert(client, application);
+            cx.plan_work(client, 1);
+        }
+        for dialect in dialects {
+            let client = cx.add_client(Role::Transactions, |_| {});
+            self.producers.insert(client, Producer::new(cx, client, dialect));
+            cx.plan_work(client, 1);
         }
     }
 
@@ -69,8 +105,11 @@ impl Transactions {
         id: corelog::engine::RequestId,
         answer: Result<AdminReply, Error>,
     ) {
+        if let Some(application) = self.applications.get_mut(&client) {
+            return application.on_answered(cx, &mut self.check, id, answer);
+        }
         match (self.producers.get_mut(&client), &mut self.auditor) {
-            (Some(producer), _) => producer.on_answered(cx, &mut self.check, id, answer),
+            (Some(producer), _) => producer.on_offsets(answer),
             (None, Some(auditor)) => auditor.on_answered(answer),
             (None, None) => {}
         }
@@ -93,9 +132,12 @@ impl Transactions {
     /// Whether all transactions have ended, and the auditor has found everything as they left it.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         let Some(auditor) = &mut self.auditor else { return true };
-        let busy = self.producers.values().find(|producer| !producer.is_idle());
-        is_beyond_promises(cx)
-            || auditor.audit(cx, &self.check, waited, busy.map(|producer| format!("{producer:?}")))
+        let application = self.applications.values().find(|application| !application.is_idle());
+        let producer = self.producers.values().find(|producer| !producer.is_idle());
+        let busy = application
+            .map(|application| format!("{application:?}"))
+            .or_else(|| producer.map(|producer| format!("{producer:?}")));
+        is_beyond_promises(cx) || auditor.audit(cx, &self.check, waited, busy)
     }
 }
 
@@ -108,6 +150,28 @@ fn judge(cx: &mut Cx, checked: Checked) {
     if !is_beyond_promises(cx) {
         cx.check(checked);
     }
+}
+
+fn draw_timeout_ms(cx: &mut Cx) -> u32 {
+    [150, 600, 2_000][cx.below(3) as usize]
+}
+
+/// Draws the records of transaction `number` for one batch.
+fn draw_records(
+    cx: &mut Cx,
+    check: &mut TransactionCheck,
+    number: u32,
+    topic: &str,
+    index: u32,
+) -> Vec<DrawnRecord> {
+    let partition = partition_id(cx, topic, index);
+    let count = 1 + cx.below(3);
+    let draw = |_| DrawnRecord {
+        // Some keys come again soon, and others never.
+        key: (cx.below(4) + u64::from(number / 8)).to_le_bytes(),
+        value: check.add_record(number, partition, topic == KEYED).value(),
+    };
+    (0..count).map(draw).collect()
 }
 
 fn partition_id(cx: &Cx, topic: &str, index: u32) -> PartitionId {
