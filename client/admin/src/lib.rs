@@ -5,6 +5,7 @@
 pub mod causes;
 pub mod clients;
 pub mod figures;
+pub mod place;
 pub mod shell;
 pub mod topic;
 pub mod units;

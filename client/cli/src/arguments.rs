@@ -11,7 +11,7 @@ use corelog::{
 };
 use corelog_admin::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
 
-use crate::place::Place;
+use corelog_admin::place::Place;
 
 fn topic_config(text: &str) -> Result<TopicConfig, &'static str> {
     let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;

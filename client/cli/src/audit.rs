@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
-use crate::place::time_of;
+use corelog_admin::place::time_of;
 
 /// The topic of the audit log. The brokers write its first partition.
 pub const AUDIT_TOPIC: &str = "__audit";

@@ -15,7 +15,7 @@ use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
-use crate::place::Place;
+use corelog_admin::place::Place;
 use crate::transaction::warn_of_held_back;
 
 /// Interval at which the end time is checked while there are no records.

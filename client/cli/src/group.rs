@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
-use crate::place::Place;
+use corelog_admin::place::Place;
 use crate::transaction::{HeldBack, warn_of_held_back};
 
 /// Groups that `corelog status` shows.

@@ -14,7 +14,6 @@ mod diagnosis;
 mod failure;
 mod group;
 mod output;
-mod place;
 mod produce;
 mod queue;
 mod space;

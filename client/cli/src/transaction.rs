@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::group::print;
 use crate::output::Output;
-use crate::place::wall_ms;
+use corelog_admin::place::wall_ms;
 
 const STATUS_COLUMNS: [&str; 7] =
     ["id", "state", "open_seconds", "timeout_ms", "lanes", "producer", "epoch"];

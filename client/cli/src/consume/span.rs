@@ -7,7 +7,7 @@ use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, Position};
 use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::place::{Place, wall_ms};
+use corelog_admin::place::{Place, wall_ms};
 use crate::transaction::HeldBack;
 
 pub struct Spans {

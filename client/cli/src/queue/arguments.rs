@@ -8,7 +8,7 @@ use corelog::queue::{DeadLetters, QueueConfig, QueueSettings, Receipt};
 use corelog_admin::units::{Bytes, JobPlace, job_place, span};
 
 use crate::arguments::Produce;
-use crate::place::time_of;
+use corelog_admin::place::time_of;
 
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {
