@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use corelog::access::Principal;
-use corelog::{Admin, Builder, Client, Compression, Login};
+use corelog::{Builder, Client, Compression, Login};
+use corelog_admin::Session;
 use corelog_api::Subject;
 use corelog_driver::keys::{KeyHolder, Keyring};
 
@@ -35,9 +36,16 @@ pub struct Clients {
 }
 
 pub struct OpenClient {
-    pub client: Client,
-    pub admin: Admin,
+    session: Session,
     _permit: Arc<Option<Principal>>,
+}
+
+impl std::ops::Deref for OpenClient {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
 }
 
 impl Clients {
@@ -57,20 +65,23 @@ impl Clients {
 
     /// Starts a client at this broker, with the rights of the viewer.
     pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient, HttpError> {
-        self.start(self.own_address, self.builder_for(viewer)?, viewer.principal())
+        self.start(self.own_address, self.builder_for(viewer)?, viewer.principal(), PATIENCE)
     }
 
     /// Like [`Self::open_for`], with another time limit for requests and records.
-    pub fn open_for_action(
+    pub fn open_for_change(
         &self,
         viewer: &Viewer,
         patience: Duration,
     ) -> Result<OpenClient, HttpError> {
         // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
-        let open =
-            self.start(self.own_address, builder.delivery_timeout(patience), viewer.principal())?;
-        Ok(OpenClient { admin: open.admin.timeout(patience), ..open })
+        self.start(
+            self.own_address,
+            builder.delivery_timeout(patience),
+            viewer.principal(),
+            patience,
+        )
     }
 
     fn builder_for(&self, viewer: &Viewer) -> Result<Builder, HttpError> {
@@ -88,7 +99,7 @@ impl Clients {
 
     /// Like [`Self::open_as_broker`], at another broker.
     pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient, HttpError> {
-        self.start(address, self.builder(KeyHolder::Superuser, None)?, None)
+        self.start(address, self.builder(KeyHolder::Superuser, None)?, None, PATIENCE)
     }
 
     fn builder(&self, holder: KeyHolder, login: Option<Login>) -> Result<Builder, HttpError> {
@@ -120,10 +131,11 @@ impl Clients {
         address: SocketAddr,
         builder: Builder,
         user: Option<&Principal>,
+        patience: Duration,
     ) -> Result<OpenClient, HttpError> {
         let permit = self.take_permit(user)?;
         let address = own_client::dialable(address);
-        let client = builder.address(address).connect_lazy().map_err(HttpError::Client)?;
-        Ok(OpenClient { admin: client.admin().timeout(PATIENCE), client, _permit: permit })
+        let client = builder.clone().address(address).connect_lazy().map_err(HttpError::Client)?;
+        Ok(OpenClient { session: Session::new(client, builder, patience), _permit: permit })
     }
 }

@@ -1,34 +1,48 @@
 //! The console's list of connected clients.
 
-use std::cmp::Reverse;
+use std::sync::Arc;
 
-use corelog_admin::clients::connection_json;
-use serde_json::{Value, json};
+use corelog_admin::clients::{Connection, busiest_first};
+use corelog_admin::results;
 
 use super::Site;
-use super::http::{HttpError, Request};
+use super::api::{ListQuery, Page};
+use super::http::HttpError;
 use super::viewer::Viewer;
 
+results! {
+    struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>) {
+        #[serde(flatten)]
+        page: Page<Connection> = page,
+        /// Idler connections that only a filter finds.
+        omitted: usize = omitted,
+        /// The brokers that have not answered.
+        unreachable: Vec<u32> = unreachable,
+    }
+}
+
 /// Asks each reachable broker, which needs no quorum.
-pub fn list(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+pub fn list(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<ClientsView, HttpError> {
     viewer.require_cluster()?;
-    let (mut all, mut total, mut unreachable) = (Vec::new(), 0u64, Vec::new());
-    for (broker, reply) in site.ask_brokers(|admin| admin.list_clients(request.text("filter")))? {
+    let mut replies = Vec::new();
+    let mut unreachable = Vec::new();
+    for (broker, reply) in site.ask_brokers(|admin| admin.list_clients(&filter))? {
         match reply {
-            Ok(reply) => {
-                total += u64::from(reply.total);
-                all.extend(reply.connections.into_iter().map(|connection| (broker, connection)));
-            }
-            Err(error @ HttpError::Cluster(corelog::Error::InvalidArgument(_))) => {
-                return Err(error);
-            }
+            Ok(reply) => replies.push((broker, reply)),
+            Err(error) if error.status() == 400 => return Err(error),
             Err(_) => unreachable.push(broker.0),
         }
     }
-    all.sort_by_key(|(_, connection)| Reverse(connection.traffic()));
-    let rows =
-        request.page(&all)?.iter().map(|(broker, connection)| connection_json(*broker, connection));
-    Ok(
-        json!({ "total": all.len(), "omitted": total.saturating_sub(all.len() as u64), "unreachable": unreachable, "rows": rows.collect::<Value>() }),
-    )
+
+    let total: usize = replies.iter().map(|(_, reply)| reply.total as usize).sum();
+    let all = busiest_first(replies);
+    Ok(ClientsView::of(
+        Page::of(&all, skip, Clone::clone),
+        total.saturating_sub(all.len()),
+        unreachable,
+    ))
 }

@@ -124,11 +124,11 @@ fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
     page.family("queue_records", "Unfinished records of a queue.");
     for it in queues() {
         for (state, count) in [
-            ("waiting", it.waiting),
-            ("delayed", it.delayed),
-            ("leased", it.leased),
-            ("retrying", it.retrying),
-            ("rejecting", it.rejecting),
+            ("waiting", it.jobs.waiting),
+            ("delayed", it.jobs.delayed),
+            ("leased", it.jobs.leased),
+            ("retrying", it.jobs.retrying),
+            ("rejecting", it.jobs.rejecting),
         ] {
             page.sample(&[("topic", &it.topic), ("queue", &it.queue), ("state", &state)], count);
         }
@@ -138,15 +138,15 @@ fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
         "Time for which the oldest due record of a queue has waited for a worker.",
     );
     for it in queues() {
-        page.sample(&[("topic", &it.topic), ("queue", &it.queue)], it.overdue_seconds);
+        page.sample(&[("topic", &it.topic), ("queue", &it.queue)], it.jobs.overdue_seconds);
     }
     page.family("queue_finished_records_total", "Finished records since the creation of a queue.");
     for it in queues() {
         for (outcome, count) in [
-            ("accepted", it.accepted),
-            ("rejected", it.rejected),
-            ("expired", it.expired),
-            ("canceled", it.canceled),
+            ("accepted", it.jobs.accepted),
+            ("rejected", it.jobs.rejected),
+            ("expired", it.jobs.expired),
+            ("canceled", it.jobs.canceled),
         ] {
             page.sample(
                 &[("topic", &it.topic), ("queue", &it.queue), ("outcome", &outcome)],

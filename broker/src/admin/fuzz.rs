@@ -23,7 +23,7 @@ pub fn run(input: &[u8]) -> bool {
 
     _ = host::check(request.host(), &["console.example".into()]);
     _ = check_origin(&request);
-    _ = request.page(&[(); 100]);
+    _ = corelog_admin::http::from_query::<super::api::ListQuery>(&request.query);
     // The name goes into a header of the response.
     assert!(cookie_name(&request).bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
     let authorization = request.header("authorization").and_then(|value| value.split_once(' '));

@@ -32,7 +32,7 @@ pub type Core = (BrokerId, ShardId);
 pub type QueueName = (TopicId, Box<str>);
 
 /// The work of one core or of all cores, in one slot. Rates are per second.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
 pub struct Load {
     /// For all cores: that of the busiest one.
     pub busy_percent: u64,

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::IpAddr;
-use std::str::FromStr;
 
+use corelog_admin::http::{ErrorAnswer, to_json};
+use corelog_admin::{Error, ErrorKind};
 use corelog_driver::monitor::NoResult;
 use serde::de::DeserializeOwned;
 
@@ -14,8 +15,8 @@ use super::stream::Stream;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
-/// Rows in one page of a list.
-const ROWS: usize = 50;
+
+pub const JSON: &str = "application/json";
 
 /// The policy allows only the console's own files, and forbids scripts to turn text into markup.
 const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
@@ -27,14 +28,14 @@ const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
 pub enum HttpError {
     #[error("the request is malformed, too long or incomplete")]
     Malformed,
-    #[error("the parameter `{0}` is invalid")]
-    Parameter(&'static str),
     #[error("this host name is not allowed: add it to `admin.hosts`, or use the IP address")]
     UnknownHost,
     #[error("not found")]
     NotFound,
     #[error("this path does not take this method")]
     Method,
+    #[error("this path makes a change, so it needs a POST")]
+    PostRequired,
     #[error("the request's body must have a `Content-Length` of at most 64 KiB")]
     BodyTooLarge,
     #[error("this port needs HTTPS: use an address that begins with https://")]
@@ -50,9 +51,6 @@ pub enum HttpError {
     /// The text names the principal and the missing right.
     #[error("{0}")]
     Denied(String),
-    /// A field of an action's form is wrong. The text names it.
-    #[error("{0}")]
-    Input(String),
     #[error("this console changes nothing, because `admin.read_only` is set")]
     ReadOnly,
     #[error(
@@ -76,10 +74,7 @@ pub enum HttpError {
     #[error(transparent)]
     Monitor(#[from] NoResult),
     #[error(transparent)]
-    Cluster(#[from] corelog::Error),
-    /// An action that goes through the partitions in turn has failed.
-    #[error("{0}. Earlier partitions may be done: see the queue's page, and repeat the action")]
-    PartlyDone(corelog::Error),
+    Operation(#[from] corelog_admin::Error),
     #[error("cannot start a client: {0}")]
     Client(io::Error),
 }
@@ -97,10 +92,11 @@ pub struct Request {
     /// Address of the browser or scraper.
     pub peer: IpAddr,
     pub path: String,
-    query: BTreeMap<String, String>,
+    /// Still encoded.
+    pub query: String,
     /// By lowercase name. Of a repeated header, the last counts.
     headers: BTreeMap<String, String>,
-    body: Vec<u8>,
+    pub body: Vec<u8>,
 }
 
 impl Request {
@@ -139,7 +135,7 @@ impl Request {
             },
             peer,
             path: path.into(),
-            query: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
+            query: query.into(),
             headers: headers.collect(),
             body: Vec::new(),
         })
@@ -177,22 +173,6 @@ impl Request {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body).map_err(|_| HttpError::Malformed)
     }
-
-    /// A parameter of the query. Empty if it is absent.
-    pub fn text(&self, name: &str) -> &str {
-        self.query.get(name).map_or("", String::as_str)
-    }
-
-    pub fn number<T: FromStr>(&self, name: &'static str) -> Result<Option<T>, HttpError> {
-        let text = Some(self.text(name)).filter(|it| !it.is_empty());
-        text.map(|it| it.parse().map_err(|_| HttpError::Parameter(name))).transpose()
-    }
-
-    /// The page of a list that begins at the parameter `skip`.
-    pub fn page<'a, T>(&self, rows: &'a [T]) -> Result<&'a [T], HttpError> {
-        let rest = rows.get(self.number("skip")?.unwrap_or(0usize)..).unwrap_or_default();
-        Ok(&rest[..rest.len().min(ROWS)])
-    }
 }
 
 /// Has no `Debug`, since it may set a session's cookie.
@@ -209,10 +189,6 @@ impl Response {
         Self { status: 200, content_type, headers: String::new(), body }
     }
 
-    pub fn json(value: &serde_json::Value) -> Self {
-        Self::ok("application/json", value.to_string())
-    }
-
     pub fn text(status: u16, text: &str) -> Self {
         Self { status, ..Self::ok("text/plain; charset=utf-8", format!("{text}\n")) }
     }
@@ -221,7 +197,7 @@ impl Response {
         Self::text(303, &format!("see {location}")).with_header("Location", location)
     }
 
-    /// Adds a header. The value must not contain text from the request.
+    /// Adds a header. The value must have only printable ASCII.
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers += &format!("{name}: {value}\r\n");
         self
@@ -240,38 +216,70 @@ impl Response {
     }
 }
 
+impl From<corelog::Error> for HttpError {
+    fn from(error: corelog::Error) -> Self {
+        Self::Operation(error.into())
+    }
+}
+
+impl HttpError {
+    pub fn status(&self) -> u16 {
+        match self {
+            Self::Malformed | Self::TlsRequired => 400,
+            Self::LoginRequired | Self::LoginFailed => 401,
+            Self::UnknownHost | Self::Forged(_) | Self::ReadOnly | Self::Denied(_) => 403,
+            Self::NotInHistory | Self::NotFound => 404,
+            Self::Method | Self::PostRequired => 405,
+            Self::ScanEnded => 410,
+            Self::BodyTooLarge => 413,
+            Self::LoginPaused => 429,
+            Self::Operation(Error::Unconfirmed(_)) => 428,
+            Self::Operation(Error::Cluster(error) | Error::PartlyDone(error)) => {
+                cluster_status(error)
+            }
+            Self::Operation(Error::Failed { kind, .. }) => match kind {
+                ErrorKind::Input => 400,
+                ErrorKind::NotFound => 404,
+                ErrorKind::Refused | ErrorKind::OutOfRange => 409,
+                ErrorKind::Unreachable => 503,
+            },
+            _ => 503,
+        }
+    }
+
+    /// The answer of the HTTP API.
+    pub fn into_json(self) -> Response {
+        let preview = match &self {
+            Self::Operation(Error::Unconfirmed(preview)) => Some((**preview).clone()),
+            _ => None,
+        };
+        match to_json(&ErrorAnswer::of(self.to_string(), preview)) {
+            Ok(body) => Response { content_type: JSON, body, ..self.into() },
+            Err(_) => self.into(),
+        }
+    }
+}
+
+fn cluster_status(error: &corelog::Error) -> u16 {
+    use corelog::Error::{InvalidArgument, InvalidRecord, Refused, UnknownPartition, UnknownTopic};
+    use corelog::ErrorCode::{AccessDenied, UnknownGroup, UnknownQueue};
+    match error {
+        InvalidArgument(_) | InvalidRecord(_) => 400,
+        Refused(refusal) if refusal.code == AccessDenied => 403,
+        Refused(refusal) if matches!(refusal.code, UnknownGroup | UnknownQueue) => 404,
+        UnknownTopic(_) | UnknownPartition { .. } => 404,
+        _ if error.is_definite() && !error.may_retry() => 409,
+        _ => 503,
+    }
+}
+
 impl From<HttpError> for Response {
     fn from(error: HttpError) -> Self {
-        use corelog::Error::{Refused, UnknownPartition, UnknownTopic};
-        use corelog::ErrorCode;
-        let status = match error {
-            HttpError::Malformed
-            | HttpError::Parameter(_)
-            | HttpError::Input(_)
-            | HttpError::TlsRequired => 400,
-            HttpError::LoginRequired | HttpError::LoginFailed => 401,
-            HttpError::UnknownHost
-            | HttpError::Forged(_)
-            | HttpError::ReadOnly
-            | HttpError::Denied(_) => 403,
-            HttpError::NotInHistory
-            | HttpError::NotFound
-            | HttpError::Cluster(UnknownTopic(_) | UnknownPartition { .. }) => 404,
-            HttpError::Method => {
-                return Self::text(405, &error.to_string()).with_header("Allow", "GET, HEAD");
-            }
-            HttpError::Cluster(Refused(ref refusal))
-            | HttpError::PartlyDone(Refused(ref refusal))
-                if refusal.code == ErrorCode::AccessDenied =>
-            {
-                403
-            }
-            HttpError::ScanEnded => 410,
-            HttpError::Cluster(ref error) if error.is_definite() && !error.may_retry() => 409,
-            HttpError::BodyTooLarge => 413,
-            HttpError::LoginPaused => 429,
-            _ => 503,
-        };
-        Self::text(status, &error.to_string())
+        let response = Self::text(error.status(), &error.to_string());
+        match error {
+            HttpError::Method => response.with_header("Allow", "GET, HEAD"),
+            HttpError::PostRequired => response.with_header("Allow", "POST"),
+            _ => response,
+        }
     }
 }

@@ -19,10 +19,9 @@ use corelog_driver::audit::{Actor, AuditEvent, AuditLog, AuditResult};
 use corelog_driver::keys::{Keyring, random_bytes};
 use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
 use serde::Deserialize;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::http::{HttpError, Method, Request, Response};
+use super::http::{HttpError, JSON, Method, Request, Response};
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
 use super::{lock, unix_ms};
@@ -233,8 +232,26 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
     Actor { port: "admin", address, principal, mechanism }
 }
 
+/// Admits a change from the console's own page, or from a script. `token`: that of the request's session.
+pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<(), HttpError> {
+    // Browsers send `Origin` with every POST, so a request without it and without a session comes from a script.
+    if token.is_none() && request.header("origin").is_none() {
+        return check_media_type(request);
+    }
+    check_action(request, token).map(drop)
+}
+
+fn check_media_type(request: &Request) -> Result<(), HttpError> {
+    // A form of another site cannot send this type.
+    let media_type = request.header("content-type").and_then(|it| it.split(';').next());
+    if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
+        return Err(HttpError::Forged("`Content-Type` is not application/json"));
+    }
+    Ok(())
+}
+
 /// Like [`check_origin`]. A POST with the cookie of a session must also have that session's token.
-pub fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool, HttpError> {
+fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool, HttpError> {
     let is_https = check_origin(request)?;
     // Compares hashes, so that the time says nothing about the token.
     let given = request.header("x-corelog-token").map(Sha256::digest);
@@ -269,11 +286,7 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
 
 /// Refuses a POST that the page of another site may have caused. Returns whether the browser uses HTTPS, perhaps to a proxy.
 pub(super) fn check_origin(request: &Request) -> Result<bool, HttpError> {
-    // A form of another site cannot send this type.
-    let media_type = request.header("content-type").and_then(|it| it.split(';').next());
-    if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
-        return Err(HttpError::Forged("`Content-Type` is not application/json"));
-    }
+    check_media_type(request)?;
     match request.header("origin").and_then(|it| it.split_once("://")) {
         Some((scheme, host)) if host.eq_ignore_ascii_case(request.host()) => Ok(scheme == "https"),
         _ => Err(HttpError::Forged("`Origin` is missing, or differs from `Host`")),
@@ -294,7 +307,7 @@ pub(super) fn cookie_key(request: &Request) -> Option<SessionKey> {
 fn set_cookie(request: &Request, value: &str, seconds: u64, is_https: bool) -> Response {
     let (name, secure) = (cookie_name(request), if is_https { "; Secure" } else { "" });
     let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    Response::json(&json!({})).with_header("Set-Cookie", &cookie)
+    Response::ok(JSON, "{}".into()).with_header("Set-Cookie", &cookie)
 }
 
 fn random_text() -> String {

@@ -11,10 +11,11 @@
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
 //! | the last hour | `sampler`, `history`, `graphs` |
-//! | changes to the cluster | `actions/` |
+//! | the HTTP API, which the console uses too | `api`; `actions` for the console's buttons |
 //! | the console's pages | `console/`: plain files without a build step |
 
 mod actions;
+mod api;
 mod cached;
 mod clients;
 mod connections;
@@ -46,18 +47,13 @@ mod viewer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corelog::ExposeSecret;
 use corelog_api::Subject;
 use corelog_controller::View;
 use corelog_driver::monitor::NoResult;
 use http::{HttpError, Method, Request, Response};
-use serde_json::{Value, json};
 pub use server::AdminPort;
 use site::Site;
 use viewer::Viewer;
-
-/// The only path that changes the cluster.
-const ACTION_PATH: &str = "/api/action";
 
 const PAGE: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -108,7 +104,9 @@ impl Site {
             (Method::Post, "/logout", Some(logins)) => {
                 logins.log_out(request, &*self.login_view()?)
             }
-            (Method::Post, ACTION_PATH, _) => self.answer_after_login(request),
+            _ if path.starts_with(api::PREFIX) => {
+                Ok(self.answer_after_login(request).unwrap_or_else(HttpError::into_json))
+            }
             (Method::Post, ..) => Err(HttpError::Method),
             (_, "/livez", _) => Ok(Response::text(200, "alive")),
             (_, "/readyz", _) => Ok(self.probe_response(self.readiness(), "unready")),
@@ -192,7 +190,7 @@ impl Site {
         }
         match file(FILES, path) {
             Some(response) => Ok(response),
-            None => Ok(Response::json(&self.data(request, viewer)?)),
+            None => api::answer(self, request, viewer),
         }
     }
 
@@ -217,44 +215,6 @@ impl Site {
             return Err(HttpError::MetadataDamaged);
         }
         if view.access().is_initialized() { Ok(view) } else { Err(HttpError::Pending) }
-    }
-
-    fn data(self: &Arc<Self>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-        match request.path.as_str() {
-            "/api/session" => self.session(viewer),
-            "/api/health" => viewer.require_reports().and_then(|()| overview::health(self)),
-            "/api/graphs" => viewer.require_reports().and_then(|()| graphs::graphs(self, request)),
-            "/api/moment" => viewer.require_reports().and_then(|()| graphs::moment(self, request)),
-            "/api/brokers" => viewer.require_cluster().and_then(|()| overview::brokers(self)),
-            "/api/lanes" => overview::lanes(self, request, viewer),
-            "/api/topics" => topics::list(self, request, viewer),
-            "/api/topic" => topics::topic(self, request, viewer),
-            "/api/partitions" => topics::partitions(self, request, viewer),
-            "/api/records" => records::step(self, request, viewer),
-            "/api/groups" => groups::groups(self, request, viewer),
-            "/api/group" => groups::group(self, request, viewer),
-            "/api/queues" => queues::queues(self, request, viewer),
-            "/api/queue" => queues::queue(self, request, viewer),
-            "/api/transactions" => transactions::list(self, request, viewer),
-            "/api/clients" => connections::list(self, request, viewer),
-            "/api/users" => users::users(self, request, viewer),
-            "/api/rules" => users::rules(self, request, viewer),
-            ACTION_PATH if request.method == Method::Post => {
-                login::check_action(request, viewer.token.as_ref())?;
-                actions::answer(self, request, viewer)
-            }
-            _ => Err(HttpError::NotFound),
-        }
-    }
-
-    /// Tells the console who is logged in, and which of its pages to hide.
-    fn session(&self, viewer: &Viewer) -> Result<Value, HttpError> {
-        Ok(json!({
-            "broker": self.monitor.results()?.health.broker.0,
-            "principal": viewer.principal().map(|principal| principal.as_str()),
-            "token": viewer.token.as_ref().map(|token| token.expose_secret()),
-            "rights": { "reports": viewer.require_reports().is_ok(), "cluster": viewer.require_cluster().is_ok() },
-        }))
     }
 }
 

@@ -1,87 +1,161 @@
 //! The console's data about health, brokers and lanes. It needs no quorum.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
-use corelog::LaneId;
 use corelog::cluster::LaneStatus;
+use corelog::{BrokerId, LaneId};
+use corelog_admin::cluster::{Health, Lane};
+use corelog_admin::results;
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_controller::view::lane_shard;
 use corelog_driver::monitor::Results;
 use corelog_health::Change;
-use corelog_protocol::message::{Finding, GROUPS_TOPIC, TRANSACTIONS_TOPIC};
+use corelog_health::report::Disk;
+use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 use corelog_replica::Traffic;
-use serde_json::{Value, json};
 
 use super::Site;
-use super::http::{HttpError, Request};
+use super::api::{ListQuery, NoQuery, Page};
+use super::http::HttpError;
 use super::viewer::Viewer;
 
-pub fn rates(rates: Traffic) -> Value {
-    json!({ "records_in": rates.records_in, "bytes_in": rates.bytes_in, "bytes_out": rates.bytes_out })
+results! {
+    /// Per second.
+    struct Rates(traffic: Traffic) {
+        records_in: u64 = traffic.records_in,
+        bytes_in: u64 = traffic.bytes_in,
+        bytes_out: u64 = traffic.bytes_out,
+    }
+
+    struct HealthChange(time_ms: i64, state: &'static str, summary: &str) {
+        time_ms: i64 = time_ms,
+        /// The severity of a new finding, or `ended`.
+        state: &'static str = state,
+        summary: String = summary.into(),
+    }
+
+    struct HealthView(results: &Results, silent: &[BrokerId], traffic: Traffic, topics: usize) {
+        #[serde(flatten)]
+        health: Health = Health::of(&results.health, silent),
+        headline: String = results.health.headline(),
+        changes: Vec<HealthChange> = results.changes.iter().map(change).collect(),
+        brokers: usize = results.evaluator.brokers.len(),
+        reachable: usize = results.evaluator.brokers.len() - silent.len(),
+        rates: Rates = Rates::of(traffic),
+        topics: usize = topics,
+    }
+
+    struct DiskRow(disk: &Disk) {
+        path: Box<str> = disk.path.clone(),
+        used_bytes: u64 = disk.used_bytes,
+        free_bytes: u64 = disk.free_bytes,
+        seconds_until_full: Option<u64> = disk.seconds_until_full,
+    }
+
+    struct LaneRow(lane: &LaneStatus, state: &'static str, shard: Option<u16>, partitions: u64) {
+        #[serde(flatten)]
+        lane: Lane = Lane::of(lane),
+        state: &'static str = state,
+        /// The leader's shard.
+        shard: Option<u16> = shard,
+        partitions: u64 = partitions,
+        bytes: Option<u64> = lane.bytes(),
+    }
+
+    struct LanesView(page: Page<LaneRow>, has_quorum: bool) {
+        #[serde(flatten)]
+        page: Page<LaneRow> = page,
+        has_quorum: bool = has_quorum,
+    }
 }
 
-fn finding(it: &Finding) -> Value {
-    json!({
-        "condition": it.condition, "severity": it.severity.name(), "summary": it.summary, "advice": it.advice,
-        "since_ms": it.since_ms,
-    })
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub struct BrokerRow {
+    id: u32,
+    address: Option<SocketAddr>,
+    rack: Option<String>,
+    kafka: Option<String>,
+    state: &'static str,
+    version: Option<Box<str>>,
+    io_backend: Option<Box<str>>,
+    /// The lanes that it leads. Null without a quorum: the metadata then keeps naming leaders that have failed.
+    leads: Option<Vec<u32>>,
+    replicas: usize,
+    rates: Option<Rates>,
+    disks: Vec<DiskRow>,
+    shards: usize,
+    /// For each of the last seconds, the busy percent of each shard.
+    busy: Vec<Option<Vec<u8>>>,
 }
 
-pub fn change((time_ms, change): &(i64, Change)) -> Value {
-    let (state, finding) = match change {
-        Change::Began(finding) => (finding.severity.name(), finding),
-        Change::Ended(finding) => ("ended", finding),
-    };
-    json!({ "time_ms": time_ms, "state": state, "summary": finding.summary })
+pub fn change((time_ms, change): &(i64, Change)) -> HealthChange {
+    match change {
+        Change::Began(finding) => {
+            HealthChange::of(*time_ms, finding.severity.name(), &finding.summary)
+        }
+        Change::Ended(finding) => HealthChange::of(*time_ms, "ended", &finding.summary),
+    }
 }
 
-pub fn health(site: &Site) -> Result<Value, HttpError> {
+pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthView, HttpError> {
+    viewer.require_reports()?;
     let results = site.monitor.results()?;
-    let Results { health, evaluator, view, .. } = &*results;
-    let reports: Vec<_> = evaluator.brokers.values().filter_map(|it| it.current_report()).collect();
-    let mut sum = Traffic::default();
-    reports.iter().for_each(|it| sum += it.rates);
-    Ok(json!({
-        "state": health.state(), "headline": health.headline(),
-        "findings": health.findings.iter().map(finding).collect::<Value>(),
-        "changes": results.changes.iter().map(change).collect::<Value>(),
-        "brokers": evaluator.brokers.len(), "reachable": reports.len(), "rates": rates(sum),
-        "topics": view.state().topics().size() - [GROUPS_TOPIC, TRANSACTIONS_TOPIC, AUDIT_TOPIC].iter().filter_map(|name| view.topic(name)).count(),
-    }))
+    let mut traffic = Traffic::default();
+    let mut silent = Vec::new();
+    for (&id, broker) in &results.evaluator.brokers {
+        match broker.current_report() {
+            Some(report) => traffic += report.rates,
+            None => silent.push(id),
+        }
+    }
+
+    let internal = [GROUPS_TOPIC, TRANSACTIONS_TOPIC, AUDIT_TOPIC]
+        .iter()
+        .filter_map(|name| results.view.topic(name));
+    let topics = results.view.state().topics().size() - internal.count();
+    Ok(HealthView::of(&results, &silent, traffic, topics))
 }
 
-pub fn brokers(site: &Site) -> Result<Value, HttpError> {
+pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<BrokerRow>, HttpError> {
+    viewer.require_cluster()?;
     let has_quorum = site.has_quorum()?;
     let results = site.monitor.results()?;
     let state = results.view.state();
     let brokers = results.evaluator.brokers.iter().map(|(&id, broker)| {
-        let disks = broker.report.iter().flat_map(|it| &it.disks).filter(|it| !it.path.is_empty()).map(|it| {
-            json!({ "path": it.path, "used": it.used_bytes, "free": it.free_bytes, "seconds_until_full": it.seconds_until_full })
-        });
-        json!({
-            "id": id.0, "address": broker.address, "rack": state.broker(id).map(|it| it.rack.to_string()),
-            "kafka": results.view.kafka_addresses(id),
-            "state": match broker.current_report() {
+        let report = broker.report.as_ref();
+        let disks =
+            report.iter().flat_map(|report| &report.disks).filter(|disk| !disk.path.is_empty());
+        let led = state.lanes().iter().filter(|lane| lane.leader_id() == Some(id));
+        BrokerRow {
+            id: id.0,
+            address: broker.address,
+            rack: state.broker(id).map(|record| record.rack.to_string()),
+            kafka: results.view.kafka_addresses(id),
+            state: match broker.current_report() {
                 None => "unreachable",
                 Some(_) if state.is_draining(id) => "draining",
                 Some(_) => "up",
             },
-            "version": broker.report.as_ref().map(|report| &report.activity.version),
-            "io_backend": broker.report.as_ref().map(|report| &report.io_backend),
-            // Without a quorum, the metadata keeps naming the leaders that have failed.
-            "leads": has_quorum.then(|| state.lanes().iter().filter(|lane| lane.leader_id() == Some(id)).count()),
-            "replicas": state.lanes().iter().filter(|it| it.replica(id).is_some()).count(),
-            "rates": broker.current_report().map(|it| rates(it.rates)),
-            "disks": disks.collect::<Value>(),
-            "shards": broker.report.as_ref().map_or(0, |it| it.busy_percent.len()),
-            "busy": results.history.iter().map(|round| round.get(&id)).collect::<Vec<_>>(),
-        })
+            version: report.map(|report| report.activity.version.clone()),
+            io_backend: report.map(|report| report.io_backend.clone()),
+            leads: has_quorum.then(|| led.map(|lane| lane.id.0).collect()),
+            replicas: state.lanes().iter().filter(|lane| lane.replica(id).is_some()).count(),
+            rates: broker.current_report().map(|report| Rates::of(report.rates)),
+            disks: disks.map(DiskRow::of).collect(),
+            shards: report.map_or(0, |report| report.busy_percent.len()),
+            busy: results.history.iter().map(|round| round.get(&id).cloned()).collect(),
+        }
     });
     Ok(brokers.collect())
 }
 
-/// The filter is the number of a lane, or a part of a state.
-pub fn lanes(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+pub fn lanes(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<LanesView, HttpError> {
     viewer.require_cluster()?;
     let (has_quorum, view) = (site.has_quorum()?, site.view()?);
     let mut lanes = site.clients.open_for(viewer)?.admin.cluster()?.lanes;
@@ -92,23 +166,22 @@ pub fn lanes(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
         _ if lane.replicas.iter().any(|replica| !replica.is_caught_up) => "degraded",
         _ => "healthy",
     };
-    let filter = request.text("filter");
-    lanes.retain(|lane| lane.lane.0.to_string() == filter || state(lane).contains(filter));
+    lanes.retain(|lane| lane.lane.0.to_string() == filter || state(lane).contains(&filter));
     let mut partitions = BTreeMap::<LaneId, u64>::new();
     for assignment in view.state().topics().values().flat_map(|topic| &topic.assignments) {
         *partitions.entry(assignment.lane).or_default() += 1;
     }
-    let rows = request.page(&lanes)?.iter().map(|lane| {
-        let (leader, load) = (lane.leader.filter(|_| has_quorum), lane.load.as_ref().filter(|_| has_quorum));
-        let replicas = lane.replicas.iter().chain(&lane.adding);
-        let replicas = replicas.map(|replica| json!({ "broker": replica.broker.0, "is_behind": has_quorum && !replica.is_caught_up }));
-        json!({
-            "lane": lane.lane.0, "state": state(lane), "epoch": lane.epoch.0, "leader": leader.map(|leader| leader.0),
-            "shard": leader.and_then(|leader| view.broker(leader)).map(|broker| lane_shard(lane.lane, broker.shards).0),
-            "replicas": replicas.collect::<Value>(), "partitions": partitions.get(&lane.lane).unwrap_or(&0),
-            "bytes": lane.replicas.iter().filter_map(|replica| replica.files.bytes).max(),
-            "records_in": load.map(|load| load.records_in), "bytes_in": load.map(|load| load.bytes_in),
-        })
+
+    let page = Page::of(&lanes, skip, |lane| {
+        let lane = if has_quorum {
+            lane
+        } else {
+            &LaneStatus { leader: None, load: None, ..lane.clone() }
+        };
+        let shard = lane
+            .leader
+            .and_then(|leader| Some(lane_shard(lane.lane, view.broker(leader)?.shards).0));
+        LaneRow::of(lane, state(lane), shard, partitions.get(&lane.lane).copied().unwrap_or(0))
     });
-    Ok(json!({ "total": lanes.len(), "rows": rows.collect::<Value>(), "has_quorum": has_quorum }))
+    Ok(LanesView::of(page, has_quorum))
 }

@@ -9,39 +9,61 @@ use corelog::access::Operation::Describe;
 use corelog::access::ResourceKind;
 use corelog::queue::{QueuePending, QueueStatus};
 use corelog::{Admin, Error};
+use corelog_admin::queue::{JobCounts, Name, QueueDescription, QueueSettings};
+use corelog_admin::results;
 use corelog_driver::monitor::Results;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::HIDDEN_TOPIC;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::Site;
-use super::actions::{self, Target};
+use super::actions::{self, Actions, Target};
+use super::api::{ListQuery, Page};
 use super::clients::LIST_TIME_MAX;
-use super::http::{HttpError, Request};
+use super::http::HttpError;
 use super::viewer::Viewer;
 
 /// The page of a queue lists so many of its oldest unfinished jobs.
 const JOBS_MAX: u32 = 50;
 
-/// The records of a queue by state, over all partitions.
-#[derive(Clone, Debug, Serialize)]
-pub struct QueueSum {
-    pub topic: String,
-    pub queue: String,
-    /// Never delivered, and not known to be delayed.
-    pub waiting: u64,
-    pub delayed: u64,
-    pub leased: u64,
-    pub retrying: u64,
-    pub rejecting: u64,
-    pub accepted: u64,
-    pub rejected: u64,
-    pub expired: u64,
-    pub canceled: u64,
-    /// Time for which the next record has been due. 0 if there is none.
-    pub overdue_seconds: u64,
-    dead_letter_topic: Option<String>,
+results! {
+    /// The jobs of a queue by state, over all partitions.
+    struct QueueSum(topic: &str, queue: &str, partitions: &[QueueStatus]) {
+        topic: String = topic.into(),
+        queue: String = queue.into(),
+        #[serde(flatten)]
+        jobs: JobCounts = JobCounts::of(partitions),
+        /// Null if the user may not see it, and empty if the queue has none.
+        dead_letter_topic: Option<String> =
+            partitions.first().and_then(|status| Some(status.settings.as_ref()?.dead_letter_topic.clone())),
+    }
+
+    struct QueuesView(page: Page<QueueSum>, unknown: Vec<String>) {
+        #[serde(flatten)]
+        page: Page<QueueSum> = page,
+        /// The topics that gave no answer in time.
+        unknown: Vec<String> = unknown,
+    }
+
+    struct QueueView(sum: QueueSum, partitions: &[QueueStatus], actions: Actions) {
+        sum: QueueSum = sum,
+        settings: QueueSettings = QueueDescription::of(partitions).settings,
+        jobs: Vec<JobRow> = (0..)
+            .zip(partitions)
+            .flat_map(|(number, status)| status.oldest.iter().map(move |job| JobRow::of(number, job)))
+            .take(JOBS_MAX as usize)
+            .collect(),
+        /// The changes that the user may make.
+        actions: Actions = actions,
+    }
+
+    struct JobRow(partition: u32, job: &QueuePending) {
+        partition: u32 = partition,
+        offset: u64 = job.offset.0,
+        deliveries: u32 = job.deliveries,
+        /// The rest of its lease or pause.
+        wait_ms: u64 = job.wait_ms,
+        state: String = format!("{:?}", job.state).to_lowercase(),
+    }
 }
 
 /// The queues of some topics.
@@ -80,7 +102,7 @@ impl QueueList {
                 _ => list.unknown_topics.push(topic.clone()),
             }
         }
-        list.queues.sort_by_key(|queue| Reverse((queue.overdue_seconds, queue.waiting)));
+        list.queues.sort_by_key(|queue| Reverse((queue.jobs.overdue_seconds, queue.jobs.waiting)));
         list
     }
 }
@@ -90,30 +112,13 @@ impl QueueSum {
         // Asking for one job makes the leaders count the delayed ones.
         Ok(Self::of(topic, queue, &admin.describe_queue(topic, queue, 1)?))
     }
-
-    fn of(topic: &str, queue: &str, partitions: &[QueueStatus]) -> Self {
-        let overdue_ms = partitions.iter().map(|status| status.overdue_ms).max();
-        let sum = |count: fn(&QueueStatus) -> u64| partitions.iter().map(count).sum();
-        let settings = partitions.first().and_then(|it| it.settings.as_ref());
-        Self {
-            topic: topic.into(),
-            queue: queue.into(),
-            waiting: sum(|it| it.waiting.saturating_sub(it.delayed)),
-            delayed: sum(|it| it.delayed),
-            leased: sum(|it| it.leased),
-            retrying: sum(|it| it.retrying),
-            rejecting: sum(|it| it.rejecting),
-            accepted: sum(|it| it.accepted),
-            rejected: sum(|it| it.rejected),
-            expired: sum(|it| it.expired),
-            canceled: sum(|it| it.canceled),
-            overdue_seconds: overdue_ms.unwrap_or(0) / 1_000,
-            dead_letter_topic: settings.map(|it| it.dead_letter_topic.clone()),
-        }
-    }
 }
 
-pub fn queues(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+pub fn queues(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<QueuesView, HttpError> {
     site.require_quorum()?;
     let shared = Arc::clone(site);
     let all = site.queue_list.get(move || {
@@ -136,29 +141,31 @@ pub fn queues(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Va
         drop(results);
         Some(QueueList::load(&shared.clients.open_as_broker().ok()?.admin, &topics))
     });
-    let (all, filter) = (all.ok_or(HttpError::Pending)?, request.text("filter"));
+    let all = all.ok_or(HttpError::Pending)?;
     let rights = viewer.rights();
     let is_shown = |topic: &str| rights.on_topic(Describe, topic);
     let found: Vec<_> = all
         .queues
         .iter()
-        .filter(|sum| sum.topic.contains(filter) || sum.queue.contains(filter))
+        .filter(|sum| sum.topic.contains(&filter) || sum.queue.contains(&filter))
         .filter(|it| is_shown(&it.topic) && rights.on_group(Describe, &it.queue))
         .collect();
     let unknown: Vec<_> = all
         .unknown_topics
         .iter()
-        .filter(|topic| topic.contains(filter) && is_shown(topic))
+        .filter(|topic| topic.contains(&filter) && is_shown(topic))
+        .cloned()
         .collect();
-    let mut rows: Vec<QueueSum> = request.page(&found)?.iter().map(|&row| row.clone()).collect();
-    for row in &mut rows {
-        row.dead_letter_topic.take_if(|topic| !rights.on_topic(Describe, topic));
-    }
-    Ok(json!({ "total": found.len(), "rows": rows, "unknown": unknown }))
+    let page = Page::of(&found, skip, |&sum| {
+        let mut row = sum.clone();
+        row.dead_letter_topic.take_if(|topic| !is_shown(topic));
+        row
+    });
+    Ok(QueuesView::of(page, unknown))
 }
 
-pub fn queue(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-    let (topic, queue) = (request.text("topic"), request.text("queue"));
+pub fn queue(site: &Arc<Site>, viewer: &Viewer, name: Name) -> Result<QueueView, HttpError> {
+    let Name { topic, queue } = &name;
     viewer.rights().require(Describe, ResourceKind::Topic, topic)?;
     site.require_quorum()?;
     let jobs_per_partition = JOBS_MAX.div_ceil(site.topic(topic)?.settings.partitions);
@@ -166,24 +173,9 @@ pub fn queue(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
         site.clients.open_for(viewer)?.admin.describe_queue(topic, queue, jobs_per_partition)?;
     let mut sum = QueueSum::of(topic, queue, &partitions);
     sum.dead_letter_topic.take_if(|name| name == HIDDEN_TOPIC);
-    let job = |partition: u32, job: &QueuePending| {
-        json!({
-            "partition": partition, "offset": job.offset.0, "deliveries": job.deliveries, "wait_ms": job.wait_ms,
-            "state": format!("{:?}", job.state).to_lowercase(),
-        })
-    };
-    let jobs = (0..).zip(&partitions).flat_map(|(partition, status)| {
-        status.oldest.iter().map(move |pending| job(partition, pending))
-    });
-    let settings = partitions.first().and_then(|status| status.settings.as_ref()).map(|settings| {
-        json!({
-            "lease_ms": settings.lease_ms, "deliveries_max": settings.deliveries_max, "leases_max": settings.leases_max,
-            "backoff_ms": settings.backoff_ms, "backoff_ms_max": settings.backoff_ms_max, "delay_ms": settings.delay_ms,
-            "order_by_key": settings.order_by_key,
-        })
-    });
-    Ok(json!({
-        "sum": sum, "settings": settings, "jobs": jobs.take(JOBS_MAX as usize).collect::<Value>(),
-        "actions": actions::allowed(site, viewer, Target::Queue { topic, queue }),
-    }))
+    Ok(QueueView::of(
+        sum,
+        &partitions,
+        actions::allowed(site, viewer, Target::Queue { topic, queue }),
+    ))
 }

@@ -43,7 +43,7 @@ fn report_backlogs(site: &Arc<Site>) {
         }
         for sum in own.queues.queues.iter().take(BACKLOGS_MAX) {
             let Some(topic) = results.view.topic(&sum.topic) else { continue };
-            let backlog = Backlog { records: sum.waiting, seconds: sum.overdue_seconds };
+            let backlog = Backlog { records: sum.jobs.waiting, seconds: sum.jobs.overdue_seconds };
             backlogs.queues.push(((topic.id, sum.queue.as_str().into()), backlog));
         }
     }

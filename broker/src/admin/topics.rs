@@ -1,27 +1,29 @@
 //! The console's list of topics, with sizes and rates of the whole cluster, and the partitions of one topic.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use corelog::access::Operation::Describe;
 use corelog::access::ResourceKind;
-use corelog::engine::PartitionOffsets;
-use corelog::{Admin, Position};
-use corelog_admin::units;
-use corelog_controller::ConfigKey;
+use corelog::{Admin, BrokerId, PartitionPlace, Position, ShardId, TopicSettings};
+use corelog_admin::topic::{self, DescribeTopic, OffsetLookup, Partition};
+use corelog_admin::{results, units};
 use corelog_controller::topic::{Topic, is_internal_name};
+use corelog_controller::view::lane_shard;
+use corelog_controller::{ConfigKey, View};
 use corelog_protocol::ids::TopicId;
 use corelog_replica::Traffic;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use super::actions::{self, Target};
+use super::Site;
+use super::actions::{self, Actions, Target};
+use super::api::Page;
 use super::clients::LIST_TIME_MAX;
-use super::http::{HttpError, Request};
+use super::http::HttpError;
+use super::overview::Rates;
 use super::viewer::Viewer;
-use super::{Site, overview};
 
 /// A topic's page lists these configs also if they have their defaults.
 const MAIN_CONFIGS: [&str; 5] = [
@@ -32,97 +34,163 @@ const MAIN_CONFIGS: [&str; 5] = [
     "message.timestamp.type",
 ];
 
-pub fn list(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-    let (usage, view, filter) = (Usage::load(site, viewer)?, site.view()?, request.text("filter"));
+results! {
+    struct TopicRow(topic: &Topic, view: &View, usage: &Usage) {
+        #[serde(flatten)]
+        topic: topic::Topic = settings_of(topic, view),
+        /// Sum of all reachable replicas, without deleted records. Null if it is unknown or hidden.
+        live_bytes: Option<u64> = usage.size(topic),
+        rates: Option<Rates> = usage.rates(topic).map(Rates::of),
+        /// `retention_ms`, spelled as an input.
+        retention_text: String = units::age(topic.settings.retention_ms),
+        retention_bytes_text: String = units::bytes(topic.settings.retention_bytes),
+    }
+
+    struct TopicsView(page: Page<TopicRow>, has_quorum: bool, actions: Actions) {
+        #[serde(flatten)]
+        page: Page<TopicRow> = page,
+        has_quorum: bool = has_quorum,
+        /// The changes that the user may make.
+        actions: Actions = actions,
+    }
+
+    struct TopicView(topic: &Topic, row: TopicRow, has_quorum: bool, actions: Actions) {
+        #[serde(flatten)]
+        row: TopicRow = row,
+        /// The defaults of the main configs, and of those that are set.
+        config_defaults: BTreeMap<&'static str, &'static str> = ConfigKey::all()
+            .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some())
+            .map(|key| (key.name(), key.default_value()))
+            .collect(),
+        has_quorum: bool = has_quorum,
+        /// The changes that the user may make.
+        actions: Actions = actions,
+    }
+
+    struct PartitionRow(partition: Partition, live_bytes: Option<u64>) {
+        #[serde(flatten)]
+        partition: Partition = partition,
+        /// Size of the replica on this broker.
+        live_bytes: Option<u64> = live_bytes,
+    }
+
+    struct PartitionsView(page: Page<PartitionRow>, has_quorum: bool) {
+        #[serde(flatten)]
+        page: Page<PartitionRow> = page,
+        has_quorum: bool = has_quorum,
+    }
+}
+
+/// Describes a topic from this broker's metadata, which needs no quorum.
+fn settings_of(topic: &Topic, view: &View) -> topic::Topic {
+    let lane = topic.assignments.first().and_then(|assignment| view.lane(assignment.lane));
+    let settings = TopicSettings {
+        partitions: topic.settings.partitions,
+        replicas: lane.map_or(1, |lane| lane.replicas.len() as u8),
+        retention_ms: topic.settings.retention_ms,
+        retention_bytes: topic.settings.retention_bytes,
+        cleanup: topic.settings.cleanup,
+    };
+    let configs = topic.configs.iter().map(|(key, value)| (key.name().into(), value.into()));
+    topic::Topic::of(topic.id, &topic.name, settings, configs.collect())
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct TopicsQuery {
+    filter: String,
+    skip: usize,
+    /// `size` or `rate`. By default the names decide.
+    sort: String,
+}
+
+pub fn list(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    TopicsQuery { filter, skip, sort }: TopicsQuery,
+) -> Result<TopicsView, HttpError> {
+    let usage = Usage::load(site, viewer)?;
+    let view = site.view()?;
     let mut topics: Vec<_> = view.state().topics().values().collect();
     topics.retain(|topic| {
         !is_internal_name(&topic.name)
-            && topic.name.contains(filter)
+            && topic.name.contains(&filter)
             && viewer.rights().on_topic(Describe, &topic.name)
     });
     topics.sort_unstable_by_key(|&topic| &topic.name);
-    match request.text("sort") {
+    match sort.as_str() {
         "size" => topics.sort_by_cached_key(|topic| Reverse(usage.size(topic))),
         "rate" => topics
             .sort_by_cached_key(|topic| Reverse(usage.rates(topic).map(|rates| rates.bytes_in))),
         _ => {}
     }
-    Ok(json!({
-        "total": topics.len(), "rows": request.page(&topics)?.iter().map(|topic| usage.topic_json(topic)).collect::<Value>(),
-        "has_quorum": site.has_quorum()?, "actions": actions::allowed(site, viewer, Target::Topics),
-    }))
+
+    let page = Page::of(&topics, skip, |topic| TopicRow::of(topic, &view, &usage));
+    Ok(TopicsView::of(page, site.has_quorum()?, actions::allowed(site, viewer, Target::Topics)))
 }
 
-pub fn topic(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-    let (name, rights) = (request.text("topic"), viewer.rights());
-    rights.require(Describe, ResourceKind::Topic, name)?;
-    let topic = site.topic(name)?;
-    let mut answer = Usage::load(site, viewer)?.topic_json(&topic);
-    answer["has_quorum"] = json!(site.has_quorum()?);
-    let configs = ConfigKey::all()
-        .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some());
-    let config = |key: ConfigKey| json!({ "name": key.name(), "value": topic.configs.value(key), "default": key.default_value() });
-    answer["configs"] = configs.map(config).collect();
-    answer["actions"] = json!(actions::allowed(site, viewer, Target::Topic(name)));
-    Ok(answer)
+pub fn topic(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    query: DescribeTopic,
+) -> Result<TopicView, HttpError> {
+    viewer.rights().require(Describe, ResourceKind::Topic, &query.topic)?;
+    let topic = site.topic(&query.topic)?;
+    let row = TopicRow::of(&topic, &*site.view()?, &Usage::load(site, viewer)?);
+    let actions = actions::allowed(site, viewer, Target::Topic(&query.topic));
+    Ok(TopicView::of(&topic, row, site.has_quorum()?, actions))
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct PartitionsQuery {
+    topic: String,
+    #[serde(default)]
+    skip: usize,
 }
 
 /// A page of a topic's partitions. Leaders and offsets are null if they are unknown.
-pub fn partitions(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-    let name = request.text("topic");
-    viewer.rights().require(Describe, ResourceKind::Topic, name)?;
-    let (view, topic, has_quorum) = (site.view()?, site.topic(name)?, site.has_quorum()?);
-    let all: Vec<_> = (0..).zip(topic.partitions()).collect();
-    let page = request.page(&all)?;
-    let first = page.first().map_or(0, |(index, _)| *index);
-    let offsets = match has_quorum {
-        true => partition_offsets(
-            &site.clients.open_for(viewer)?.admin,
-            &topic,
-            first..first + page.len() as u32,
-            Position::End,
-        ),
-        false => Vec::new(),
-    };
+pub fn partitions(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    query: PartitionsQuery,
+) -> Result<PartitionsView, HttpError> {
+    viewer.rights().require(Describe, ResourceKind::Topic, &query.topic)?;
+    let topic = site.topic(&query.topic)?;
+    let view = site.view()?;
+    let has_quorum = site.has_quorum()?;
+    let session = site.clients.open_for(viewer)?;
+    let mut lookup = OffsetLookup::new(&session, &query.topic, LIST_TIME_MAX);
     let inventories = Arc::clone(&site.monitor.results()?.reporter.inventories);
-    let sees_usage = viewer.require_cluster().is_ok();
-    let rows = page.iter().enumerate().map(|(row, (index, (id, assignment)))| {
-        let (lane, offsets) = (view.lane(assignment.lane), offsets.get(row).copied().flatten());
-        let replicas = lane.into_iter().flat_map(|lane| lane.replicas.iter()).map(|replica| replica.broker.0);
-        let is_here = lane.is_some_and(|lane| lane.replica(view.me()).is_some());
-        let live = inventories.iter().flat_map(|inventory| &inventory.partitions).filter(|(other, _)| other == id);
-        json!({
-            "partition": index, "lane": assignment.lane.0, "replicas": replicas.collect::<Value>(),
-            "leader": lane.and_then(|lane| lane.leader_id()).filter(|_| has_quorum).map(|leader| leader.0),
-            "start": offsets.map(|offsets| offsets.log_start.0), "end": offsets.map(|offsets| offsets.committed_end.0),
-            "bytes": (is_here && sees_usage).then(|| live.map(|(_, bytes)| bytes).sum::<u64>()),
-        })
-    });
-    Ok(json!({ "total": all.len(), "rows": rows.collect::<Value>(), "has_quorum": has_quorum }))
-}
 
-/// Looks up the offsets of partitions, for a limited time. `None`: no answer.
-pub fn partition_offsets(
-    admin: &Admin,
-    topic: &Topic,
-    partitions: Range<u32>,
-    at: Position,
-) -> Vec<Option<PartitionOffsets>> {
-    let (begun, mut failed_lanes) = (Instant::now(), BTreeSet::new());
-    let look_up = |index: u32| {
-        // A lane without a leader costs one timeout, and not one for each of its partitions.
-        let lane = topic.assignments.get(index as usize)?.lane;
-        if failed_lanes.contains(&lane) || begun.elapsed() > LIST_TIME_MAX {
-            return None;
-        }
-        admin.offsets(&topic.name, index, at).inspect_err(|_| _ = failed_lanes.insert(lane)).ok()
-    };
-    partitions.map(look_up).collect()
+    let all = (0..)
+        .zip(topic.partitions())
+        .filter_map(|(number, (id, assignment))| Some((number, id, view.lane(assignment.lane)?)));
+    let page = Page::of(&all.collect::<Vec<_>>(), query.skip, |&(number, id, lane)| {
+        let broker = lane.leader_id().filter(|_| has_quorum).unwrap_or(BrokerId(0));
+        let shard =
+            view.broker(broker).map_or(ShardId(0), |leader| lane_shard(lane.id, leader.shards));
+        let place =
+            PartitionPlace { partition: id, lane: lane.id, broker, shard, epoch: lane.epoch };
+        let bounds = match has_quorum {
+            true => lookup.ask(number, &place, Position::End),
+            false => Err(HttpError::NoQuorum.to_string()),
+        };
+        let replicas = lane.replicas.iter().map(|replica| replica.broker.0).collect();
+
+        let has_size = lane.replica(view.me()).is_some() && viewer.require_cluster().is_ok();
+        let live = inventories
+            .iter()
+            .flat_map(|inventory| &inventory.partitions)
+            .filter(|(other, _)| *other == id);
+        let live_bytes = has_size.then(|| live.map(|(_, bytes)| bytes).sum());
+        PartitionRow::of(Partition::of(number, &place, replicas, bounds), live_bytes)
+    });
+    Ok(PartitionsView::of(page, has_quorum))
 }
 
 /// Sizes and rates of all topics. `None`: unknown, or the viewer may not see reports about the cluster.
 #[derive(Default)]
-struct Usage {
+pub struct Usage {
     sizes: Option<Arc<BTreeMap<TopicId, u64>>>,
     rates: Option<BTreeMap<TopicId, Traffic>>,
 }
@@ -150,15 +218,6 @@ impl Usage {
 
     fn rates(&self, topic: &Topic) -> Option<Traffic> {
         Some(self.rates.as_ref()?.get(&topic.id).copied().unwrap_or_default())
-    }
-
-    fn topic_json(&self, topic: &Topic) -> Value {
-        let settings = topic.settings;
-        json!({
-            "name": topic.name, "partitions": settings.partitions, "bytes": self.size(topic),
-            "rates": self.rates(topic).map(overview::rates), "policy": settings.cleanup.policy.name(),
-            "retention": units::age(settings.retention_ms), "retention_bytes": units::bytes(settings.retention_bytes),
-        })
     }
 }
 

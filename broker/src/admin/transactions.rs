@@ -1,18 +1,37 @@
 //! The console's list of open transactions.
 
+use std::sync::Arc;
+
 use corelog::access::Operation;
 use corelog::transaction::TRANSACTIONS_TOPIC;
+use corelog_admin::results;
+use corelog_admin::transaction::Transaction;
 use corelog_controller::topic::is_internal_name;
 use corelog_protocol::ids::PartitionId;
-use serde_json::{Value, json};
 
-use super::actions::{self, Target};
-use super::http::{HttpError, Request};
+use super::Site;
+use super::actions::{self, Actions, Target};
+use super::api::{ListQuery, Page};
+use super::http::HttpError;
 use super::viewer::Viewer;
-use super::{Site, unix_ms};
+
+results! {
+    struct TransactionRow(transaction: Transaction, topics: Vec<String>, actions: Actions) {
+        #[serde(flatten)]
+        transaction: Transaction = transaction,
+        /// Its first topic in each lane.
+        topics: Vec<String> = topics,
+        /// The changes that the user may make.
+        actions: Actions = actions,
+    }
+}
 
 /// The unfinished transactions, oldest first.
-pub fn list(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+pub fn list(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<Page<TransactionRow>, HttpError> {
     site.require_quorum()?;
     let view = site.view()?;
     // A question would create the internal topic.
@@ -20,20 +39,19 @@ pub fn list(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, Ht
         Some(_) => site.clients.open_for(viewer)?.admin.list_transactions(true)?,
         None => Vec::new(),
     };
-    all.retain(|status| status.id.contains(request.text("filter")));
+    all.retain(|status| status.id.contains(&filter));
     all.sort_by_key(|status| status.began_ms);
-    let rows = request.page(&all)?.iter().map(|status| {
+    Ok(Page::of(&all, skip, |status| {
         // The status names one partition for each lane.
-        let topics = status.partitions.iter().filter_map(|id| view.state().topic_of(PartitionId(*id)));
-        let mut topics: Vec<&str> = topics.map(|topic| &*topic.name).collect();
-        topics.retain(|topic| !is_internal_name(topic) && viewer.rights().on_topic(Operation::Describe, topic));
+        let topics =
+            status.partitions.iter().filter_map(|id| view.state().topic_of(PartitionId(*id)));
+        let mut topics: Vec<_> = topics.map(|topic| topic.name.to_string()).collect();
+        topics.retain(|topic| {
+            !is_internal_name(topic) && viewer.rights().on_topic(Operation::Describe, topic)
+        });
         topics.sort_unstable();
         topics.dedup();
-        json!({
-            "id": status.id, "state": status.state.name(), "timeout_ms": status.timeout_ms, "topics": topics,
-            "open_ms": (status.began_ms > 0).then(|| unix_ms().saturating_sub(status.began_ms as u64)),
-            "lanes": status.partitions.len(), "actions": actions::allowed(site, viewer, Target::Transaction(&status.id)),
-        })
-    });
-    Ok(json!({ "total": all.len(), "rows": rows.collect::<Value>() }))
+        let actions = actions::allowed(site, viewer, Target::Transaction(&status.id));
+        TransactionRow::of(Transaction::of(status), topics, actions)
+    }))
 }

@@ -1,24 +1,42 @@
 //! The console's lists of users and rules. Each is null if the cluster has no key.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use corelog::access::{Membership, Operation, Principal};
-use serde_json::{Value, json};
+use corelog::access::{Membership, Operation, Principal, Quota};
+use corelog_admin::access::{ListedQuota, ListedRule};
+use corelog_admin::results;
 
 use super::Site;
-use super::http::{HttpError, Request};
+use super::api::{ListQuery, Page};
+use super::http::HttpError;
 use super::viewer::Viewer;
 
 #[derive(Default)]
-struct User {
+pub struct User {
     has_password: bool,
     roles: Vec<String>,
 }
 
-/// Principals with a password or a role. `corelog user list` shows the same.
-pub fn users(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+results! {
+    struct PrincipalRow(name: &str, user: &User, quotas: Option<&[Quota]>) {
+        principal: String = name.into(),
+        has_password: bool = user.has_password,
+        roles: Vec<String> = user.roles.clone(),
+        /// Null if the viewer may not see them.
+        quotas: Option<Vec<ListedQuota>> =
+            quotas.map(|all| all.iter().map(ListedQuota::of).filter(|quota| quota.principal == name).collect()),
+    }
+}
+
+/// Principals with a password or a role.
+pub fn users(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<Option<Page<PrincipalRow>>, HttpError> {
     if site.logins.is_none() {
-        return Ok(Value::Null);
+        return Ok(None);
     }
     viewer.require_cluster()?;
     site.require_quorum()?;
@@ -41,39 +59,28 @@ pub fn users(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, H
         true => Some(session.admin.list_quotas()?),
         false => None,
     };
-    let filter = request.text("filter");
     let found: Vec<_> = users
         .iter()
         .filter(|(name, User { roles, .. })| {
-            name.contains(filter) || roles.iter().any(|role| role.contains(filter))
+            name.contains(&filter) || roles.iter().any(|role| role.contains(&filter))
         })
         .collect();
-    let rows = request.page(&found)?.iter().map(|(name, User { has_password, roles })| {
-        let quotas = quotas.as_ref().map(|quotas| {
-            let own = quotas.iter().filter(|quota| quota.principal.as_str() == *name);
-            own.map(|quota| format!("{} {}", quota.kind, quota.limit)).collect::<Value>()
-        });
-        json!({ "name": name, "has_password": has_password, "roles": roles, "quotas": quotas })
-    });
-    Ok(json!({ "total": found.len(), "rows": rows.collect::<Value>() }))
+    Ok(Some(Page::of(&found, skip, |(name, user)| PrincipalRow::of(name, user, quotas.as_deref()))))
 }
 
-pub fn rules(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
+pub fn rules(
+    site: &Arc<Site>,
+    viewer: &Viewer,
+    ListQuery { filter, skip }: ListQuery,
+) -> Result<Option<Page<ListedRule>>, HttpError> {
     if site.logins.is_none() {
-        return Ok(Value::Null);
+        return Ok(None);
     }
     viewer.require_cluster()?;
     site.require_quorum()?;
-    let (mut rules, filter) =
-        (site.clients.open_for(viewer)?.admin.list_rules()?, request.text("filter"));
+    let mut rules = site.clients.open_for(viewer)?.admin.list_rules()?;
     rules.retain(|rule| {
-        rule.principal.as_str().contains(filter) || rule.pattern.name().contains(filter)
+        rule.principal.as_str().contains(&filter) || rule.pattern.name().contains(&filter)
     });
-    let rows = request.page(&rules)?.iter().map(|rule| {
-        json!({
-            "principal": rule.principal.as_str(), "permission": rule.permission.name(), "operation": rule.operation.name(),
-            "kind": rule.kind.name(), "pattern": rule.pattern.to_string(), "host": rule.host,
-        })
-    });
-    Ok(json!({ "total": rules.len(), "rows": rows.collect::<Value>() }))
+    Ok(Some(Page::of(&rules, skip, ListedRule::of)))
 }

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use corelog::access::Operation::Describe;
 use corelog::access::{Denial, Principal, ResourceKind, WILDCARD};
-use corelog::{Login, SecretString};
+use corelog::{ExposeSecret, Login, SecretString};
 use corelog_api::{Rights, Subject};
 use corelog_controller::View;
 
+use super::Site;
+use super::api::NoQuery;
 use super::http::HttpError;
 
 pub struct Viewer {
@@ -47,6 +49,26 @@ impl Viewer {
             _ => self.require_cluster(),
         }
     }
+}
+
+corelog_admin::results! {
+    struct SessionView(broker: u32, viewer: &Viewer) {
+        broker: u32 = broker,
+        principal: Option<String> = viewer.principal().map(|principal| principal.as_str().into()),
+        /// A POST with the session's cookie needs this value in `X-Corelog-Token`.
+        token: Option<String> = viewer.token.as_ref().map(|token| token.expose_secret().into()),
+        rights: PageRights = PageRights::of(viewer),
+    }
+
+    /// Tells the console which of its pages to hide.
+    struct PageRights(viewer: &Viewer) {
+        reports: bool = viewer.require_reports().is_ok(),
+        cluster: bool = viewer.require_cluster().is_ok(),
+    }
+}
+
+pub fn session(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<SessionView, HttpError> {
+    Ok(SessionView::of(site.monitor.results()?.health.broker.0, viewer))
 }
 
 impl From<corelog_api::Denial> for HttpError {

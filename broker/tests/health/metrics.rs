@@ -170,7 +170,7 @@ fn groups_and_queues_that_are_furthest_behind_come_first_and_omissions_are_count
     until(|| broker.metric("groups_omitted"), |count| *count == 70.0);
     assert_eq!(broker.metric("queues_omitted"), 1.0);
     assert_eq!(broker.metric("groups_lag_unknown"), 0.0);
-    until(|| broker.get("/api/groups").json(), |it| it["rows"][0]["name"] == "late");
+    until(|| broker.get("/api/groups").json(), |it| it["rows"][0]["group"] == "late");
     until(|| broker.get("/api/queues").json(), |it| it["rows"][0]["queue"] == "late");
 
     let groups = &broker.json(&["status"])["groups"];

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use corelog::{BrokerId, Disturbance, SlowRequest, StageTimes};
+use corelog::{BrokerId, Disturbance, SlowOutcome, SlowRequest, StageTimes};
 
 /// A request that takes less is never slow.
 const SLOW_US_MIN: u64 = 2_000;
@@ -177,6 +177,48 @@ pub fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<Ranked> {
     let mut ranking: Vec<_> = by_cause.into_values().collect();
     ranking.sort_by(|a, b| b.share.total_cmp(&a.share));
     ranking
+}
+
+pub fn outcome_name(outcome: SlowOutcome) -> &'static str {
+    match outcome {
+        SlowOutcome::Acknowledged => "acknowledged",
+        SlowOutcome::Failed => "failed",
+        SlowOutcome::Refused => "refused",
+        SlowOutcome::Unread => "unread",
+    }
+}
+
+crate::results! {
+    struct RankedCause(ranked: &Ranked) {
+        cause: &'static str = ranked.advice.name,
+        /// Share of the time of all slow requests, 0 to 1.
+        share: f64 = ranked.share,
+        worst: WorstCost = WorstCost::of(ranked.worst),
+        meaning: &'static str = ranked.advice.meaning,
+        cure: &'static str = ranked.advice.cure,
+    }
+
+    /// The most that a cause has cost one request.
+    struct WorstCost(worst: (u64, BrokerId, u16)) {
+        us: u64 = worst.0,
+        broker: u32 = worst.1.0,
+        shard: u16 = worst.2,
+    }
+
+    struct ExplainedRequest(broker: BrokerId, request: &SlowRequest) {
+        /// Its age when its broker reported it.
+        age_ms: u32 = request.age_ms,
+        broker: u32 = broker.0,
+        shard: u16 = request.shard.0,
+        topic: Option<String> = (!request.topic.is_empty()).then(|| request.topic.clone()),
+        partition: Option<u32> = (!request.topic.is_empty()).then_some(request.partition),
+        bytes: u32 = request.bytes,
+        outcome: &'static str = outcome_name(request.outcome),
+        total_us: u32 = request.total_us,
+        stages_us: BTreeMap<&'static str, u32> = StageTimes::NAMES.into_iter().zip(request.stages_us.clone()).collect(),
+        causes_us: BTreeMap<&'static str, u64> =
+            causes_of(request).into_iter().map(|(cause, us)| (cause.advice().name, us)).collect(),
+    }
 }
 
 #[cfg(test)]

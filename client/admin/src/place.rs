@@ -4,10 +4,11 @@ use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::{Offset, Position};
-use crate::units::span;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+
+use crate::units::span;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
@@ -16,6 +17,12 @@ pub enum Place {
     Offset(u64),
     /// Milliseconds since the Unix epoch.
     Time(i64),
+}
+
+/// A moment, in ms since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct Time {
+    pub ms: i64,
 }
 
 impl Place {

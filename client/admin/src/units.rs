@@ -4,7 +4,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use corelog::Offset;
+use corelog::{CleanupPolicy, Offset};
+
+use crate::place::{Place, Time, time_of};
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 
@@ -29,6 +31,76 @@ pub struct Text(pub Vec<u8>);
 pub struct JobPlace {
     pub partition: u32,
     pub offset: Offset,
+}
+
+/// A duration that may be 0.
+#[derive(Clone, Copy, Debug)]
+pub struct Span {
+    pub ms: u64,
+}
+
+/// A duration of at most 49 days.
+#[derive(Clone, Copy, Debug)]
+pub struct ShortSpan {
+    pub ms: u32,
+}
+
+/// A config or a header: `NAME=VALUE`.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct Pair {
+    pub name: String,
+    pub value: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Policy(pub CleanupPolicy);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ProducerNumber(pub u64);
+
+/// Lets JSON spell a value as the command line does. Each row has a type and an example, and a parser unless the type
+/// implements `FromStr` itself.
+macro_rules! spelled_as_text {
+    ($($name:ident, $example:literal $(, $parse:expr)?;)*) => {$(
+        $(impl FromStr for $name {
+            type Err = String;
+
+            fn from_str(text: &str) -> Result<Self, String> {
+                let parse: fn(&str) -> Result<Self, String> = $parse;
+                parse(text)
+            }
+        })?
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = String::deserialize(deserializer)?;
+                text.parse().map_err(|why| serde::de::Error::custom(format!("{text:?}: {why}")))
+            }
+        }
+
+        impl schemars::JsonSchema for $name {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!({ "type": "string", "examples": [$example] })
+            }
+        }
+    )*};
+}
+
+spelled_as_text! {
+    Age, "7d";
+    Bytes, "64MiB";
+    Place, "offset:1";
+    JobPlace, "0:1", job_place;
+    Time, "-2h", |text| Ok(Self { ms: time_of(text)? });
+    Span, "10s", |text| Ok(Self { ms: span(text)?.as_millis().try_into().unwrap_or(u64::MAX) });
+    ShortSpan, "10s", |text| Ok(Self { ms: span(text)?.as_millis().try_into().or(Err("use at most 49 days"))? });
+    Pair, "max.message.bytes=2000000", |text| header(text).map(|(name, value)| Self { name, value });
+    Policy, "compact,delete", |text| text.parse().map(Self).map_err(|error| error.to_string());
+    ProducerNumber, "4711", |text| text.parse().map(Self).map_err(|error| error.to_string());
 }
 
 /// Parses a duration: `500ms`, `10s`, `1h 30m`, `7d`.
@@ -132,7 +204,7 @@ pub fn partition(text: &str) -> Result<(String, u32), String> {
 }
 
 /// Parses `PARTITION:OFFSET`. Also reads a job's receipt, which has the lease as a third part.
-pub fn job_place(text: &str) -> Result<JobPlace, String> {
+fn job_place(text: &str) -> Result<JobPlace, String> {
     let mut parts = text.split(':');
     let mut parse = || {
         let partition = parts.next()?.parse().ok()?;
@@ -202,6 +274,17 @@ pub fn count(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// `1 record`, `1,200 records`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// `lane 1`, or `lanes 1, 2`.
+pub fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
 }
 
 #[cfg(test)]

@@ -3,25 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use corelog::{
-    CleanupPolicy, Compression, Durability, Isolation, PARTITIONS_PER_TOPIC_MAX, TopicConfig,
-};
-use corelog_admin::units::{Age, Bytes, Text, disk, header, objective, partition, separator, span};
-
+use corelog::{Compression, Durability, Isolation};
 use corelog_admin::place::Place;
+use corelog_admin::units::{Text, disk, header, objective, partition, separator, span};
 
-fn topic_config(text: &str) -> Result<TopicConfig, &'static str> {
-    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
-    Ok(TopicConfig { name: name.into(), value: value.into() })
-}
-
-/// Parses a number of partitions within the limit of a topic.
-fn partitions() -> RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_PER_TOPIC_MAX))
-}
+use crate::operation::Yes;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,7 +48,7 @@ pub enum Command {
     /// Create, list, describe, alter, trim and delete topics.
     Topic {
         #[command(subcommand)]
-        command: TopicCommand,
+        command: crate::topic::TopicCommand,
     },
     Produce(Produce),
     Consume(Consume),
@@ -82,7 +70,7 @@ pub enum Command {
     Status(Status),
     Top(crate::top::Top),
     WhySlow(crate::why_slow::WhySlow),
-    Clients(crate::clients::Clients),
+    Clients(corelog_admin::clients::ListClients),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]
@@ -137,85 +125,6 @@ pub enum CleanerAction {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum TopicCommand {
-    /// Create a topic.
-    Create {
-        /// Name of the topic: 1 to 249 letters, digits, dots, hyphens and underscores.
-        topic: String,
-        /// Number of partitions. It can be increased later, but not reduced.
-        #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = partitions())]
-        partitions: u32,
-        #[command(flatten)]
-        retention: Retention,
-        /// Set a config under Kafka's name, as in max.message.bytes=2000000. May be repeated.
-        #[arg(long = "config", value_name = "NAME=VALUE", value_parser = topic_config)]
-        configs: Vec<TopicConfig>,
-        /// Put each partition into the lane of this topic's partition with the same number, so that one atomic write can reach both.
-        /// If that topic has fewer partitions, their lanes repeat.
-        #[arg(long, value_name = "TOPIC")]
-        beside: Option<String>,
-        /// Succeed if the topic exists already, whatever its settings.
-        #[arg(long)]
-        if_missing: bool,
-    },
-    /// List all topics, with the bytes that all their replicas take on disk.
-    List,
-    /// Show a topic's settings, and the leader and offsets of each partition.
-    Describe {
-        /// Name of the topic.
-        topic: String,
-    },
-    /// Change the settings of a topic, also while it is in use.
-    Alter {
-        /// Name of the topic.
-        topic: String,
-        /// New number of partitions, not fewer than now. Records with a key may go to another partition from then on.
-        #[arg(long, value_name = "COUNT", value_parser = partitions())]
-        partitions: Option<u32>,
-        #[command(flatten)]
-        retention: Retention,
-        /// Set a config under Kafka's name, as in message.timestamp.type=LogAppendTime. May be repeated.
-        #[arg(long = "config", value_name = "NAME=VALUE", value_parser = topic_config)]
-        configs: Vec<TopicConfig>,
-        /// Return a config to its default. May be repeated.
-        #[arg(long = "delete-config", value_name = "NAME")]
-        deleted_configs: Vec<String>,
-        /// Make the change although a key may then have records in two partitions, which breaks compaction and a queue's
-        /// order by key.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Delete the oldest records of a topic. The other records keep their offsets.
-    Trim {
-        /// Name of the topic.
-        topic: String,
-        /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
-        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
-        before: Place,
-        /// Trim only this partition. Default: all.
-        #[arg(long, value_name = "NUMBER")]
-        partition: Option<u32>,
-        /// Delete without asking for confirmation.
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Delete a topic and its records.
-    Delete {
-        /// Name of the topic.
-        topic: String,
-        /// Delete without asking for confirmation.
-        #[arg(long)]
-        yes: bool,
-        /// Also remove its bytes from every file of every replica now, and wait for that. Rewrites the topic's lanes.
-        #[arg(long)]
-        erase: bool,
-        /// Show what would be deleted and rewritten, without changing anything.
-        #[arg(long)]
-        dry_run: bool,
-    },
-}
-
-#[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
     /// Show the problems of the cluster, and the next step for each. Exits with 9 if it is degraded, with 10 if critical.
     Status {
@@ -264,6 +173,8 @@ pub enum ClusterCommand {
         count: u8,
         #[command(flatten)]
         how: PlanOptions,
+        #[command(flatten)]
+        yes: Yes,
     },
     /// Show or set the speed at which a replica is copied or erased. New records come on top. Applies to running copies too.
     CopyRate {
@@ -280,6 +191,8 @@ pub enum ClusterCommand {
         lanes: Vec<u32>,
         #[command(flatten)]
         how: OperationOptions,
+        #[command(flatten)]
+        yes: Yes,
     },
     /// Let the brokers use the formats of the release that all of them run now. There is no way back after this.
     Upgrade {
@@ -311,6 +224,8 @@ pub enum ClusterCommand {
         onto: Vec<u32>,
         #[command(flatten)]
         how: PlanOptions,
+        #[command(flatten)]
+        yes: Yes,
     },
     /// Restart brokers one after the other, each drained first, and wait in between until the cluster is healthy.
     ///
@@ -383,29 +298,6 @@ impl From<OperationOptions> for PlanOptions {
     fn from(OperationOptions { dry_run, patience, .. }: OperationOptions) -> Self {
         Self { dry_run, patience }
     }
-}
-
-#[derive(Args, Debug)]
-pub struct Retention {
-    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: 30d, unless the policy is compact or queue.
-    #[arg(long, value_name = "TIME")]
-    pub retention: Option<Age>,
-    /// Minimum size up to which each partition is kept, as in 500MiB or 10GiB, or "unlimited".
-    #[arg(long, value_name = "BYTES")]
-    pub retention_bytes: Option<Bytes>,
-    /// Which records are removed: delete (beyond the retention; default), compact (all but the latest of each key),
-    /// compact,delete (both), or queue (those that all work queues have finished). Compacted topics refuse records without a key.
-    #[arg(long, value_name = "POLICY")]
-    pub policy: Option<CleanupPolicy>,
-    /// Compaction leaves records alone that are younger than this. Default 0s.
-    #[arg(long, value_name = "TIME", value_parser = span)]
-    pub compaction_lag_min: Option<Duration>,
-    /// Records of this age are due for compaction. Default "forever": compact once enough new data has gathered.
-    #[arg(long, value_name = "TIME")]
-    pub compaction_lag_max: Option<Age>,
-    /// Minimum time for which compaction keeps a tombstone, a record with a null value. Default 1d.
-    #[arg(long, value_name = "TIME", value_parser = span)]
-    pub tombstone_grace: Option<Duration>,
 }
 
 /// Send the lines of stdin or a file as records.

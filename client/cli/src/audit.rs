@@ -6,12 +6,12 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use corelog::access::NameError;
 use corelog::{ConsumerConfig, Error, OutOfRange, Position};
+use corelog_admin::place::time_of;
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::output::Output;
-use corelog_admin::place::time_of;
 
 /// The topic of the audit log. The brokers write its first partition.
 pub const AUDIT_TOPIC: &str = "__audit";

@@ -5,32 +5,29 @@ mod health;
 mod plan;
 mod progress;
 mod restart;
-mod survey;
-
-use std::time::Duration;
 
 use corelog::cluster::{
     BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, Operation, PlannedTransfer,
     ReplicaStatus, Standing, planned_transfers, standing,
 };
 use corelog::{Admin, BrokerId, LaneId};
-use corelog_admin::units::{bytes, count, rate};
+use corelog_admin::Session;
+use corelog_admin::cluster::{ClusterStatus, Survey, load_of_broker, survey};
+use corelog_admin::units::{bytes, count, listed, rate};
 use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
+use crate::operation::Subject;
 use crate::output::{Column, Output};
 
-/// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list them.
-const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
-
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
+    let session = context.session()?;
+    let admin = session.admin.clone();
     let (operation, how) = match command {
-        ClusterCommand::Status { all } => return status(context, output, &admin, all),
+        ClusterCommand::Status { all } => return status(context, output, &session, all),
         ClusterCommand::Transfer { which, to, how } => {
             let lane = lane(context, &admin, &which)?;
             (Operation::Transfer { lane, to: BrokerId(to) }, how)
@@ -53,8 +50,8 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             let replicas: Vec<BrokerId> = replicas.into_iter().map(BrokerId).collect();
             return plan::move_lane(context, output, &admin, (lane, replicas), &how);
         }
-        ClusterCommand::Replicas { count, how } => {
-            return plan::replicas(context, output, &admin, count, &how);
+        ClusterCommand::Replicas { count, how, yes } => {
+            return plan::replicas(context, output, &admin, count, &how, yes);
         }
         ClusterCommand::CopyRate { rate: None, .. } => return copy_rate(context, output, &admin),
         ClusterCommand::CopyRate { rate: Some(low), .. } if low.0 < COPY_BYTES_PER_SECOND_MIN => {
@@ -65,9 +62,9 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::CopyRate { rate: Some(rate), how } => {
             (Operation::SetCopyRate { bytes_per_second: rate.0 }, how)
         }
-        ClusterCommand::Erase { lanes, how } => {
+        ClusterCommand::Erase { lanes, how, yes } => {
             let lanes = lanes.into_iter().map(LaneId).collect();
-            return erase::erase_lanes(context, output, &admin, lanes, &how);
+            return erase::erase_lanes(context, output, &admin, lanes, &how, yes);
         }
         ClusterCommand::Upgrade { how } => {
             let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
@@ -95,8 +92,8 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::Undrain { number, how } => {
             (Operation::Undrain { broker: BrokerId(number) }, how)
         }
-        ClusterCommand::Remove { number, onto, how } => {
-            return plan::remove(context, output, &admin, (number, &onto), &how);
+        ClusterCommand::Remove { number, onto, how, yes } => {
+            return plan::remove(context, output, &admin, (number, &onto), &how, yes);
         }
         ClusterCommand::Restart { numbers, run, how } => {
             return restart::restart(context, output, &admin, (&numbers, run.as_deref()), &how);
@@ -263,40 +260,27 @@ fn brokers_text(brokers: &[BrokerId]) -> String {
     listed("broker", brokers)
 }
 
-/// `lane 1`, or `lanes 1, 2`.
-fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
-    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
-    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
-}
+fn status(
+    context: &Context,
+    output: &mut Output,
+    session: &Session,
+    all: bool,
+) -> Result<(), Failure> {
+    let failed = |error| Subject::Cluster.failure(context, error);
+    let survey = survey(session, &context.broker).map_err(failed)?;
+    let Survey { health, silent, .. } = &survey;
+    health::warn_if_insecure(context, output, health);
 
-fn status(context: &Context, output: &mut Output, admin: &Admin, all: bool) -> Result<(), Failure> {
-    let survey::Survey { health, address, silent } = survey::survey(context, admin)?;
-    health::warn_if_insecure(context, output, &health);
-    // The tables come from the same broker as the findings.
-    let client = address.map(|broker| context.at(broker).connect()).transpose()?;
-    let admin = client.as_ref().map_or_else(|| admin.clone(), |client| context.admin(client));
-    let status = if !all && !output.json {
-        None
-    } else if health.findings.is_empty() {
-        Some(admin.cluster().map_err(|error| context.of_broker(&error))?)
-    } else {
-        let status = admin.timeout(context.timeout.min(UNWELL_PATIENCE)).cluster();
-        status
-            .inspect_err(|error| {
-                warn(output.json, &format!("brokers and lanes are unknown: {error}"))
-            })
-            .ok()
-    };
+    let status = if all || output.json { survey.layout(session).map_err(failed)? } else { None };
+    session.take_warnings().iter().for_each(|text| warn(output.json, text));
     let printed = if output.json {
-        let mut object = status.as_ref().map_or(json!({}), status_json);
-        object["health"] = health::to_json(&health, &silent);
-        output.json(&object)
+        output.json(&ClusterStatus::of(&survey, status.as_ref()))
     } else {
-        health::print(output, &health, &silent)
+        health::print(output, health, silent)
             .and_then(|()| status.iter().try_for_each(|it| print_tables(output, it)))
     };
     // A closed pipe must not hide the exit code.
-    health::outcome(&health).and(printed).and(output.flush())
+    health::outcome(health).and(printed).and(output.flush())
 }
 
 fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
@@ -402,30 +386,6 @@ fn load_cells(load: Option<LaneLoad>) -> [String; 4] {
     }
 }
 
-/// Total load of the lanes that a broker leads. None if the load of any is unknown.
-fn load_of_broker(status: &ClusterStatusReply, id: BrokerId) -> Option<LaneLoad> {
-    status.led_by(id).try_fold(LaneLoad::default(), |sum, lane| {
-        let load = lane.load?;
-        Some(LaneLoad {
-            load: sum.load.saturating_add(load.load),
-            bytes_in: sum.bytes_in.saturating_add(load.bytes_in),
-            records_in: sum.records_in.saturating_add(load.records_in),
-            bytes_out: sum.bytes_out.saturating_add(load.bytes_out),
-            requests: sum.requests.saturating_add(load.requests),
-        })
-    })
-}
-
-fn load_json(load: Option<LaneLoad>) -> Option<Value> {
-    load.map(|load| {
-        json!({
-            "bytes_per_second": load.load, "bytes_in_per_second": load.bytes_in,
-            "records_in_per_second": load.records_in, "bytes_out_per_second": load.bytes_out,
-            "requests_per_second": load.requests,
-        })
-    })
-}
-
 /// Formats the free space of each disk: `0: 1.8 GiB, 2: failed`.
 fn disks_text(broker: &BrokerStatus) -> String {
     let text = |disk: &DiskStatus| match disk.free_bytes {
@@ -492,43 +452,4 @@ fn replicas_text(lane: &LaneStatus, status: &ClusterStatusReply) -> String {
         }
     };
     lane.replicas.iter().map(text).collect::<Vec<_>>().join("  ")
-}
-
-fn status_json(status: &ClusterStatusReply) -> Value {
-    let disk = |it: &DiskStatus| json!({ "disk": it.disk, "free_bytes": it.free_bytes, "failed": it.has_failed });
-    let replica = |it: &ReplicaStatus| {
-        json!({
-            "broker": it.broker.0, "behind": it.behind, "caught_up": it.is_caught_up,
-            "disk": it.files.disk, "bytes": it.files.bytes, "moving_to_disk": it.files.moving_to_disk,
-        })
-    };
-    let broker = |broker: &BrokerStatus| {
-        json!({
-            "id": broker.id.0, "address": broker.address.to_string(), "rack": broker.rack,
-            "kafka": Some(&broker.kafka).filter(|addresses| !addresses.is_empty()),
-            "shards": broker.shards, "alive": broker.is_alive, "draining": broker.is_draining,
-            "cluster_version": broker.cluster_version, "disks": broker.disks.iter().map(disk).collect::<Vec<_>>(),
-            "leads": status.led_by(broker.id).map(|lane| lane.lane.0).collect::<Vec<_>>(),
-            "load": load_json(load_of_broker(status, broker.id)),
-        })
-    };
-    let lane = |lane: &LaneStatus| {
-        json!({
-            "lane": lane.lane.0, "epoch": lane.epoch.0, "leader": lane.leader.map(|id| id.0),
-            "serving": lane.is_serving, "moving_to": lane.moving_to.map(|id| id.0),
-            "replicas": lane.replicas.iter().map(replica).collect::<Vec<_>>(),
-            "before": lane.before.iter().map(|id| id.0).collect::<Vec<_>>(),
-            "adding": lane.adding.iter().map(replica).collect::<Vec<_>>(), "erasing": lane.is_erasing,
-            "load": load_json(lane.load),
-        })
-    };
-    json!({
-        "version": status.version, "me": status.me.0,
-        "cluster_version": status.cluster_version, "replicas_wanted": status.replicas_wanted,
-        "metadata_leader": status.metadata_leader.map(|id| id.0),
-        "voters": status.voters.iter().map(|id| id.0).collect::<Vec<_>>(),
-        "learners": status.learners.iter().map(|id| id.0).collect::<Vec<_>>(),
-        "brokers": status.brokers.iter().map(broker).collect::<Vec<_>>(),
-        "lanes": status.lanes.iter().map(lane).collect::<Vec<_>>(),
-    })
 }

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use corelog::{Client, Consumer, ConsumerConfig, Error, Position};
+use corelog_admin::place::Place;
+use corelog_admin::transaction::held_back_warning;
 use format::Printer;
 use span::Spans;
 
@@ -15,8 +17,6 @@ use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
-use corelog_admin::place::Place;
-use crate::transaction::warn_of_held_back;
 
 /// Interval at which the end time is checked while there are no records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,7 +32,9 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;
-    warn_of_held_back(output.json, &spans.held_back);
+    if let Some(warning) = held_back_warning(&spans.held_back) {
+        crate::failure::warn(output.json, &warning);
+    }
     let (rack, isolation) = (command.rack.clone(), command.isolation());
     let config = ConsumerConfig { rack, isolation, ..ConsumerConfig::default() };
     let mut consumer = client.consumer_with(config);

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply};
-use corelog::{Admin, Builder, Client, ClientCertificate, Error, Profile, Tls};
+use corelog::{Admin, Builder, Client, ClientCertificate, Compression, Error, Profile, Tls};
+use corelog_admin::Session;
 use corelog_keys::{ClusterKey, Identity, KeyHolder};
 
 use crate::failure::{Exit, Failure, PROFILE_FIX, warn};
@@ -41,7 +42,18 @@ impl Context {
 
     /// The settings of a client for this context's brokers.
     pub fn builder(&self) -> Builder {
-        let builder = Client::builder().address(&self.broker).name("corelog-cli");
+        self.credentials().address(&self.broker)
+    }
+
+    /// Connects for operations.
+    pub fn session(&self) -> Result<Session, Failure> {
+        // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
+        let client = self.connect_with(|builder| builder.compression(Compression::Zstd))?;
+        Ok(Session::new(client, self.credentials(), self.timeout))
+    }
+
+    fn credentials(&self) -> Builder {
+        let builder = Client::builder().name("corelog-cli");
         self.profile.iter().fold(builder, Builder::profile)
     }
 

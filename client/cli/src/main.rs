@@ -1,5 +1,6 @@
 //! `corelog`: the command-line client. Each command has a file. `arguments.rs` defines the arguments and help texts,
-//! `failure.rs` the errors and exit codes, `context.rs` the connection to the cluster.
+//! `failure.rs` the errors and exit codes, `context.rs` the connection to the cluster. Most commands are
+//! operations of `corelog_admin`, which `operation.rs` runs.
 //!
 //! Results go to stdout, as text or as JSON. Everything else goes to stderr.
 
@@ -13,6 +14,7 @@ mod context;
 mod diagnosis;
 mod failure;
 mod group;
+mod operation;
 mod output;
 mod produce;
 mod queue;
@@ -31,6 +33,7 @@ use clap::{CommandFactory, Parser};
 use context::Context;
 use corelog::access::Operation;
 use failure::{Exit, Failure};
+use operation::{Runner, Subject};
 use output::Output;
 
 fn main() -> ExitCode {
@@ -71,18 +74,21 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         diagnosis::start(context.builder(), json);
     }
     let mut output = Output::new(json);
+    let runner = Runner { context: &context, output: &mut output };
     match command {
-        Command::Topic { command } => topic::run(&context, &mut output, command)?,
+        Command::Topic { command } => topic::run(runner, &command)?,
         Command::Produce(command) => produce::run(&context, &mut output, &command)
             .map_err(|failure| failure.needing(Operation::Write))?,
         Command::Consume(command) => consume::run(&context, &mut output, &command)
             .map_err(|failure| failure.needing(Operation::Read))?,
-        Command::Group { command } => group::run(&context, &mut output, command)?,
+        Command::Group { command } => group::run(runner, &command)?,
         Command::Queue { command } => queue::run(&context, &mut output, command)?,
-        Command::Transaction { command } => transaction::run(&context, &mut output, command)?,
+        Command::Transaction { command } => transaction::run(runner, &command)?,
         Command::Status(command) => status::run(&context, &mut output, &command)?,
         Command::Top(command) => top::run(&context, &mut output, &command)?,
-        Command::Clients(command) => clients::run(&context, &mut output, &command)?,
+        Command::Clients(command) => {
+            runner.report(&command, Subject::Cluster, |all| clients::text(all))?
+        }
         Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,
         Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
         Command::Cluster { command } => cluster::run(&context, &mut output, command)?,
@@ -90,7 +96,7 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Grant(change) => access::grant(&context, &mut output, &change)?,
         Command::Revoke(change) => access::revoke(&context, &mut output, &change)?,
         Command::Role { command } => access::role(&context, &mut output, &command)?,
-        Command::Acl { command } => access::acl(&context, &mut output, command)?,
+        Command::Acl { command } => access::acl(runner, command)?,
         Command::Quota { command } => access::quota(&context, &mut output, command)?,
         Command::Audit(command) => audit::run(&context, &mut output, &command)?,
         Command::Completion { shell } => {

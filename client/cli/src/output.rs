@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::failure::{Failure, warn};
 
@@ -62,6 +63,18 @@ impl Output {
         Ok(self.stdout.write_all(b"\n")?)
     }
 
+    /// Writes a result as JSON, or as its text unless that is empty.
+    pub fn result<T: Serialize>(
+        &mut self,
+        value: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<(), Failure> {
+        if self.json {
+            return self.json(value);
+        }
+        text(value).lines().try_for_each(|line| self.line(line))
+    }
+
     pub fn table(
         &mut self,
         columns: &[(&str, Column)],
@@ -107,4 +120,37 @@ pub fn table_lines(
         }
     }
     table.lines().map(|line| line.trim_end().to_owned()).collect()
+}
+
+/// Formats results as a table. `fields` has the JSON names of its columns, separated by spaces. Empty without rows.
+pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
+    let rows: Vec<Value> = rows.iter().map(|row| json!(row)).collect();
+    let titles = fields.to_uppercase();
+    let kind = |field| {
+        if rows.iter().any(|row| row[field].is_number()) { Column::Number } else { Column::Text }
+    };
+
+    let columns: Vec<_> = titles.split(' ').zip(fields.split(' ').map(kind)).collect();
+    let cells = rows.iter().map(|row| fields.split(' ').map(|field| cell(&row[field])).collect());
+    lines(table_lines(&columns, cells))
+}
+
+/// Names and texts come from other clients, so control characters are not passed to the terminal.
+pub fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) if !text.is_empty() => text.replace(char::is_control, "?"),
+        Value::Array(items) if !items.is_empty() => {
+            items.iter().map(cell).collect::<Vec<_>>().join(",")
+        }
+        Value::Number(number) => number.to_string(),
+        _ => "-".into(),
+    }
+}
+
+/// Puts texts below each other, and leaves out empty ones.
+pub fn lines(texts: impl IntoIterator<Item = String>) -> String {
+    texts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n")
 }

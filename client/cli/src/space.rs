@@ -1,14 +1,13 @@
-//! Disk space: `corelog cleaner`, and the sizes in `status` and `topic list`. Each broker knows only its own disks.
+//! Disk space: `corelog cleaner`, and the sizes in `status`. Each broker knows only its own disks.
 
-use std::collections::BTreeMap;
-
-use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply, TopicId};
+use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply};
 use corelog_admin::units::{bytes, count, rough_duration};
 use serde_json::{Value, json};
 
 use crate::arguments::CleanerAction;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::operation::Subject;
 use crate::output::{Column, Output};
 
 /// The answers of the brokers, and a failure for each broker that did not answer.
@@ -17,43 +16,21 @@ type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
 /// Asks each broker of the cluster through a client of its own.
 pub fn ask_each<T>(
     context: &Context,
-    admin: &Admin,
     ask: impl Fn(&Admin) -> Result<T, Error>,
 ) -> Result<Answers<T>, Failure> {
-    let cluster = admin.cluster().map_err(|error| context.of_broker(&error))?;
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
-    for broker in &cluster.brokers {
-        let context = context.of_member(&cluster, broker);
-        let ask = |client| ask(&context.admin(&client)).map_err(|error| context.of_broker(&error));
-        match context.connect().and_then(ask) {
-            Ok(answer) => answers.push((broker.id, answer)),
+    let failed = |error| Subject::Cluster.failure(context, error);
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
+    for (broker, answer) in context.session()?.ask_each(ask).map_err(failed)? {
+        match answer.map_err(failed) {
+            Ok(answer) => answers.push((broker, answer)),
             Err(failure) => {
-                let what = format!("broker {}: {}", broker.id, failure.what);
+                let what = format!("broker {broker}: {}", failure.what);
                 failures.push(Failure { what, fix: None, ..failure });
             }
         }
     }
     Ok((answers, failures))
-}
-
-/// Bytes of each topic on all brokers that answer, and whether all have answered. Names the other brokers on stderr.
-pub fn topic_bytes(
-    context: &Context,
-    output: &Output,
-    admin: &Admin,
-) -> (BTreeMap<TopicId, u64>, bool) {
-    let (answers, failures) = ask_each(context, admin, Admin::topic_space)
-        .unwrap_or_else(|failure| (Vec::new(), vec![failure]));
-    // An ordinary user may list its topics, but may not see the cluster. That is no fault.
-    for failure in failures.iter().filter(|failure| failure.denial.is_none()) {
-        output.progress().say(format!("the sizes are incomplete: {}", failure.what));
-    }
-    let mut sums = BTreeMap::<TopicId, u64>::new();
-    for space in answers.into_iter().flat_map(|(_, topics)| topics) {
-        let sum = sums.entry(space.topic).or_default();
-        *sum = sum.saturating_add(space.live).saturating_add(space.dead);
-    }
-    (sums, failures.is_empty())
 }
 
 /// Figures of the cleaner's progress: key in JSON, and column.
@@ -70,8 +47,7 @@ pub fn cleaner(
     output: &mut Output,
     action: CleanerAction,
 ) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let (answers, failures) = ask_each(context, &context.admin(&client), |admin| {
+    let (answers, failures) = ask_each(context, |admin| {
         let space = match action {
             CleanerAction::Status => admin.space()?,
             CleanerAction::Pause => admin.pause_cleaner(true)?,

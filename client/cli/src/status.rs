@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog::{Admin, Brokers, StatusReply};
+use corelog_admin::topic::BrokerAddress;
 use corelog_admin::units::{bytes, count, duration};
 use serde_json::{Map, Value, json};
 
@@ -11,7 +12,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{Column, Output};
 use crate::space::{print_space, space_json};
-use crate::topic::{brokers_json, brokers_text};
+use crate::topic::brokers_text;
 
 pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(), Failure> {
     let client = context.connect()?;
@@ -27,6 +28,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
 
     // Without a quorum no broker lists topics, and the counters must not wait for that.
     let brokers = brokers(&client.admin().timeout(context.timeout.min(Duration::from_secs(2))));
+    let addresses: Vec<_> =
+        brokers.iter().flat_map(|brokers| &brokers.places).map(BrokerAddress::of).collect();
 
     // Asking for groups would create their internal topic.
     let has_groups = command.counters.is_none() && status.total("group_topic_exists") > Some(0);
@@ -36,7 +39,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
         reply["space"] = space_json(&space);
         if let Some(brokers) = brokers {
             reply["me"] = json!(brokers.me.0);
-            reply["brokers"] = brokers_json(&brokers);
+            reply["brokers"] = json!(addresses);
         }
         if let Some(groups) = groups {
             reply["groups"] = groups;
@@ -53,7 +56,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
             None => Ok(()),
             Some(brokers) => {
                 let me = format!("this is broker {} of {}", brokers.me, brokers.places.len());
-                output.line(&format!("{me}; {}", brokers_text(&brokers)))
+                output.line(&format!("{me}; {}", brokers_text(&addresses)))
             }
         }
     }

@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
-use corelog::{BrokerId, SlowOutcome, SlowRequest, StageTimes};
+use corelog::{BrokerId, SlowOutcome, SlowRequest};
 use corelog_admin::causes::{
-    Advice, Ranked, SHARE_MIN, causes_of, longest_stage, rank, slow_from_us,
+    Advice, ExplainedRequest, Ranked, RankedCause, SHARE_MIN, causes_of, longest_stage,
+    outcome_name, rank, slow_from_us,
 };
 use corelog_admin::units::{duration, span};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
@@ -46,8 +47,11 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     let ranking = rank(&requests);
     requests.truncate(command.requests);
     if output.json {
-        let causes: Vec<_> = ranking.iter().map(cause_json).collect();
-        let requests: Vec<_> = requests.iter().map(request_json).collect();
+        let causes: Vec<_> = ranking.iter().map(RankedCause::of).collect();
+        let requests: Vec<_> = requests
+            .iter()
+            .map(|(broker, request)| ExplainedRequest::of(*broker, request))
+            .collect();
         return output.json(&json!({ "slowest_us": slowest_us, "over_us": over_us, "causes": causes, "requests": requests }));
     }
     let last = duration(command.last);
@@ -87,9 +91,7 @@ fn collect(
     output: &Output,
     last: Duration,
 ) -> Result<Vec<(BrokerId, SlowRequest)>, Failure> {
-    let client = context.connect()?;
-    let (mut answers, mut failures) =
-        ask_each(context, &context.admin(&client), |admin| admin.slow_requests(last))?;
+    let (mut answers, mut failures) = ask_each(context, |admin| admin.slow_requests(last))?;
     for (broker, _) in answers.extract_if(.., |(_, reply)| !reply.is_recording) {
         let failure = Failure::new(Exit::Refused, format!("broker {broker} records no requests"));
         failures.push(failure.fix("set `runtime.record_requests = true`, and restart it"));
@@ -141,47 +143,4 @@ pub fn request_table<'a>(
         ]
     };
     table_lines(&columns, requests.map(row))
-}
-
-fn stages(request: &SlowRequest) -> impl Iterator<Item = (&'static str, u32)> {
-    StageTimes::NAMES.into_iter().zip(request.stages_us.iter().copied())
-}
-
-fn outcome_name(outcome: SlowOutcome) -> &'static str {
-    match outcome {
-        SlowOutcome::Acknowledged => "acknowledged",
-        SlowOutcome::Failed => "failed",
-        SlowOutcome::Refused => "refused",
-        SlowOutcome::Unread => "unread",
-    }
-}
-
-fn cause_json(Ranked { advice, share, worst: (us, broker, shard) }: &Ranked) -> Value {
-    json!({
-        "cause": advice.name,
-        "share": share,
-        "worst": { "us": us, "broker": broker.0, "shard": shard },
-        "meaning": advice.meaning,
-        "cure": advice.cure,
-    })
-}
-
-fn request_json((broker, request): &(BrokerId, SlowRequest)) -> Value {
-    let stages: Map<_, _> = stages(request).map(|(name, us)| (name.into(), us.into())).collect();
-    let causes = causes_of(request).into_iter();
-    let causes: Map<_, _> =
-        causes.map(|(cause, us)| (cause.advice().name.into(), us.into())).collect();
-    let is_named = !request.topic.is_empty();
-    json!({
-        "age_ms": request.age_ms,
-        "broker": broker.0,
-        "shard": request.shard.0,
-        "topic": is_named.then_some(&request.topic),
-        "partition": is_named.then_some(request.partition),
-        "bytes": request.bytes,
-        "outcome": outcome_name(request.outcome),
-        "total_us": request.total_us,
-        "stages_us": stages,
-        "causes_us": causes,
-    })
 }

@@ -3,7 +3,7 @@
 import { actionButtons } from "./actions.js";
 import { badge, h, notice, prose, table } from "./dom.js";
 import { empty, filter, pager, topicLink } from "./lists.js";
-import { bytes, count, millis } from "./units.js";
+import { bytes, count, duration, millis } from "./units.js";
 
 const renderClients = ({ rows, total, omitted, unreachable }) => [
   unreachable.length > 0 && notice("degraded", `No answer from broker ${unreachable.join(", ")}: the list lacks those connections.`),
@@ -31,10 +31,10 @@ export const clients = {
 const renderUsers = (data) => (data
   ? [
     table(data.rows, empty("There are no users."), {
-      User: (user) => user.name,
+      User: (user) => user.principal,
       Login: (user) => (user.has_password ? "password" : "certificate or token"),
       Roles: (user) => user.roles.join(", ") || "–",
-      Quotas: (user) => (user.quotas ? user.quotas.join(", ") || "–" : "hidden"),
+      Quotas: (user) => (user.quotas ? user.quotas.map(({ quota, limit }) => `${quota} ${limit}`).join(", ") || "–" : "hidden"),
     }),
     pager(data.total),
   ]
@@ -47,7 +47,7 @@ const renderRules = (data) => data && [
     Permission: (rule) => badge(rule.permission.toLowerCase()),
     Operation: (rule) => rule.operation,
     Kind: (rule) => rule.kind,
-    Name: (rule) => rule.pattern,
+    Name: (rule) => rule.name + (rule.prefixed ? "*" : ""),
     Host: (rule) => rule.host ?? "any",
   }),
   pager(data.total, "rules"),
@@ -70,7 +70,7 @@ const renderTransactions = ({ rows, total }) => [
   table(rows, empty("No transaction is open."), {
     "Transactional id": (transaction) => transaction.id,
     State: (transaction) => badge(transaction.state),
-    "#Open for": (transaction) => millis(transaction.open_ms),
+    "#Open for": (transaction) => duration(transaction.open_seconds),
     "#Timeout": (transaction) => millis(transaction.timeout_ms),
     "#Lanes": (transaction) => count(transaction.lanes),
     "First topics": (transaction) => h("span.line", transaction.topics.map(topicLink)),

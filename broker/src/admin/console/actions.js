@@ -7,6 +7,8 @@ import { count } from "./units.js";
 
 const TYPING_PAUSE_MS = 250;
 const REFRESH_MS = 3000;
+/** A preview lists so many partitions. Its sentences count all. */
+const OFFSETS_MAX = 100;
 const POLICIES = { delete: "delete: by age and size", compact: "compact: keep the latest of each key", "compact,delete": "compact and delete", queue: "queue: keep until finished" };
 
 const input = (label, name, attributes = {}) => h("label", label, h("input", { name, autocomplete: "off", spellcheck: "false", ...attributes }));
@@ -24,10 +26,15 @@ const settings = (configHint) => [
   area(`Other configs, with Kafka's names${configHint}`, "configs", 2, "max.message.bytes=2000000"),
 ];
 
+const lines = (text = "") => text.split("\n").filter((line) => line.trim());
+const listOf = (value) => (value === undefined ? [] : [value]);
+const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
 /**
- * By the broker's name of the action. `title` and `form` get the button's `fields`, which are sent with the form, and
+ * By the name of the operation. `title` and `form` get the button's `fields`, which are sent with the form, and
  * its `hints`, which are not. A field that keeps its value of `hints.current` is not sent. `confirms` names a field
- * whose value the user must type. `next` is the address after a success.
+ * whose value the user must type. `next` is the address after a success. `input` turns the filled fields into
+ * the input of the operation, and `done` turns its result and input into a sentence.
  */
 const ACTIONS = {
   "produce": {
@@ -40,16 +47,37 @@ const ACTIONS = {
       area("Headers", "headers", 2, "name=value, one per line"),
       h("label.check", h("input", { name: "tombstone", type: "checkbox" }), "Send a null value (a tombstone)"),
     ],
+    input: ({ tombstone, value = "", headers, ...rest }) =>
+      ({ ...rest, value: tombstone ? null : value, headers: lines(headers) }),
+    done: ({ partition, offset }) => `Stored the record in partition ${partition} at offset ${offset}.`,
   },
-  "create-topic": {
+  "topic/create": {
     button: "Create topic",
     title: () => "Create a topic",
     form: () => [input("Name", "topic"), settings("")],
+    input: (fields) => ({ topic: "", ...fields, configs: lines(fields.configs) }),
+    done: ({ name, partitions }) => `Created topic ${name} with ${counted(partitions, "partition")}.`,
     next: ({ topic }) => address("topic", { topic }),
   },
-  "alter-topic": { button: "Change settings", title: ({ topic }) => `Change ${topic}`, form: () => settings(". A name alone returns to the default") },
-  "delete-topic": { button: "Delete topic", title: ({ topic }) => `Delete ${topic}`, confirms: "topic", next: () => address("topics") },
-  "reset-group": {
+  "topic/alter": {
+    button: "Change settings",
+    title: ({ topic }) => `Change ${topic}`,
+    form: () => settings(". A name alone returns to the default"),
+    input: ({ configs, ...rest }) => ({
+      ...rest,
+      configs: lines(configs).filter((line) => line.includes("=")),
+      deleted_configs: lines(configs).filter((line) => !line.includes("=")),
+    }),
+    done: ({ name }) => `Changed topic ${name}.`,
+  },
+  "topic/delete": {
+    button: "Delete topic",
+    title: ({ topic }) => `Delete ${topic}`,
+    confirms: "topic",
+    next: () => address("topics"),
+    done: ({ deleted }) => `Deleted topic ${deleted}.`,
+  },
+  "group/reset": {
     button: "Reset offsets",
     title: ({ group }) => `Reset ${group}`,
     form: ({ topics }) => [
@@ -62,24 +90,59 @@ const ACTIONS = {
         target(number("Offset", "offset")),
         target(number("Records, negative to repeat", "shift", { min: null }))),
     ],
+    input: ({ group, topic, partition, to, shift, time = "", offset = "" }) => ({
+      group,
+      topic,
+      partitions: listOf(partition),
+      ...(to === "shift" ? { shift } : { to: { time: `time:${time}`, offset: `offset:${offset}` }[to] ?? to }),
+    }),
+    done: (offsets, { group }) => `Set ${counted(offsets.length, "offset")} of group ${group}.`,
   },
-  "remove-member": { button: "Remove", title: ({ member }) => `Remove member ${member}` },
-  "delete-group": { button: "Delete group", title: ({ group }) => `Delete ${group}`, confirms: "group", next: () => address("groups") },
-  "abort-transaction": { button: "Abort", title: ({ id }) => `Abort the transaction of ${id}` },
-  "purge-queue": { button: "Purge", title: ({ topic, queue }) => `Purge ${topic} / ${queue}`, confirms: "topic" },
-  "release-jobs": { button: "Release", title: ({ topic, queue, job }) => `Release ${job ? `job ${job}` : "all running jobs"} of ${topic} / ${queue}` },
-  "redrive-jobs": {
+  "group/remove-member": {
+    button: "Remove",
+    title: ({ member }) => `Remove member ${member}`,
+    done: ({ removed }) => `Removed member ${removed}.`,
+  },
+  "group/delete": {
+    button: "Delete group",
+    title: ({ group }) => `Delete ${group}`,
+    confirms: "group",
+    next: () => address("groups"),
+    done: ({ deleted }) => `Deleted group ${deleted}.`,
+  },
+  "transaction/abort": {
+    button: "Abort",
+    title: ({ id }) => `Abort the transaction of ${id}`,
+    done: ({ id, aborted }) =>
+      (aborted ? `Aborted the transaction of ${id}.` : `No transaction of ${id} was open any more.`),
+  },
+  "queue/purge": {
+    button: "Purge",
+    title: ({ topic, queue }) => `Purge ${topic} / ${queue}`,
+    confirms: "topic",
+    done: ({ canceled }) => `Canceled ${counted(canceled, "job")}.`,
+  },
+  "queue/release": {
+    button: "Release",
+    title: ({ topic, queue, jobs }) => `Release ${jobs ? `job ${jobs}` : "all running jobs"} of ${topic} / ${queue}`,
+    input: (fields) => ({ ...fields, all: !fields.jobs }),
+    done: ({ released }) => `Released ${counted(released, "job")}.`,
+  },
+  "queue/redrive": {
     button: "Redrive",
     title: ({ topic, queue }) => `Send dead letters back to ${topic} / ${queue}`,
     form: () => h("div.pair",
       input("Only if the reason contains", "reason", { placeholder: "any reason" }),
       input("Only this dead letter", "letter", { placeholder: "PARTITION:OFFSET" })),
+    input: ({ letter, ...rest }) => ({ ...rest, letters: listOf(letter) }),
+    done: ({ redriven, too_large }) => `Sent back ${counted(redriven, "dead letter")}.`
+      + (too_large.length ? ` Too large to be sent back: ${too_large.length}, the first at ${too_large[0]}.` : ""),
   },
 };
 
 let onDone;
 
-/** The handler gets the broker's sentence about the result, and the next address if the action has one. */
+/** The handler gets a sentence about the result, and the next address if the action has one. */
 export const onActionDone = (handler) => (onDone = handler);
 
 /** Buttons for the actions with these names. */
@@ -90,11 +153,11 @@ export const commandBox = (command, label = "The same on the command line") => h
   h("div.line", h("span.muted", label), h("button.push.copy", { type: "button" }, "Copy")),
   h("pre", { tabindex: 0, role: "group", "aria-label": label }, command));
 
-const previewParts = ({ command, refusal, destroys, notes, rows }) => [
+const previewParts = ({ command, refusal, destroys, notes, offsets }) => [
   refusal && h("p.notice.degraded", refusal),
-  destroys.map((text) => h("p.notice.critical", text)),
+  destroys.map(({ text }) => h("p.notice.critical", text)),
   notes.map((text) => h("p.notice.degraded", text)),
-  rows.length > 0 && h("div.scrolls", { tabindex: 0, role: "group", "aria-label": "New offsets" }, table(rows, "", {
+  offsets.length > 0 && h("div.scrolls", { tabindex: 0, role: "group", "aria-label": "New offsets" }, table(offsets.slice(0, OFFSETS_MAX), "", {
     Partition: (row) => `Partition ${row.partition}`,
     "#Committed": (row) => count(row.from),
     "#New": (row) => count(row.to),
@@ -107,6 +170,7 @@ class Dialog {
   #name; #action; #fields; #current; #timer;
   /** The values that the shown preview is about, as JSON. Null while there is none. */
   #previewed = null;
+  #showsLoss = false;
   #isRunning = false;
   #inputs = h("div.fields");
   #confirmation = h("input", { name: "confirmation", autocomplete: "off", spellcheck: "false" });
@@ -151,9 +215,10 @@ class Dialog {
     const values = { ...this.#fields };
     for (const input of this.#inputs.querySelectorAll("[name]")) {
       const value = input.type === "checkbox" ? (input.checked ? "yes" : "") : valueOf(input);
-      if (!Object.hasOwn(this.#current, input.name) || value !== String(this.#current[input.name])) values[input.name] = value;
+      const isKept = Object.hasOwn(this.#current, input.name) && value === String(this.#current[input.name]);
+      if (value !== "" && !isKept) values[input.name] = input.type === "number" ? Number(value) : value;
     }
-    return values;
+    return this.#action.input?.(values) ?? values;
   }
 
   /** The browser gives no value for a malformed number, which must not pass for an empty field. */
@@ -168,7 +233,7 @@ class Dialog {
   }
 
   #onInput(pauseMs) {
-    for (const label of this.#inputs.querySelectorAll(".target")) label.hidden = label.control.name !== this.#values().to;
+    for (const label of this.#inputs.querySelectorAll(".target")) label.hidden = label.control.name !== label.control.form.elements.to.value;
     const [values, isMalformed] = [JSON.stringify(this.#values()), this.#malformedField()];
     clearTimeout(this.#timer);
     if (values === this.#previewed && !isMalformed) return;
@@ -182,11 +247,12 @@ class Dialog {
     const malformed = this.#malformedField();
     const answer = malformed
       ? { message: `${malformed} is incomplete` }
-      : await post(`api/action?name=${this.#name}&preview=1`, values).catch((error) => error);
+      : await post(`api/${this.#name}/preview`, values).catch((error) => error);
     if (JSON.stringify(values) !== JSON.stringify(this.#values())) return;
     update(this.#preview, answer.command ? previewParts(answer) : notice("hint", answer.message));
     this.#previewed = answer.command && !answer.refusal ? JSON.stringify(values) : null;
-    this.#submit.classList.toggle("danger", answer.destroys?.length > 0);
+    this.#showsLoss = answer.destroys?.length > 0;
+    this.#submit.classList.toggle("danger", this.#showsLoss);
     this.#enable();
   }
 
@@ -196,9 +262,11 @@ class Dialog {
     this.#isRunning = true;
     this.#enable();
     try {
-      const { result } = await post(`api/action?name=${this.#name}`, values, "the broker has not answered, so the outcome is unknown");
+      // The user confirms only a loss that the preview has shown.
+      const path = `api/${this.#name}?confirm=${this.#showsLoss}`;
+      const result = await post(path, values, "the broker has not answered, so the outcome is unknown");
       this.#element.close();
-      onDone(result, this.#action.next?.(values));
+      onDone(this.#action.done(result, values), this.#action.next?.(values));
     } catch (error) {
       // The user may have closed the dialog meanwhile, and must still learn of the failure.
       if (!this.#element.open) document.body.appendChild(this.#element).showModal();

@@ -17,7 +17,8 @@ async function request(path, options, silence) {
   }
   // The login page returns to the page that is shown now.
   if (response.status === 401) location.replace(`login${location.hash}`);
-  if (!response.ok) throw new Error(text.trim());
+  const isJson = response.headers.get("Content-Type") === "application/json";
+  if (!response.ok) throw new Error(isJson ? JSON.parse(text).error.message : text.trim());
   return JSON.parse(text);
 }
 

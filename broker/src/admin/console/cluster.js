@@ -58,8 +58,8 @@ function heatMap({ id, shards, busy }) {
 
 const diskRow = (disk) => h("p.line.muted",
   h("code", disk.path),
-  `${bytes(disk.used)} used · ${bytes(disk.free)} free`,
-  disk.free > 0 && disk.seconds_until_full && ` · full in ${duration(disk.seconds_until_full)}`);
+  `${bytes(disk.used_bytes)} used · ${bytes(disk.free_bytes)} free`,
+  disk.free_bytes > 0 && disk.seconds_until_full && ` · full in ${duration(disk.seconds_until_full)}`);
 
 const brokerCard = (broker) => h("section.card",
   h("div.line",
@@ -69,7 +69,7 @@ const brokerCard = (broker) => h("section.card",
   figures({
     Version: broker.version || "unknown",
     "I/O backend": broker.io_backend || "unknown",
-    "Lanes led": broker.leads == null ? "unknown" : `${broker.leads} of ${broker.replicas}`,
+    "Lanes led": broker.leads == null ? "unknown" : `${broker.leads.length} of ${broker.replicas}`,
     ...traffic(broker.rates),
   }),
   heatMap(broker),
@@ -97,12 +97,13 @@ export const lanes = {
         Lane: (lane) => `Lane ${lane.lane}`,
         State: (lane) => badge(lane.state),
         Leader: ({ leader, shard }) => (leader ? coreLink(coreName({ broker: leader, shard }), { broker: leader, shard }) : "–"),
-        Replicas: (lane) => lane.replicas.map(({ broker, is_behind }) => (is_behind ? `${broker} (behind)` : broker)).join(", "),
+        Replicas: (lane) => [...lane.replicas, ...lane.adding]
+          .map(({ broker, caught_up }) => (has_quorum && !caught_up ? `${broker} (behind)` : broker)).join(", "),
         "#Epoch": (lane) => count(lane.epoch),
         "#Partitions": (lane) => count(lane.partitions),
         "#Files": (lane) => bytes(lane.bytes),
-        "#Records/s": (lane) => count(lane.records_in),
-        "#Produced": (lane) => rate(lane.bytes_in),
+        "#Records/s": (lane) => count(lane.load?.records_in_per_second),
+        "#Produced": (lane) => rate(lane.load?.bytes_in_per_second),
       }),
       pager(total),
       h("p.muted", "A lane is a replicated log that many partitions share. One shard of one broker leads it."),

@@ -12,7 +12,7 @@ const buttonLine = (buttons) => buttons.length > 0 && h("div.line", buttons);
 
 const renderGroups = ({ rows, total }) => [
   table(rows, empty("There are no groups yet. Start one with `corelog consume TOPIC --group NAME`."), {
-    Group: ({ name }) => groupLink(name),
+    Group: ({ group }) => groupLink(group),
     State: (group) => badge(group.state),
     Kind: (group) => group.kind,
     "#Members": (group) => count(group.members),
@@ -29,7 +29,7 @@ export const groups = {
 };
 
 function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, total, actions, unknown_partitions }, { name: group }) {
-  const ofMember = actions.filter((action) => action === "remove-member");
+  const ofMember = actions.filter((action) => action === "group/remove-member");
   const ofGroup = actions.filter((action) => !ofMember.includes(action));
   return [
     h("section.card",
@@ -37,13 +37,13 @@ function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, tot
       buttonLine(actionButtons(ofGroup, { group }, { topics }))),
     h("h2", "Members"),
     table(members, "The group has no members.", {
-      Member: (member) => [member.id, member.is_disconnected && [" ", badge("disconnected")]],
+      Member: (member) => [member.member, member.connection === "closed" && [" ", badge("disconnected")]],
       Instance: (member) => member.instance || "–",
       Client: (member) => member.client_id || "–",
-      Host: (member) => member.client_host || "–",
+      Host: (member) => member.host || "–",
       "#Assigned": (member) => count(member.assigned),
       "#Revoking": (member) => count(member.revoking),
-      Action: ofMember.length > 0 && ((member) => actionButtons(ofMember, { group, member: member.id })),
+      Action: ofMember.length > 0 && ((member) => actionButtons(ofMember, { group, member: member.member })),
     }),
     h("h2", "Partitions"),
     unknown_partitions > 0 && notice("degraded", `Partitions without a committed offset: ${count(unknown_partitions)}. The lag leaves out their records.`),
@@ -103,7 +103,7 @@ const describeSettings = (settings) => [
 
 function renderQueue({ sum, settings, jobs, actions }) {
   const { topic, queue } = sum;
-  const release = actions.filter((action) => action === "release-jobs");
+  const release = actions.filter((action) => action === "queue/release");
   const isHeld = (job) => ["leased", "retrying"].includes(job.state);
   return [
     h("section.card",
@@ -121,7 +121,7 @@ function renderQueue({ sum, settings, jobs, actions }) {
       "#Deliveries": (job) => count(job.deliveries),
       "#Lease or pause left": (job) => millis(isHeld(job) ? job.wait_ms : null),
       Action: release.length > 0 && jobs.some(isHeld)
-        && ((job) => (isHeld(job) ? actionButtons(release, { topic, queue, job: `${job.partition}:${job.offset}` }) : "–")),
+        && ((job) => (isHeld(job) ? actionButtons(release, { topic, queue, jobs: [`${job.partition}:${job.offset}`] }) : "–")),
     }),
   ];
 }

@@ -35,9 +35,11 @@ const lagCharts = (groups) => [
   { title: "Lag in time", format: duration, lines: named(groups, ({ name }) => groupLink(name), "seconds") },
 ];
 
+const queueOfLine = ({ name, queue }) => queueLink({ topic: name, queue });
+
 const jobCharts = (queues) => [
-  { title: "Due jobs", format: count, lines: named(queues, queueLink, "records") },
-  { title: "Age of the oldest due job", format: duration, lines: named(queues, queueLink, "seconds") },
+  { title: "Due jobs", format: count, lines: named(queues, queueOfLine, "records") },
+  { title: "Age of the oldest due job", format: duration, lines: named(queues, queueOfLine, "seconds") },
 ];
 
 const grid = (data, specs) =>
@@ -45,10 +47,16 @@ const grid = (data, specs) =>
 
 const notTracked = (kind) => h("p.card.muted", `No graphs yet. They begin within 30 s, for the 100 ${kind}.`);
 
+/** Describes the largest of these times by name. */
+function largest(times, describe) {
+  const [first] = Object.entries(times).sort(([, left], [, right]) => right - left);
+  return first?.[1] > 0 ? describe(...first) : "–";
+}
+
 const requestColumns = {
   "#Took": (request) => micros(request.total_us),
-  "Main cause": (request) => request.cause ?? "–",
-  "Longest stage": ({ stage }) => (stage ? `${stage.name} ${micros(stage.us)}` : "–"),
+  "Main cause": (request) => largest(request.causes_us, (name) => name),
+  "Longest stage": (request) => largest(request.stages_us, (name, us) => `${name} ${micros(us)}`),
   Core: (request) => coreLink(coreName(request), request),
   Partition: ({ topic, partition }) => (topic ? link(`${topic}/${partition}`, "topic", { topic, partition }) : "–"),
 };
@@ -106,8 +114,8 @@ export const core = {
 };
 
 const causeRow = (cause, index) => h("div.finding.degraded",
-  h("h2", `${index + 1}. ${cause.name}: ${percent(100 * cause.share)}`),
-  h("p", `${cause.meaning} It cost one request up to ${micros(cause.worst_us)}, on ${coreName(cause).toLowerCase()}.`),
+  h("h2", `${index + 1}. ${cause.cause}: ${percent(100 * cause.share)}`),
+  h("p", `${cause.meaning} It cost one request up to ${micros(cause.worst.us)}, on ${coreName(cause.worst).toLowerCase()}.`),
   h("p", "Cure: ", prose(cause.cure)));
 
 function renderMoment({ time_ms, step_ms, causes, requests, changes }) {

@@ -9,7 +9,7 @@ import { empty, filter, pager, quorumNotice, topicLink } from "./lists.js";
 import { recordPanels } from "./records.js";
 import { bytes, count, rate } from "./units.js";
 
-function keeps({ policy, retention, retention_bytes }) {
+function keeps({ policy, retention_text: retention, retention_bytes_text: retention_bytes }) {
   const limits = [
     policy.startsWith("compact") && "latest by key",
     policy === "queue" && "until finished",
@@ -28,7 +28,7 @@ const renderList = ({ rows, total, has_quorum, actions }) => [
     Topic: (topic) => topicLink(topic.name),
     Keeps: keeps,
     "#Partitions": (topic) => count(topic.partitions),
-    "#Size": (topic) => bytes(topic.bytes),
+    "#Size": (topic) => bytes(topic.live_bytes),
     "#Records/s": (topic) => count(topic.rates?.records_in),
     "#Produced": (topic) => rate(topic.rates?.bytes_in),
     "#Fetched": (topic) => rate(topic.rates?.bytes_out),
@@ -46,10 +46,10 @@ export const topics = {
 };
 
 function renderSummary(topic) {
-  const { name, partitions, policy, retention, retention_bytes } = topic;
+  const { name, partitions, policy, retention_text: retention, retention_bytes_text: retention_bytes } = topic;
   const buttons = topic.has_quorum ? actionButtons(topic.actions, { topic: name }, { current: { partitions, policy, retention, retention_bytes } }) : [];
   return h("section.card",
-    figures({ Partitions: count(partitions), Keeps: keeps(topic), Size: bytes(topic.bytes), ...traffic(topic.rates) }),
+    figures({ Partitions: count(partitions), Keeps: keeps(topic), Size: bytes(topic.live_bytes), ...traffic(topic.rates) }),
     buttons.length > 0 && h("div.line", buttons));
 }
 
@@ -60,20 +60,20 @@ const renderPartitions = ({ rows, total, has_quorum }, { topic }) => [
     Lane: ({ lane }) => (session.rights.cluster ? link(`Lane ${lane}`, "lanes", { filter: lane }) : `Lane ${lane}`),
     Leader: ({ leader }) => (leader ? `Broker ${leader}` : has_quorum ? "none" : "–"),
     Replicas: (row) => row.replicas.join(", "),
-    "#Start": (row) => count(row.start),
-    "#End": (row) => count(row.end),
-    "#Size": (row) => bytes(row.bytes),
+    "#Start": (row) => count(row.log_start),
+    "#End": (row) => count(row.committed_end),
+    "#Size": (row) => bytes(row.live_bytes),
   }),
   pager(total),
   session.rights.cluster && h("p.muted", `Sizes are those of the replicas on broker ${session.broker}.`),
 ];
 
-const renderSettings = ({ configs, has_quorum }) => [
+const renderSettings = ({ configs, config_defaults: defaults, has_quorum }) => [
   quorumNotice(has_quorum, "whether the settings have changed"),
-  table(configs, "", {
-    Config: (config) => config.name,
-    Value: (config) => (config.value === config.default ? config.value : h("strong", config.value)),
-    Default: (config) => config.default,
+  table(Object.keys(defaults), "", {
+    Config: (name) => name,
+    Value: (name) => ([undefined, defaults[name]].includes(configs[name]) ? defaults[name] : h("strong", configs[name])),
+    Default: (name) => defaults[name],
   }),
   h("p.muted", "The names are Kafka's, and -1 means no limit. All other configs have their defaults."),
 ];

@@ -9,7 +9,7 @@ mod search;
 mod table;
 mod tail;
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -17,14 +17,16 @@ use corelog::access::{Operation, ResourceKind};
 use corelog::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, FetchedRecord, Offset, OutOfRange, Position,
 };
+use corelog_admin::results;
 use memchr::memmem::Finder;
+use schemars::JsonSchema;
 use search::Search;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use table::Scan;
 pub use table::Scans;
 use tail::Tail;
 
-use super::http::{HttpError, Request};
+use super::http::HttpError;
 use super::viewer::Viewer;
 use super::{Site, lock};
 
@@ -45,18 +47,65 @@ enum Reader {
     Tail(Tail),
 }
 
+#[derive(Deserialize, JsonSchema)]
+pub struct RecordsQuery {
+    topic: String,
+    /// Continues a scan, with the value from its previous answer.
+    scan: Option<u64>,
+    /// Maximum number of records in this step, 1 to 50.
+    count: Option<usize>,
+    partition: Option<u32>,
+    from: Option<Start>,
+    /// Reads forward from this offset.
+    offset: Option<u64>,
+    /// Reads forward from this append time, in ms since the Unix epoch.
+    time: Option<i64>,
+    /// Only records that contain this text.
+    #[serde(default)]
+    text: String,
+    r#in: Option<SearchIn>,
+}
+
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Start {
+    Newest,
+    Oldest,
+    Live,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+pub struct ScanStep {
+    records: Vec<ShownRecord>,
+    /// Names the next step. Null after the last one.
+    scan: Option<String>,
+    /// Bytes that a search has read.
+    bytes: u64,
+    /// Offsets that a search covers.
+    total: u64,
+    unread: u64,
+    /// Offsets behind the first record of an open transaction.
+    held_back: u64,
+    failed_partitions: usize,
+    problems: Vec<String>,
+    /// Matches that came too fast for a tail.
+    omitted: usize,
+    /// A tail has fallen behind, and continues at the end.
+    has_jumped: bool,
+}
+
 /// Advances the scan that the parameter `scan` names, or starts one. The answer names the scan until it is complete.
-pub fn step(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, HttpError> {
-    let topic = request.text("topic");
+pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<ScanStep, HttpError> {
+    let topic = query.topic.as_str();
     // This comes before the lookup, whose result would tell whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, topic)?;
     let (topic_id, partitions) =
         site.topic(topic).map(|topic| (topic.id, topic.settings.partitions))?;
     site.require_quorum()?;
-    let wanted = request.number("count")?.unwrap_or(PAGE_RECORDS).clamp(1, PAGE_RECORDS);
-    let mut scan = match request.number("scan")? {
+    let wanted = query.count.unwrap_or(PAGE_RECORDS).clamp(1, PAGE_RECORDS);
+    let mut scan = match query.scan {
         Some(id) => site.scans.take(id, viewer, topic_id).ok_or(HttpError::ScanEnded)?,
-        None => Scan::new(viewer, topic_id, start(request, partitions)?),
+        None => Scan::new(viewer, topic_id, start(&query, partitions)?),
     };
     let session = match scan.session.take().map_or_else(|| site.scans.clients.open_for(viewer), Ok)
     {
@@ -75,7 +124,7 @@ pub fn step(site: &Site, request: &Request, viewer: &Viewer) -> Result<Value, Ht
     };
     scan.session = (progress == Progress::Running).then_some(session);
     if progress != Progress::Complete {
-        answer["scan"] = json!(site.scans.store_with_new_id(scan).to_string());
+        answer.scan = Some(site.scans.store_with_new_id(scan).to_string());
     }
     Ok(answer)
 }
@@ -90,9 +139,9 @@ enum Progress {
 }
 
 /// `count`: the number of the topic's partitions.
-fn start(request: &Request, count: u32) -> Result<Reader, HttpError> {
-    let topic = request.text("topic");
-    let only = request.number::<u32>("partition")?;
+fn start(query: &RecordsQuery, count: u32) -> Result<Reader, HttpError> {
+    let topic = query.topic.as_str();
+    let only = query.partition;
     let partitions = match only {
         None => 0..count,
         Some(partition) if partition < count => partition..partition + 1,
@@ -100,14 +149,16 @@ fn start(request: &Request, count: u32) -> Result<Reader, HttpError> {
             return Err(corelog::Error::UnknownPartition { topic: topic.into(), partition }.into());
         }
     };
-    let filter = Filter::new(request)?;
-    let from = match (request.number("offset")?, request.number("time")?, request.text("from")) {
+    let filter = Filter {
+        text: Finder::new(&query.text).into_owned(),
+        search_in: query.r#in.unwrap_or(SearchIn::Anywhere),
+    };
+    let from = match (query.offset, query.time, query.from) {
         (Some(offset), ..) => Position::Offset(Offset(offset)),
         (_, Some(time_ms), _) => Position::AppendTime(time_ms),
-        (.., "oldest") => Position::Beginning,
-        (.., "" | "newest") => Position::End,
-        (.., "live") => return Ok(Reader::Tail(Tail::new(topic, only, filter))),
-        _ => return Err(HttpError::Parameter("from")),
+        (.., Some(Start::Oldest)) => Position::Beginning,
+        (.., Some(Start::Newest) | None) => Position::End,
+        (.., Some(Start::Live)) => return Ok(Reader::Tail(Tail::new(topic, only, filter))),
     };
     Ok(Reader::Search(Search::new(topic, partitions, from, filter)))
 }
@@ -118,7 +169,8 @@ struct Filter {
     search_in: SearchIn,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
 enum SearchIn {
     Anywhere,
     Key,
@@ -130,18 +182,6 @@ enum SearchIn {
 }
 
 impl Filter {
-    fn new(request: &Request) -> Result<Self, HttpError> {
-        let search_in = match request.text("in") {
-            "" => SearchIn::Anywhere,
-            "key" => SearchIn::Key,
-            "exact-key" => SearchIn::ExactKey,
-            "value" => SearchIn::Value,
-            "header" => SearchIn::Header,
-            _ => return Err(HttpError::Parameter("in")),
-        };
-        Ok(Self { text: Finder::new(request.text("text")).into_owned(), search_in })
-    }
-
     fn matches(&self, record: &FetchedRecord<'_>) -> bool {
         let has = |bytes: Option<&[u8]>| bytes.is_some_and(|bytes| self.text.find(bytes).is_some());
         let in_header = || {
@@ -193,23 +233,26 @@ fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
     })
 }
 
-fn record_json(record: &ConsumedRecord) -> Value {
-    let mut headers = record.headers();
-    let shown = headers.by_ref().take(HEADERS_MAX).map(|header| {
-        json!({ "name": field(Some(header.name.as_bytes()), FIELD_BYTES_MAX), "value": field(header.value, FIELD_BYTES_MAX) })
-    });
-    let shown: Value = shown.collect();
-    json!({
-        "partition": record.partition(), "offset": record.offset().0,
-        "timestamp_ms": record.timestamp_ms(), "append_time_ms": record.append_time_ms(),
-        "key": field(record.key(), FIELD_BYTES_MAX), "value": field(record.value(), VALUE_BYTES_MAX),
-        "headers": shown, "headers_omitted": headers.count(),
-    })
-}
+results! {
+    struct ShownRecord(record: &ConsumedRecord) {
+        partition: u32 = record.partition(),
+        offset: u64 = record.offset().0,
+        timestamp_ms: i64 = record.timestamp_ms(),
+        append_time_ms: i64 = record.append_time_ms(),
+        key: Option<Excerpt> = record.key().map(|key| Excerpt::of(key, FIELD_BYTES_MAX)),
+        value: Option<Excerpt> = record.value().map(|value| Excerpt::of(value, VALUE_BYTES_MAX)),
+        headers: Vec<ShownHeader> = record.headers().take(HEADERS_MAX).map(ShownHeader::of).collect(),
+        headers_omitted: usize = record.headers().skip(HEADERS_MAX).count(),
+    }
 
-fn field(bytes: Option<&[u8]>, bytes_max: usize) -> Option<Value> {
-    let bytes = bytes?;
-    Some(
-        json!({ "base64": BASE64_STANDARD.encode(&bytes[..bytes.len().min(bytes_max)]), "length": bytes.len() }),
-    )
+    struct ShownHeader(header: corelog::Header<'_>) {
+        name: Excerpt = Excerpt::of(header.name.as_bytes(), FIELD_BYTES_MAX),
+        value: Option<Excerpt> = header.value.map(|value| Excerpt::of(value, FIELD_BYTES_MAX)),
+    }
+
+    /// The first bytes of a field, and its whole length.
+    struct Excerpt(bytes: &[u8], bytes_max: usize) {
+        base64: String = BASE64_STANDARD.encode(bytes.get(..bytes_max).unwrap_or(bytes)),
+        length: usize = bytes.len(),
+    }
 }

@@ -11,9 +11,8 @@ use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
 use corelog::{ConsumedRecord, FetchedRecord, Offset, Position};
-use serde_json::{Value, json};
 
-use super::{Filter, PAGE_RECORDS, Progress, STEP_TIME, Throttle, consumer, record_json};
+use super::{Filter, PAGE_RECORDS, Progress, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
 use crate::admin::clients::{OpenClient, PATIENCE};
 use crate::admin::http::HttpError;
 
@@ -108,7 +107,7 @@ impl Search {
         session: &OpenClient,
         throttle: &Throttle,
         wanted: usize,
-    ) -> (Value, Progress) {
+    ) -> (ScanStep, Progress) {
         let topic = self.topic.clone();
         let source = Source { session, throttle, topic: &topic };
         let (mut found, begun) = (Vec::new(), Instant::now());
@@ -128,12 +127,18 @@ impl Search {
         let records = self.load(&source, &found);
         let sum = |count: fn(&Cursor) -> u64| self.cursors.values().map(count).sum::<u64>();
         let problems = self.problems.iter().take(PROBLEMS_MAX);
-        let answer = json!({
-            "records": records, "bytes": self.bytes, "total": sum(|cursor| cursor.total),
-            "unread": sum(|cursor| cursor.unread.end - cursor.unread.start),
-            "held_back": sum(|cursor| cursor.held_back), "failed_partitions": self.problems.len(),
-            "problems": problems.map(|(partition, why)| format!("partition {partition}: {why}")).collect::<Value>(),
-        });
+        let answer = ScanStep {
+            records,
+            bytes: self.bytes,
+            total: sum(|cursor| cursor.total),
+            unread: sum(|cursor| cursor.unread.end - cursor.unread.start),
+            held_back: sum(|cursor| cursor.held_back),
+            failed_partitions: self.problems.len(),
+            problems: problems
+                .map(|(partition, why)| format!("partition {partition}: {why}"))
+                .collect(),
+            ..ScanStep::default()
+        };
         let progress = match (self.next.is_empty(), found.len() == wanted) {
             (true, _) => Progress::Complete,
             (false, true) => Progress::Paused,
@@ -171,7 +176,7 @@ impl Search {
     }
 
     /// Reads the records of these partitions and offsets. Leaves out those that were deleted meanwhile.
-    fn load(&mut self, source: &Source<'_>, found: &[(u32, u64)]) -> Vec<Value> {
+    fn load(&mut self, source: &Source<'_>, found: &[(u32, u64)]) -> Vec<ShownRecord> {
         let mut sorted = found.to_vec();
         sorted.sort_unstable();
         let mut loaded = BTreeMap::new();
@@ -180,7 +185,7 @@ impl Search {
             let result = source.read(partition, first..last + 1, |record| {
                 let location = (partition, record.offset().0);
                 if run.contains(&location) {
-                    loaded.insert(location, record_json(record));
+                    loaded.insert(location, ShownRecord::of(record));
                 }
                 ControlFlow::Continue(())
             });

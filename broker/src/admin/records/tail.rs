@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use corelog::{Client, ConsumedRecord, Consumer, Position};
-use serde_json::{Value, json};
 
-use super::{Filter, STEP_TIME, Throttle, consumer, record_json};
+use super::{Filter, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
 use crate::admin::http::HttpError;
 use crate::admin::unix_ms;
 
@@ -40,7 +39,7 @@ impl Tail {
         client: &Client,
         throttle: &Throttle,
         partitions: u32,
-    ) -> Result<Value, HttpError> {
+    ) -> Result<ScanStep, HttpError> {
         // All records of a partition that was added since the start are new.
         let (first, from) = if self.consumer.is_some() {
             (self.partitions, Position::Beginning)
@@ -67,7 +66,9 @@ impl Tail {
             let found: Vec<ConsumedRecord> =
                 batch.into_iter().filter(|record| self.filter.matches(&record.get())).collect();
             matches += found.len();
-            newest.extend(found[found.len().saturating_sub(RECORDS_MAX)..].iter().map(record_json));
+            newest.extend(
+                found[found.len().saturating_sub(RECORDS_MAX)..].iter().map(ShownRecord::of),
+            );
             newest.drain(..newest.len().saturating_sub(RECORDS_MAX));
         }
         self.steps_behind = if is_behind { self.steps_behind + 1 } else { 0 };
@@ -75,8 +76,11 @@ impl Tail {
         if has_jumped {
             (self.consumer, self.steps_behind) = (None, 0);
         }
-        Ok(
-            json!({ "omitted": matches - newest.len(), "records": newest, "has_jumped": has_jumped }),
-        )
+        Ok(ScanStep {
+            omitted: matches - newest.len(),
+            records: newest.into(),
+            has_jumped,
+            ..ScanStep::default()
+        })
     }
 }

@@ -17,9 +17,12 @@ pub fn recover(
     is_dry_run: bool,
 ) -> Result<i32, StartError> {
     say(&recovery.to_string());
-    if !is_confirmed {
-        say("\nNothing was changed. If the other brokers are gone for good, run this again with \
-             --yes. There is no way back.");
+    let question = "\nThis gives the old cluster up. There is no way back.";
+    let may_run = is_confirmed || (!is_dry_run && corelog_admin::ask_at_terminal(question, "yes"));
+    if !may_run {
+        say(
+            "\nNothing was changed. If the other brokers are gone for good, run this again with --yes. There is no way back.",
+        );
         return Ok(i32::from(!is_dry_run));
     }
     let key = if recovery.is_secured() {

@@ -80,7 +80,7 @@ pub enum Tool {
     },
     /// Turns the data directories of one stopped broker into a broker without a cluster, when the others are gone for good.
     ///
-    /// Shows what this copy has and lacks, and acts only with --yes. If interrupted, run it again.
+    /// Shows what this copy has and lacks, and asks. Without a terminal it needs --yes. If interrupted, run it again.
     Recover {
         /// All data directories of one broker.
         #[arg(required = true, value_name = "DIRECTORY")]

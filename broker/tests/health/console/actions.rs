@@ -17,16 +17,16 @@ use crate::{PATIENCE, http, run, until};
 /// Each action with a valid form. `{}` stands for the hostile name.
 pub const FORMS: [(&str, &str); 11] = [
     ("produce", r#"{"topic":"orders","value":"x"}"#),
-    ("create-topic", r#"{"topic":"new"}"#),
-    ("alter-topic", r#"{"topic":"orders","retention":"1h"}"#),
-    ("delete-topic", r#"{"topic":"orders"}"#),
-    ("reset-group", r#"{"group":{},"topic":"orders","to":"end"}"#),
-    ("remove-member", r#"{"group":{},"member":{}}"#),
-    ("delete-group", r#"{"group":{}}"#),
-    ("abort-transaction", r#"{"id":{}}"#),
-    ("purge-queue", r#"{"topic":"orders","queue":"default"}"#),
-    ("release-jobs", r#"{"topic":"orders","queue":"default"}"#),
-    ("redrive-jobs", r#"{"topic":"orders","queue":"default"}"#),
+    ("topic/create", r#"{"topic":"new"}"#),
+    ("topic/alter", r#"{"topic":"orders","retention":"1h"}"#),
+    ("topic/delete", r#"{"topic":"orders"}"#),
+    ("group/reset", r#"{"group":{},"topic":"orders","to":"end"}"#),
+    ("group/remove-member", r#"{"group":{},"member":{}}"#),
+    ("group/delete", r#"{"group":{}}"#),
+    ("transaction/abort", r#"{"id":{}}"#),
+    ("queue/purge", r#"{"topic":"orders","queue":"default"}"#),
+    ("queue/release", r#"{"topic":"orders","queue":"default","all":true}"#),
+    ("queue/redrive", r#"{"topic":"orders","queue":"default"}"#),
 ];
 
 /// Sends each action from the page, as a user could do without its button. Returns the statuses.
@@ -34,9 +34,8 @@ pub fn post_all(browser: &Browser) -> Vec<u64> {
     let post = |(name, form): &(&str, &str)| {
         let body = json!(form.replace("{}", &json!(ATTACK).to_string()));
         let script = format!(
-            "fetch('api/session').then(answer => answer.json()).then(({{ token }}) => \
-             fetch('api/action?name={name}', {{ method: 'POST', headers: {{ 'Content-Type': \
-             'application/json', 'X-Corelog-Token': token ?? '' }}, body: {body} }})) \
+            "fetch('api/session').then(answer => answer.json()).then(({{ token }}) => fetch('api/{name}?confirm=true', \
+             {{ method: 'POST', headers: {{ 'Content-Type': 'application/json', 'X-Corelog-Token': token ?? '' }}, body: {body} }})) \
              .then(answer => answer.status)"
         );
         browser.evaluate(&script).as_u64().unwrap()
@@ -310,7 +309,7 @@ fn console_without_a_key_obeys_no_other_site_and_can_be_read_only() {
     {
         let body = r#"{"topic":"orders"}"#;
         let head = format!(
-            "POST /api/action?name=delete-topic HTTP/1.1\r\nHost: {}\r\nOrigin: http://{origin}",
+            "POST /api/topic/delete?confirm=true HTTP/1.1\r\nHost: {}\r\nOrigin: http://{origin}",
             broker.admin
         );
         let request = format!(
@@ -319,7 +318,7 @@ fn console_without_a_key_obeys_no_other_site_and_can_be_read_only() {
         );
         assert_eq!(http::send(broker.admin, &request).status, 403);
     }
-    assert_eq!(broker.get("/api/action?name=delete-topic").status, 404);
+    assert_eq!(broker.get("/api/topic/delete?topic=orders&confirm=true").status, 405);
 
     broker.kill();
     broker.set("ADMIN_READ_ONLY", true).start();

@@ -25,7 +25,7 @@ use crate::support::{PATIENCE, connect, eventually, real_directory, small_config
 const PASSWORD: &str = "correct horse";
 
 /// Each path that needs a login.
-const CLOSED_PATHS: [&str; 23] = [
+const CLOSED_PATHS: [&str; 25] = [
     "/metrics",
     "/main.js",
     "/api/session",
@@ -46,7 +46,9 @@ const CLOSED_PATHS: [&str; 23] = [
     "/api/clients",
     "/api/users",
     "/api/rules",
-    "/api/action",
+    "/api/topic/list",
+    "/api/topic/delete",
+    "/api/openapi.json",
     "/api/unknown",
     "/login/../api/topics",
 ];
@@ -238,6 +240,11 @@ fn weak_user_sees_only_its_own_topics_groups_and_queues() {
         "/api/partitions?topic=salaries",
         "/api/queue?topic=orders&queue=payroll",
         "/api/records?topic=__groups",
+        "/api/topic/describe?topic=salaries",
+        "/api/group/lag?group=payroll",
+        "/api/cluster/status",
+        "/api/clients/list",
+        "/api/user/list",
     ] {
         assert_eq!(port.get(path, &shop).status, 403, "{path}");
     }
@@ -300,8 +307,18 @@ fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
             "{page}"
         );
     }
+    for page in &foreign_pages {
+        assert_eq!(
+            port.post("/api/produce", &format!("{page}{cookie}{token}"), "{}").status,
+            403,
+            "{page}"
+        );
+    }
+    // A script needs no `Origin`, but a form must not pass for one.
+    let script = basic("shop", PASSWORD) + "Content-Type: text/plain\r\n";
+    assert_eq!(port.post("/api/produce", &script, "{}").status, 403);
     for wrong in ["", "X-Corelog-Token: guess\r\n"] {
-        let action = port.post("/api/action?name=produce", &format!("{own}{cookie}{wrong}"), "{}");
+        let action = port.post("/api/produce", &format!("{own}{cookie}{wrong}"), "{}");
         assert!(action.status == 403 && action.body.contains("X-Corelog-Token"), "{}", action.body);
         assert_eq!(port.post("/logout", &format!("{own}{cookie}{wrong}"), "{}").status, 403);
     }

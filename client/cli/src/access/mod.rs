@@ -13,7 +13,8 @@ mod rights;
 mod rules;
 mod user;
 
-use corelog::access::{AccessChangeReply, NameError, Principal};
+use corelog::access::{AccessChangeReply, NameError};
+pub use corelog_admin::access::principal;
 pub use quota::{QuotaCommand, run as quota};
 pub use rights::denial_fix;
 pub use rules::{AclCommand, Change, RoleCommand, acl, grant, revoke, role};
@@ -21,14 +22,6 @@ use serde_json::Value;
 pub use user::{UserCommand, run as user};
 
 use crate::failure::{Exit, Failure, warn};
-
-/// Parses a principal. `User:` may be left out.
-pub fn principal(text: &str) -> Result<Principal, NameError> {
-    match text.starts_with("User:") || text.starts_with("Role:") {
-        true => Principal::parse(text),
-        false => Principal::parse(&format!("User:{text}")),
-    }
-}
 
 /// Parses the name of a user or a role.
 fn name(text: &str) -> Result<String, NameError> {

@@ -5,8 +5,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use corelog::Admin;
 use corelog::access::{AccessChangeReply, Principal, Quota, QuotaKind};
+use corelog_admin::access::ListedQuota;
 use corelog_admin::units;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::report_brokers_behind;
 use super::rules::warn_of_missing_users;
@@ -176,9 +177,8 @@ fn list(output: &mut Output, quotas: &[Quota]) -> Result<(), Failure> {
     output.table(&["PRINCIPAL", "QUOTA", "LIMIT"].map(|title| (title, Column::Text)), rows)
 }
 
-fn json_of(quotas: &[Quota]) -> Value {
-    let object = |quota: &Quota| json!({ "principal": quota.principal.as_str(), "quota": quota.kind.name(), "limit": quota.limit });
-    quotas.iter().map(object).collect()
+fn json_of(quotas: &[Quota]) -> Vec<ListedQuota> {
+    quotas.iter().map(ListedQuota::of).collect()
 }
 
 fn limit_text(quota: &Quota) -> String {

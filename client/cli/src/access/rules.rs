@@ -9,13 +9,15 @@ use corelog::access::{
     AccessDecision, AccessEdit, AccessQuestion, BuiltInRole, Membership, Pattern, Principal,
     ResourceKind, Rule,
 };
+use corelog_admin::access::{ListRules, ListedRule};
 use serde_json::{Value, json};
 
 use super::report_brokers_behind;
 use super::rights::{Right, Rights};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
-use crate::output::{Column, Output};
+use crate::operation::{Runner, Subject};
+use crate::output::{Column, Output, lines, table_lines};
 
 #[derive(Args, Debug)]
 pub struct Change {
@@ -48,12 +50,7 @@ pub struct Members {
 
 #[derive(Subcommand, Debug)]
 pub enum AclCommand {
-    /// List the rules.
-    List {
-        /// Only the rules that apply to this principal: its own, those of its roles, and those for all.
-        #[arg(value_parser = super::principal)]
-        principal: Option<Principal>,
-    },
+    List(ListRules),
     /// Show whether a request would be allowed, and the rule that decides it.
     Explain {
         /// A user's name, CN=NAME or URI=NAME for a certificate, or JWT=SUBJECT for a token.
@@ -211,7 +208,7 @@ fn apply(
         let membership =
             |it: &Membership| json!({ "role": it.role.role_name(), "member": it.member.as_str() });
         return output.json(&json!({
-            "rules": entries.rules.iter().map(rule_json).collect::<Value>(),
+            "rules": entries.rules.iter().map(ListedRule::of).collect::<Vec<_>>(),
             "memberships": entries.memberships.iter().map(membership).collect::<Value>(),
             "brokers_behind": brokers_behind,
         }));
@@ -272,9 +269,9 @@ fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
     output.table(&columns, rows)
 }
 
-pub fn acl(context: &Context, output: &mut Output, command: AclCommand) -> Result<(), Failure> {
+pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<(), Failure> {
     match command {
-        AclCommand::List { principal } => list_rules(context, output, principal.as_ref()),
+        AclCommand::List(list) => runner.report(&list, Subject::Cluster, |rules| rules_text(rules)),
         AclCommand::Explain { principal, right, host } => {
             if !principal.is_identity() {
                 return Err(Failure::new(Exit::Input, format!("no client logs in as {principal}"))
@@ -289,45 +286,27 @@ pub fn acl(context: &Context, output: &mut Output, command: AclCommand) -> Resul
             // No client has the unspecified address.
             let host = host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             let (operation, kind, name) = (right.operation, right.kind, name.into());
-            explain(context, output, &AccessQuestion { principal, host, operation, kind, name })
+            explain(
+                runner.context,
+                runner.output,
+                &AccessQuestion { principal, host, operation, kind, name },
+            )
         }
     }
 }
 
-fn list_rules(
-    context: &Context,
-    output: &mut Output,
-    only: Option<&Principal>,
-) -> Result<(), Failure> {
-    let Entries { mut rules, memberships } =
-        list_entries(context, &context.admin(&context.connect()?))?;
-    if let Some(principal) = only {
-        let roles = memberships.into_iter().filter(|it| it.member == *principal).map(|it| it.role);
-        let applicable: Vec<_> = roles.chain([principal.clone(), Principal::everyone()]).collect();
-        rules.retain(|rule| applicable.contains(&rule.principal));
-        for role in BuiltInRole::ALL.into_iter().filter(|it| applicable.contains(&it.principal())) {
-            output.progress().say(format!(
-                "{principal} also has the rights of the built-in role {}",
-                role.name()
-            ));
-        }
-    }
-    if output.json {
-        return output.json(&rules.iter().map(rule_json).collect::<Value>());
-    }
+fn rules_text(rules: &[ListedRule]) -> String {
     let columns = ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"]
-        .map(|it| (it, Column::Text));
+        .map(|title| (title, Column::Text));
     let rows = rules.iter().map(|rule| {
-        vec![
-            rule.principal.to_string(),
-            rule.permission.to_string(),
-            rule.operation.to_string(),
-            rule.kind.to_string(),
-            if rule.kind == ResourceKind::Cluster { "-".into() } else { rule.pattern.to_string() },
-            rule.host.map_or("any".into(), |host| host.to_string()),
-        ]
+        let pattern = format!("{}{}", rule.name, if rule.prefixed { "*" } else { "" });
+        let name = if rule.kind == ResourceKind::Cluster.name() { "-" } else { &pattern };
+        let host = rule.host.as_deref().unwrap_or("any");
+        [&rule.principal, rule.permission, rule.operation, rule.kind, name, host]
+            .map(String::from)
+            .into()
     });
-    output.table(&columns, rows)
+    lines(table_lines(&columns, rows))
 }
 
 fn explain(
@@ -342,19 +321,11 @@ fn explain(
         return output.line(&decision.to_string());
     }
     let (rule, role) = match &decision {
-        AccessDecision::Rule(rule) => (Some(rule_json(rule)), None),
+        AccessDecision::Rule(rule) => (Some(ListedRule::of(rule)), None),
         AccessDecision::BuiltInRole(role) => (None, Some(role.name())),
         AccessDecision::NoRule | AccessDecision::InternalTopic => (None, None),
     };
     output.json(&json!({
         "allowed": decision.is_allowed(), "reason": decision.to_string(), "rule": rule, "built_in_role": role,
     }))
-}
-
-fn rule_json(rule: &Rule) -> Value {
-    json!({
-        "principal": rule.principal.as_str(), "permission": rule.permission.name(), "operation": rule.operation.name(),
-        "kind": rule.kind.name(), "name": rule.pattern.name(), "prefixed": matches!(rule.pattern, Pattern::Prefixed(_)),
-        "host": rule.host,
-    })
 }

@@ -8,8 +8,9 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Subcommand;
 use corelog::access::{AccessChangeReply, Principal};
 use corelog::{Error, ErrorCode, ExposeSecret, SecretString};
+use corelog_admin::access::{ListUsers, User};
 use corelog_admin::units::{duration, span};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::client_file::{ClientFile, FileOptions};
 use super::report_brokers_behind;
@@ -17,7 +18,8 @@ use super::rights::Rights;
 use super::rules::Entries;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::output::{Column, Output};
+use crate::operation::{Runner, Subject};
+use crate::output::{Column, Output, lines, table_lines};
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
 
@@ -35,8 +37,7 @@ pub enum UserCommand {
         #[command(flatten)]
         rights: Box<Rights>,
     },
-    /// List the users with their roles.
-    List,
+    List(ListUsers),
     /// Give a user a new random password, and print its new file.
     ///
     /// Do not redirect the output to the profile that this command uses: the shell would empty it first.
@@ -84,7 +85,9 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
             output.progress().say(format!("user {name} has a new password; the old one {old}"));
             Ok(())
         }
-        UserCommand::List => list(context, output),
+        UserCommand::List(list) => {
+            Runner { context, output }.report(&list, Subject::Cluster, |users| list_text(users))
+        }
         UserCommand::Delete { name } => {
             let deleted = context.admin(&context.connect()?).delete_user(&name);
             let reply = deleted.map_err(|error| failure(context, &name, &error))?;
@@ -157,33 +160,18 @@ fn failure(context: &Context, name: &str, error: &Error) -> Failure {
     }
 }
 
-fn list(context: &Context, output: &mut Output) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
-    let users = admin.list_users().map_err(|error| context.of_broker(&error))?;
-    let memberships = admin.list_role_members().map_err(|error| context.of_broker(&error))?;
-    let (mut objects, mut rows) = (Vec::new(), Vec::new());
-    for user in &users {
-        let own = memberships.iter().filter(|it| it.member.user_name() == Some(&user.name));
-        let roles: Vec<_> = own.filter_map(|it| it.role.role_name()).collect();
-        let mechanisms: Vec<_> = user.passwords.iter().map(|it| it.mechanism.name()).collect();
-        let old_until_ms = user.passwords.iter().filter_map(|it| it.previous_until_ms).max();
-        let old_until = old_until_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        rows.push(vec![
+fn list_text(users: &[User]) -> String {
+    let rows = users.iter().map(|user| {
+        let old_until =
+            user.old_password_until_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        vec![
             user.name.clone(),
-            if roles.is_empty() { "-".into() } else { roles.join(", ") },
-            mechanisms.join(", "),
+            if user.roles.is_empty() { "-".into() } else { user.roles.join(", ") },
+            user.mechanisms.join(", "),
             old_until.map_or("-".into(), |time| format!("{time:.0}")),
-        ]);
-        objects.push(json!({
-            "name": user.name, "roles": roles, "mechanisms": mechanisms, "old_password_until_ms": old_until_ms,
-        }));
-    }
-    if output.json {
-        return output.json(&Value::from(objects));
-    }
-    output.table(
-        &["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(|it| (it, Column::Text)),
-        rows,
-    )
+        ]
+    });
+    let columns =
+        ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(|title| (title, Column::Text));
+    lines(table_lines(&columns, rows))
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use corelog::cluster::{ClusterStatusReply, Operation, Standing};
 use corelog::{Admin, BrokerId, LaneId};
-use corelog_admin::units::bytes;
+use corelog_admin::cluster::previews::erasure;
+use corelog_admin::topic::DeleteTopic;
+use corelog_admin::{Change, Preview};
 use serde_json::json;
 
 use super::progress::Meter;
@@ -12,8 +14,8 @@ use super::{brokers_text, listed};
 use crate::arguments::OperationOptions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
+use crate::operation::{Guarded, Runner, Subject, Yes, print_preview};
 use crate::output::Output;
-use crate::topic::confirm;
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -28,44 +30,14 @@ fn lanes_of(context: &Context, admin: &Admin, topic: &str) -> Result<Vec<LaneId>
     Ok(lanes)
 }
 
-/// Says what a deletion would do.
-pub fn preview(
-    context: &Context,
-    output: &mut Output,
-    topic: &str,
-    erases: bool,
-) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
-    let lanes = lanes_of(context, &admin, topic)?;
-    let mut rewritten = 0;
-    if erases {
-        let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
-        rewritten = lanes.iter().filter_map(|lane| status.lane(*lane)?.bytes()).sum();
-    }
-    match (output.json, erases) {
-        (true, _) => {
-            output.json(&json!({ "dry-run": true, "topic": topic, "rewritten_bytes": rewritten }))
-        }
-        (false, false) => output.line(&format!("would delete topic {topic}")),
-        (false, true) => output.line(&format!(
-            "would delete topic {topic}, and rewrite up to {} in {} on each replica",
-            bytes(Some(rewritten)),
-            listed("lane", lanes)
-        )),
-    }
-}
-
 /// Deletes a topic, and erases its lanes.
 pub fn delete(
-    context: &Context,
-    output: &mut Output,
-    topic: &str,
-    yes: bool,
+    Runner { context, output }: Runner<'_>,
+    delete: &Guarded<DeleteTopic>,
 ) -> Result<(), Failure> {
-    confirm(topic, "all records and the topic", yes)?;
-    let client = context.connect()?;
-    let admin = context.admin(&client);
+    let topic = &delete.topic;
+    let session = context.session()?;
+    let admin = session.admin.clone();
     let lanes = lanes_of(context, &admin, topic).map_err(|failure| match failure.exit {
         Exit::NotFound => {
             failure.fix("if it is deleted already, erase its bytes with `corelog cluster erase`")
@@ -73,9 +45,17 @@ pub fn delete(
         _ => failure,
     })?;
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
-    let erase = Operation::Erase { lanes };
+    let erase = Operation::Erase { lanes: lanes.clone() };
     // A user who may delete the topic but not erase it should know that before it is gone.
     admin.check(&erase).map_err(|error| context.of_broker(&error))?;
+
+    let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
+    let failed = |error| Subject::Topic(topic).failure(context, error);
+    if delete.dry_run {
+        return print_preview(output, preview().map_err(failed)?);
+    }
+    delete.yes.consent().check(preview).map_err(failed)?;
+
     admin.delete_topic(topic).map_err(context.of_topic(topic))?;
     output.progress().say(format!(
         "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase --lanes {}`", numbers.join(",")
@@ -91,6 +71,7 @@ pub fn erase_lanes(
     admin: &Admin,
     mut lanes: Vec<LaneId>,
     how: &OperationOptions,
+    yes: Yes,
 ) -> Result<(), Failure> {
     lanes.sort();
     lanes.dedup();
@@ -98,9 +79,18 @@ pub fn erase_lanes(
         true => "erased all deleted topics from all replicas".into(),
         false => format!("erased all deleted topics from {}", listed("lane", &lanes)),
     };
+    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+    let preview = erasure(Preview::default(), &status, &lanes);
+
     // A new order for lanes that are being erased loses none of their progress.
     let erase = Operation::Erase { lanes };
-    if how.dry_run || how.no_wait {
+    admin.check(&erase).map_err(|error| context.of_broker(&error))?;
+    if how.dry_run {
+        return print_preview(output, preview);
+    }
+    yes.confirm(context, preview)?;
+
+    if how.no_wait {
         return super::operate(context, output, admin, &erase, how);
     }
     let after = carry_out(context, output, admin, &erase, how.patience)?;

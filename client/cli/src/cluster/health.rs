@@ -4,7 +4,6 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
-use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
@@ -59,14 +58,6 @@ pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply
 fn first_beyond_loopback<'a>(addresses: impl Iterator<Item = &'a str>) -> Option<SocketAddr> {
     let resolved = addresses.filter_map(|address| address.trim().to_socket_addrs().ok());
     resolved.flatten().find(|address| !address.ip().to_canonical().is_loopback())
-}
-
-pub fn to_json(health: &HealthReply, silent: &[BrokerId]) -> Value {
-    let findings = health.findings.iter().map(|Finding { condition, severity, summary, advice, since_ms, .. }| {
-        json!({ "condition": condition, "severity": severity.name(), "summary": summary, "advice": advice, "since_ms": since_ms })
-    });
-    let silent: Value = silent.iter().map(|broker| broker.0).collect();
-    json!({ "silent": silent, "state": health.state(), "broker": health.broker.0, "findings": findings.collect::<Value>() })
 }
 
 /// The exit code, without a message: the output has said everything.

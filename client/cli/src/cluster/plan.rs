@@ -8,6 +8,8 @@ use corelog::cluster::{
     plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
 use corelog::{Admin, BrokerId, LaneId};
+use corelog_admin::Preview;
+use corelog_admin::cluster::previews;
 use corelog_admin::units::bytes;
 use serde_json::{Value, json};
 
@@ -16,10 +18,17 @@ use super::{brokers_text, effect};
 use crate::arguments::{OperationOptions, PlanOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::operation::Yes;
 use crate::output::Output;
 
 /// Brokers report their disks and loads within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(12);
+
+/// Protects a plan that removes copies. The other plans only move them.
+struct Guard<'a> {
+    preview: &'a dyn Fn(&ClusterStatusReply) -> Preview,
+    yes: Yes,
+}
 
 pub fn remove(
     context: &Context,
@@ -27,6 +36,7 @@ pub fn remove(
     admin: &Admin,
     (number, onto): (u32, &[u32]),
     how: &PlanOptions,
+    yes: Yes,
 ) -> Result<(), Failure> {
     let broker = BrokerId(number);
     let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
@@ -34,7 +44,8 @@ pub fn remove(
     let done = format!(
         "broker {broker} is removed permanently: stop it if it is running; its number cannot be reused; if the cluster is secured, its host still has the cluster key"
     );
-    carry_out(context, output, admin, plan, (&done, how))
+    let guard = Guard { preview: &|status| previews::removal(status, broker), yes };
+    carry_out(context, output, admin, plan, (&done, how), Some(guard))
 }
 
 pub fn balance(
@@ -43,7 +54,14 @@ pub fn balance(
     admin: &Admin,
     how: &PlanOptions,
 ) -> Result<(), Failure> {
-    carry_out(context, output, admin, plan_balance, ("replicas and leaders are balanced", how))
+    carry_out(
+        context,
+        output,
+        admin,
+        plan_balance,
+        ("replicas and leaders are balanced", how),
+        None,
+    )
 }
 
 pub fn replicas(
@@ -52,6 +70,7 @@ pub fn replicas(
     admin: &Admin,
     count: u8,
     how: &PlanOptions,
+    yes: Yes,
 ) -> Result<(), Failure> {
     admin.check(&Operation::SetReplicas { count }).map_err(|error| context.of_broker(&error))?;
     let done = match count {
@@ -60,7 +79,15 @@ pub fn replicas(
             "every lane has {count} copies; `corelog cluster balance` spreads their leaders"
         ),
     };
-    carry_out(context, output, admin, |status| plan_replicas(status, count), (&done, how))
+    let guard = Guard { preview: &|status| previews::replicas(status, count), yes };
+    carry_out(
+        context,
+        output,
+        admin,
+        |status| plan_replicas(status, count),
+        (&done, how),
+        Some(guard),
+    )
 }
 
 pub fn drain_disk(
@@ -83,7 +110,14 @@ pub fn drain_disk(
     let done = format!(
         "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the broker. If it is the first one there, which has the metadata, first restart once with it at the end"
     );
-    carry_out(context, output, admin, |status| plan_disk_drain(status, broker, disk), (&done, how))
+    carry_out(
+        context,
+        output,
+        admin,
+        |status| plan_disk_drain(status, broker, disk),
+        (&done, how),
+        None,
+    )
 }
 
 /// Gives a lane other replicas, but as many as before: a forgotten broker must not cost a copy.
@@ -113,7 +147,7 @@ pub fn move_lane(
                 .fix("leave out --no-wait"));
             }
             let plan = |status: &ClusterStatusReply| plan_move_of_only_copy(status, lane, to);
-            carry_out(context, output, admin, plan, (&effect(&operation), &(*how).into()))
+            carry_out(context, output, admin, plan, (&effect(&operation), &(*how).into()), None)
         }
         _ if replicas.len() == count => super::operate(context, output, admin, &operation, how),
         _ => Err(Failure::new(
@@ -130,6 +164,7 @@ fn carry_out(
     admin: &Admin,
     plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
     (done, how): (&str, &PlanOptions),
+    guard: Option<Guard<'_>>,
 ) -> Result<(), Failure> {
     let failed = |error| context.of_broker(&error);
     let until = Instant::now() + REPORT_WAIT;
@@ -146,9 +181,13 @@ fn carry_out(
             Err(why) => return Err(context.of_broker(&corelog::Error::NoPlan(why))),
         }
     };
+
+    let preview = guard.as_ref().map(|guard| (guard.preview)(&before)).unwrap_or_default();
     if how.dry_run {
         if output.json {
-            return output.json(&json!({ "dry-run": true, "steps": steps_json(&steps) }));
+            let mut object = json!(preview.dry_run());
+            object["steps"] = steps_json(&steps).into();
+            return output.json(&object);
         }
         if steps.is_empty() {
             return output.line("nothing would change");
@@ -158,10 +197,15 @@ fn carry_out(
             sum => format!(", copying {}", bytes(Some(sum))),
         };
         output.line(&format!("planned, in {}{copied}:", count_of(steps.len())))?;
-        return steps
-            .iter()
-            .try_for_each(|step| output.line(&format!("  {}", step_text(step, &before))));
+        for step in &steps {
+            output.line(&format!("  {}", step_text(step, &before)))?;
+        }
+        return output.result(&preview, Preview::to_string);
     }
+    if let Some(guard) = guard {
+        guard.yes.confirm(context, preview)?;
+    }
+
     let mut left_said = usize::MAX;
     let mut out = Meter::new(output);
     let on_progress = |now: &PlanProgress<'_>| {
@@ -178,7 +222,7 @@ fn carry_out(
     let after = admin.carry_out_plan(plan, how.patience, on_progress).map_err(failed)?;
     if !steps.is_empty() {
         // A script may ask for the health next, which must not be that of the last step.
-        std::thread::sleep(super::survey::EVALUATION);
+        std::thread::sleep(corelog_admin::cluster::EVALUATION);
     }
     if output.json {
         return output.json(&json!({

@@ -8,6 +8,7 @@ use corelog::group::{
     Commits, GroupConfig, GroupConsumer, GroupError, Rebalance, Reset, ResetTo, TopicPartition,
 };
 use corelog::{Admin, Client, ConsumeError, Error, Position};
+use corelog_admin::transaction::{HeldBack, held_back_warning};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::POLL_INTERVAL;
@@ -17,7 +18,6 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::group::of_group;
 use crate::output::Output;
-use crate::transaction::{HeldBack, warn_of_held_back};
 
 /// A member that has no partition after this time says why.
 const ASSIGNMENT_WAIT: Duration = Duration::from_secs(5);
@@ -143,7 +143,9 @@ fn readable_ends(
             held_back.push(HeldBack { topic: command.topic.clone(), partition, stable_end });
         }
     }
-    warn_of_held_back(json, &held_back);
+    if let Some(warning) = held_back_warning(&held_back) {
+        crate::failure::warn(json, &warning);
+    }
     Ok(ends)
 }
 

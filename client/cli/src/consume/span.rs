@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, Position};
+use corelog_admin::place::{Place, wall_ms};
+use corelog_admin::transaction::HeldBack;
 
 use crate::arguments::Consume;
 use crate::context::Context;
 use crate::failure::Failure;
-use corelog_admin::place::{Place, wall_ms};
-use crate::transaction::HeldBack;
 
 pub struct Spans {
     spans: BTreeMap<u32, Span>,

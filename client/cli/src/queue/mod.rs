@@ -6,27 +6,23 @@ mod work;
 use std::time::Duration;
 
 pub use arguments::QueueCommand;
-use arguments::{Answer, Name, Receive};
-use corelog::queue::{
-    Ack, Due, Job, PendingState, QueueConfig, QueuePending, QueueSettings, QueueStart,
-};
-use corelog::{
-    Admin, Compression, Error, ErrorCode, FetchedBatch, FetchedRecord, Offset, Position,
-    TopicSettings,
-};
-use corelog_admin::units::{JobPlace, duration};
+use arguments::{Answer, Receive};
+use corelog::queue::{Ack, Due, Job, PendingState, QueueConfig, QueuePending, QueueStart};
+use corelog::{Admin, Error, ErrorCode, FetchedBatch, FetchedRecord, Position, TopicSettings};
+use corelog_admin::queue::{Canceled, Name, QueueDescription, QueueSettings};
+use corelog_admin::units::duration;
 use corelog_protocol::batch::Delays;
-use corelog_protocol::message::EditAction;
 use serde_json::{Map, Value, json};
 
 use crate::consume::format::{insert, object};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::group::print;
-use crate::output::Output;
+use crate::operation::{Runner, Subject};
+use crate::output::{Output, lines, table_of};
 
 pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
-    let admin = || context.connect().map(|client| context.admin(&client));
+    let runner = Runner { context, output };
+    let canceled_text = |result: &Canceled| format!("canceled: {}", result.canceled);
     match command {
         QueueCommand::Create { name, settings, partitions, from_end, replay } => {
             let mut config = name.config();
@@ -38,16 +34,10 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
             };
             create(context, output, &name, &config, partitions, start)
         }
-        QueueCommand::Alter { name, settings } => {
-            let (admin, failure) = (admin()?, of_queue(context, &name));
-            let old = admin.queue_settings(&name.topic, &name.queue).map_err(&failure)?;
-            let config = QueueConfig { settings: settings.applied_to(old), ..name.config() };
-            admin.alter_queue(&config).map_err(failure)?;
-            report(
-                output,
-                &settings_json(&config.settings),
-                &settings_text(&name, &config.settings),
-            )
+        QueueCommand::Alter(alter) => {
+            runner.change(&alter, Subject::Queue(&alter.name), |settings| {
+                settings_text(&alter.name, settings)
+            })
         }
         QueueCommand::Send { mut produce, delay, not_before } => {
             let dues = delay.map(Due::After).into_iter().chain(not_before.map(Due::AtMs));
@@ -57,71 +47,37 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
         QueueCommand::Work(command) => work::run(context, output.json, &command),
         QueueCommand::Receive(command) => receive(context, output, &command),
         QueueCommand::Ack(command) => answer(context, output, command),
-        QueueCommand::List { topic } => {
-            let names = admin()?.list_queues(&topic).map_err(context.of_topic(&topic))?;
-            print(output, &["queue"], names.iter().map(|it| json!({ "queue": it })).collect())
+        QueueCommand::List(list) => {
+            runner.report(&list, Subject::Topic(&list.topic), |queues| table_of("queue", queues))
         }
-        QueueCommand::Describe(name) => describe(context, output, &name),
+        QueueCommand::Describe(describe) => {
+            runner.report(&describe, Subject::Queue(&describe.name), |queue| {
+                description_text(&describe.name, queue)
+            })
+        }
         QueueCommand::Peek { name, count } => peek(context, output, &name, count),
-        QueueCommand::Release { name, all: true, .. } => release_all(context, output, &name),
-        QueueCommand::Release { name, jobs, .. } => {
-            edit(context, output, &name, &jobs, EditAction::Release)
+        QueueCommand::Release(release) => {
+            runner.change(&release, Subject::Queue(&release.name), |result| {
+                format!("released: {}", result.released)
+            })
         }
-        QueueCommand::Cancel { name, jobs } => {
-            edit(context, output, &name, &jobs, EditAction::Cancel)
+        QueueCommand::Cancel(cancel) => {
+            runner.change(&cancel, Subject::Queue(&cancel.name), canceled_text)
         }
-        QueueCommand::Purge { name, yes } => {
-            let what = format!("all unfinished jobs of queue {} of topic", name.queue);
-            crate::topic::confirm(&name.topic, &what, yes)?;
-            let purged = admin()?.purge_queue(&name.topic, &name.queue);
-            report_count(output, "canceled", purged.map_err(of_queue(context, &name))?)
+        QueueCommand::Purge(purge) => {
+            runner.change(&purge, Subject::Queue(&purge.name), canceled_text)
         }
-        QueueCommand::Redrive(arguments) => redrive(context, output, &arguments),
-        QueueCommand::Delete { name, yes } => {
-            crate::topic::confirm(&name.topic, &format!("queue {} of topic", name.queue), yes)?;
-            admin()?.delete_queue(&name.topic, &name.queue).map_err(of_queue(context, &name))?;
-            report(
-                output,
-                &json!({ "deleted": name.queue }),
-                &format!("deleted queue {} of topic {}", name.queue, name.topic),
-            )
+        QueueCommand::Redrive(redrive) => {
+            runner.change(&redrive, Subject::Queue(&redrive.name), |result| {
+                format!("dead letters sent back: {}", result.redriven)
+            })
+        }
+        QueueCommand::Delete(delete) => {
+            runner.change(&delete, Subject::Queue(&delete.name), |_| {
+                format!("deleted queue {} of topic {}", delete.name.queue, delete.name.topic)
+            })
         }
     }
-}
-
-fn redrive(
-    context: &Context,
-    output: &mut Output,
-    arguments: &arguments::Redrive,
-) -> Result<(), Failure> {
-    let (name, chosen) = (&arguments.name, arguments.chosen());
-    // A job may fit the batch limit only when compressed, as its dead letter did.
-    let client = context.connect_with(|builder| builder.compression(Compression::Zstd))?;
-    let redriven = context
-        .admin(&client)
-        .redrive(&name.topic, &name.queue, &chosen)
-        .map_err(of_queue(context, name))?;
-    report(
-        output,
-        &json!({ "redriven": redriven.count }),
-        &format!("dead letters sent back: {}", redriven.count),
-    )?;
-    if let Some((partition, offset)) = redriven.too_large.first() {
-        let text = format!(
-            "dead letters that are too large to be sent back: {}, the first at {partition}:{offset}",
-            redriven.too_large.len()
-        );
-        return Err(Failure::new(Exit::Refused, text)
-            .fix("read them with `corelog consume`, and send their jobs anew"));
-    }
-    if redriven.count < chosen.places.len() as u64 {
-        return Err(Failure::new(
-            Exit::NotFound,
-            "some of these are no dead letters of this queue, or were sent back before",
-        )
-        .fix("use the offsets of the dead-letter topic, not those of the jobs"));
-    }
-    Ok(())
 }
 
 /// Creates a queue, and its topic if that is missing.
@@ -162,7 +118,7 @@ fn create(
         let text = format!("queue {queue} of topic {topic} exists with other settings");
         return Err(Failure::new(Exit::Refused, text).fix("change them with `corelog queue alter`, unless `corelog queue describe` says that a share group overrides them"));
     }
-    report(output, &settings_json(&settings), &settings_text(name, &settings))
+    output.result(&QueueSettings::of(settings), |settings| settings_text(name, settings))
 }
 
 /// Time for a fetch to be answered. With less, a full queue would look empty.
@@ -244,101 +200,47 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<(),
     let answers: Vec<_> = receipts.into_iter().map(|it| worker.ack([it], &ack)).collect();
     worker.close().wait().map_err(&failure)?;
     let mut errors: Vec<_> = answers.into_iter().filter_map(|it| it.wait().err()).collect();
-    report_count(output, done, (count - errors.len()) as u64)?;
+    let count = count - errors.len();
+    output.result(&json!({ done: count }), |_| format!("{done}: {count}"))?;
     let last = errors.pop();
     errors.iter().for_each(|error| crate::failure::warn(output.json, &error.to_string()));
     last.map_or(Ok(()), |error| Err(failure(error)))
 }
 
-/// Releases or cancels single jobs. Fails if one of them was in no state for that.
-fn edit(
-    context: &Context,
-    output: &mut Output,
-    name: &Name,
-    jobs: &[JobPlace],
-    action: EditAction,
-) -> Result<(), Failure> {
-    let (admin, Name { topic, queue }) = (context.admin(&context.connect()?), name);
-    let (done, needed_state) = match action {
-        EditAction::Release => ("released", "leased or retrying"),
-        EditAction::Cancel => ("canceled", "unfinished"),
-    };
-    let mut missed = Vec::new();
-    for &JobPlace { partition, offset } in jobs {
-        let count = match action {
-            EditAction::Release => {
-                admin.release_jobs(topic, queue, partition, offset..offset.next())
-            }
-            EditAction::Cancel => admin.cancel_jobs(topic, queue, partition, offset..offset.next()),
-        };
-        if count.map_err(of_queue(context, name))? == 0 {
-            missed.push(format!("{partition}:{offset}"));
-        }
-    }
-    report_count(output, done, (jobs.len() - missed.len()) as u64)?;
-    if missed.is_empty() {
-        return Ok(());
-    }
-    let text = format!(
-        "queue {queue} of topic {topic} has no {needed_state} job at {}",
-        missed.join(", ")
-    );
-    Err(Failure::new(Exit::NotFound, text)
-        .fix(format!("see the jobs with `corelog queue peek {topic} --queue {queue}`")))
-}
-
-fn release_all(context: &Context, output: &mut Output, name: &Name) -> Result<(), Failure> {
-    let (admin, failure) = (context.admin(&context.connect()?), of_queue(context, name));
-    let mut count = 0;
-    for partition in 0..admin.describe_topic(&name.topic).map_err(&failure)?.settings.partitions {
-        let all = Offset(0)..Offset(u64::MAX);
-        count += admin.release_jobs(&name.topic, &name.queue, partition, all).map_err(&failure)?;
-    }
-    report_count(output, "released", count)
-}
-
-fn describe(context: &Context, output: &mut Output, name: &Name) -> Result<(), Failure> {
-    let admin = context.admin(&context.connect()?);
-    let all = admin.describe_queue(&name.topic, &name.queue, 1).map_err(of_queue(context, name))?;
-    let settings = all.first().and_then(|it| it.settings.clone()).unwrap_or_default();
-    let mut rows = Vec::new();
-    for (partition, it) in (0..).zip(&all) {
-        rows.push(json!({
-            "partition": partition, "waiting": it.waiting.saturating_sub(it.delayed), "delayed": it.delayed,
-            "leased": it.leased, "retrying": it.retrying, "rejecting": it.rejecting, "accepted": it.accepted,
-            "rejected": it.rejected, "canceled": it.canceled, "expired": it.expired, "unreadable": it.unreadable,
-            "overdue_seconds": it.overdue_ms / 1_000, "uncounted": it.uncounted, "out_of_memory": it.is_out_of_memory,
-        }));
-    }
-    if output.json {
-        return output.json(&json!({ "settings": settings_json(&settings), "partitions": rows }));
-    }
-    output.line(&settings_text(name, &settings))?;
-    if all.iter().any(|status| status.own_settings.is_some()) {
-        output.line(&format!(
-            "configs of the share group {} override some of these settings",
-            name.queue
-        ))?;
-    }
-    // Columns that are 0 in a healthy queue appear only when they are not, so that the table fits a terminal.
-    let mut fields = vec!["partition", "waiting", "delayed", "leased", "retrying", "accepted"];
-    let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
-    fields.extend(rare.into_iter().filter(|field| rows.iter().any(|row| row[field] != 0)));
-    fields.push("overdue_seconds");
-    print(output, &fields, rows)?;
-    let uncounted: u64 = all.iter().map(|status| status.uncounted).sum();
+/// Also prints the caveats of the figures on stderr.
+fn description_text(name: &Name, queue: &QueueDescription) -> String {
+    let uncounted: u64 = queue.partitions.iter().map(|partition| partition.uncounted).sum();
     if uncounted > 0 {
         eprintln!(
             "up to {uncounted} of the waiting jobs may be delayed: the brokers have not read them yet"
         );
     }
-    for (partition, _) in (0..).zip(&all).filter(|(_, status)| status.is_out_of_memory) {
-        let text = format!(
-            "partition {partition} holds back jobs: its retries, delays and keys fill an eighth of the broker's `memory.shard_bytes`"
+    for full in queue.partitions.iter().filter(|partition| partition.out_of_memory) {
+        let reason =
+            "its retries, delays and keys fill an eighth of the broker's `memory.shard_bytes`";
+        crate::failure::warn(
+            false,
+            &format!("partition {} holds back jobs: {reason}", full.partition),
         );
-        crate::failure::warn(false, &text);
     }
-    Ok(())
+
+    let mut text = vec![settings_text(name, &queue.settings)];
+    if queue.overridden {
+        text.push(format!(
+            "configs of the share group {} override some of these settings",
+            name.queue
+        ));
+    }
+
+    // Columns that are 0 in a healthy queue appear only when they are not, so that the table fits a terminal.
+    let mut fields = vec!["partition waiting delayed leased retrying accepted"];
+    let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
+    fields.extend(
+        rare.into_iter().filter(|field| queue.partitions.iter().any(|row| json!(row)[field] != 0)),
+    );
+    fields.push("overdue_seconds");
+    text.push(table_of(&fields.join(" "), &queue.partitions));
+    lines(text)
 }
 
 fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Result<(), Failure> {
@@ -384,11 +286,9 @@ fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Resu
             wanted = &wanted[wanted.partition_point(|it| it.offset < batch.end_offset).max(1)..];
         }
     }
-    print(
-        output,
-        &["partition", "offset", "state", "deliveries", "until", "worker", "key", "value"],
-        rows,
-    )
+    output.result(&rows, |rows| {
+        table_of("partition offset state deliveries until worker key value", rows)
+    })
 }
 
 /// When a job is due for its first delivery, in ms since the Unix epoch.
@@ -397,14 +297,6 @@ fn first_due_ms(batch: &FetchedBatch, record: &FetchedRecord<'_>, queue_delay_ms
     delays.add(record.headers);
     let delay_ms = delays.delay_ms_max.unwrap_or(queue_delay_ms.into());
     batch.append_time_ms.saturating_add(delay_ms).max(delays.not_before_ms_max.unwrap_or(0))
-}
-
-fn settings_json(it: &QueueSettings) -> Value {
-    json!({
-        "lease_ms": it.lease_ms, "deliveries_max": it.deliveries_max, "leases_max": it.leases_max,
-        "backoff_ms": it.backoff_ms, "backoff_ms_max": it.backoff_ms_max, "delay_ms": it.delay_ms,
-        "order_by_key": it.order_by_key, "dead_letter_topic": it.dead_letter_topic, "window_bytes": it.window_bytes,
-    })
 }
 
 fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
@@ -429,30 +321,22 @@ fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
     )
 }
 
-fn report_count(output: &mut Output, done: &str, count: u64) -> Result<(), Failure> {
-    report(output, &json!({ done: count }), &format!("{done}: {count}"))
-}
-
-fn report(output: &mut Output, value: &Value, text: &str) -> Result<(), Failure> {
-    if output.json { output.json(value) } else { output.line(text) }
-}
-
 /// Converts the error of a request about a queue.
-fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
+pub fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
     move |error| {
+        let mut failure = context.of_broker(&error);
+        failure.what = format!("queue {queue} of topic {topic}: {}", failure.what);
         match &error {
-        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
-            Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
-                .fix(format!("create it with `corelog queue create {topic} --queue {queue}`"))
+            Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
+                Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
+                    .fix(format!("create it with `corelog queue create {topic} --queue {queue}`"))
+            }
+            Error::UnknownTopic(_) => failure.fix(format!(
+                "create it with `corelog queue create {topic}`, or list the topics with `corelog topic list`"
+            )),
+            Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error.to_string())
+                .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
+            _ => failure,
         }
-        Error::UnknownTopic(_) => Failure { what: format!("queue {queue} of topic {topic}: {}", context.of_broker(&error).what), ..context.of_broker(&error) }
-            .fix(format!("create it with `corelog queue create {topic}`, or list the topics with `corelog topic list`")),
-        Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error.to_string())
-            .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
-        _ => {
-            let failure = context.of_broker(&error);
-            Failure { what: format!("queue {queue} of topic {topic}: {}", failure.what), ..failure }
-        }
-    }
     }
 }

@@ -286,7 +286,10 @@ fn audit_shows_an_admin_the_lines_of_a_principal_a_result_and_a_time() {
     assert_eq!(secured.ok("admin", "audit --until -1h"), "");
     assert_eq!(secured.ok("admin", "audit --since 2200-01-01T00:00:00Z"), "");
     assert!(
-        secured.run("admin", "topic alter __audit --retention 1s").stderr.contains("--cluster-key")
+        secured
+            .run("admin", "topic alter __audit --retention 1s --yes")
+            .stderr
+            .contains("--cluster-key")
     );
 }
 

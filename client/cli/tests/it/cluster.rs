@@ -228,11 +228,18 @@ fn operator_adds_one_broker_and_removes_another() {
     assert!((1..=4).all(|id| (4..=5).contains(&replica_count(&status, id))), "{status}");
 
     host.refused(&["cluster", "remove", "1", "--onto", "9"], 4, "broker 9");
+    host.refused(
+        &["cluster", "remove", "1"],
+        2,
+        "Removes broker 1 permanently, with its copies of",
+    );
+    host.refused(&["cluster", "replicas", "1"], 2, "copies of all lanes");
     let planned = host.ok(&["cluster", "remove", "1", "--dry-run"]);
     assert!(planned.contains("remove broker 1"), "{planned}");
     assert_eq!(host.status()["brokers"].as_array().expect("brokers").len(), 4);
     let printed: Value =
-        serde_json::from_str(&host.ok(&["cluster", "remove", "1", "--json"])).expect("JSON");
+        serde_json::from_str(&host.ok(&["cluster", "remove", "1", "--json", "--yes"]))
+            .expect("JSON");
     assert_eq!(printed["done"], true);
     let last = printed["steps"].as_array().expect("steps").last().expect("a step").clone();
     assert_eq!(last, serde_json::json!({ "operation": "remove", "broker": 1 }));

@@ -4,6 +4,7 @@
 mod access;
 mod cluster;
 mod command_line;
+mod operations;
 mod profiles;
 mod support;
 mod tokens;

@@ -172,7 +172,7 @@ fn producer_continues_after_a_timeout_and_after_an_operators_abort() {
             if cause == "id" {
                 assert!(run(address, "transaction list").contains("open"));
                 assert_eq!(run(address, "consume late --from beginning"), "timeout\n");
-                assert!(run(address, "transaction abort late").starts_with("aborted"));
+                assert!(run(address, "transaction abort --yes late").starts_with("aborted"));
             } else if cause == "producer" {
                 let id =
                     client.admin().describe_transaction("late").unwrap().producer.0.to_string();
@@ -180,7 +180,8 @@ fn producer_continues_after_a_timeout_and_after_an_operators_abort() {
                 assert!(
                     run(address, "transaction producers --topic late --partition 0").contains(&id)
                 );
-                let line = format!("transaction abort --topic late --partition 0 --producer {id}");
+                let line =
+                    format!("transaction abort --yes --topic late --partition 0 --producer {id}");
                 assert!(run(address, &line).contains("has ended"));
             }
             committed(client, "late");

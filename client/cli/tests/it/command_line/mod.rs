@@ -97,7 +97,7 @@ fn topic_commands_create_list_describe_alter_and_delete() {
     assert_eq!(table.lines().count(), 5, "{table}");
 
     let alter = ["topic", "alter", "orders", "--retention-bytes", "1GiB", "--partitions", "5"];
-    let printed = host.json(&[&alter[..], &["--json"]].concat(), "");
+    let printed = host.json(&[&alter[..], &["--json", "--yes"]].concat(), "");
     assert_eq!(printed["partitions"], 5);
     assert_eq!(
         (&printed["retention_ms"], &printed["retention_bytes"]),
@@ -108,7 +108,7 @@ fn topic_commands_create_list_describe_alter_and_delete() {
     assert!(printed.contains("the newest 1.0 GiB of each partition kept"), "{printed}");
     let printed = host.ok(&["topic", "alter", "orders", "--config", "segment.ms=5"], "");
     assert!(printed.contains("kept, segment.ms=5"), "{printed}");
-    let reset = ["topic", "alter", "orders", "--delete-config", "retention.ms", "--json"];
+    let reset = ["topic", "alter", "orders", "--delete-config", "retention.ms", "--json", "--yes"];
     let printed = host.json(&reset, "");
     assert_eq!(printed["retention_ms"], 2_592_000_000_u64);
     assert_eq!(printed["configs"], json!({ "retention.bytes": "1073741824", "segment.ms": "5" }));
@@ -379,7 +379,7 @@ fn trim_deletes_the_oldest_records_and_sizes_are_shown() {
     assert_eq!(host.run(&["topic", "trim", "t", "--before", "2"]).code, Some(2), "not confirmed");
     assert_eq!(host.run(&["topic", "trim", "t", "--before", "4", "--yes"]).code, Some(8));
     assert_eq!(
-        host.json(&["topic", "trim", "t", "--before", "2", "--yes", "--json"], "")["log_start"],
+        host.json(&["topic", "trim", "t", "--before", "2", "--yes", "--json"], "")[0]["log_start"],
         2
     );
     assert!(host.ok(&["consume", "t"], "").starts_with("ccc"));
@@ -426,7 +426,7 @@ fn shorter_retention_frees_disk_space_of_a_running_broker() {
     let start =
         || host.json(&["topic", "describe", "t", "--json"], "")["places"][0]["log_start"].clone();
     assert_eq!(start(), 0);
-    host.ok(&["topic", "alter", "t", "--retention-bytes", "1MiB"], "");
+    host.ok(&["topic", "alter", "t", "--retention-bytes", "1MiB", "--yes"], "");
     let begun = Instant::now();
     // Wait until retention has finished, since a reader could otherwise lose its position.
     let (mut before, mut since) = (start(), Instant::now());
@@ -524,7 +524,7 @@ fn killed_member_is_replaced_long_before_its_session_ends_or_removed_by_the_oper
     assert_eq!(host.run(&words("group delete g")).code, Some(1));
     ok("group remove-member g host-1");
     assert_eq!(host.run(&words("group remove-member g host-1")).code, Some(4));
-    ok("group delete g");
+    ok("group delete g --yes");
 }
 
 #[test]
@@ -550,8 +550,8 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     assert_eq!(json("group lag g --json")[0]["lag"], 2);
     assert_eq!(json("status --json")["groups"]["first"][0]["lag"], 2);
     assert_eq!([(); 2].map(|()| ok("consume t --group g")), ["b\nc\n", ""]);
-    assert_eq!(json("group reset g t --to beginning --dry-run --json")[0]["to"], 0);
-    ok("group reset g t --shift -1");
+    assert_eq!(json("group reset g t --to beginning --dry-run --json")["offsets"][0]["to"], 0);
+    ok("group reset g t --shift -1 --yes");
     let mut follower = host
         .command(&words("consume t --group g -f"))
         .stdout(std::process::Stdio::piped())
@@ -567,12 +567,12 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
         "GROUP  STATE  MEMBERS  KIND\ng      empty        0  incremental\n"
     );
     let warning = |line| host.run(&words(line)).stderr;
-    assert!(warning("group reset g t --to 9999").contains("has no offset 9999: using 3"));
-    ok("group reset g t --to beginning");
+    assert!(warning("group reset g t --to 9999 --yes").contains("has no offset 9999: using 3"));
+    ok("group reset g t --to beginning --yes");
     ok("topic trim t --before 2 --yes");
     assert!(warning("consume t --group g").contains("offsets 0 to 1 were deleted"));
     assert_eq!(json("group lag g --json")[0]["lost"], 2);
-    ok("group delete g");
+    ok("group delete g --yes");
     assert_eq!(host.run(&words("group lag g")).code, Some(4));
 }
 

@@ -120,8 +120,7 @@ fn queue_work_kills_the_program_of_a_canceled_job() {
     host.ok(&words("queue create t"), "");
     host.ok(&words("queue send t"), "long\nnext\n");
     // The first program cancels its own job.
-    let script =
-        "[ $(cat) = next ] && kill $PPID && exit; /proc/$PPID/exe queue cancel t 0:0 && sleep 3600";
+    let script = "[ $(cat) = next ] && kill $PPID && exit; /proc/$PPID/exe queue cancel t 0:0 --yes && sleep 3600";
     let ran = host.run(&[&words("queue work t -- sh -c")[..], &[script]].concat());
     assert!(ran.code == Some(0) && ran.stderr.contains("was canceled"), "{}", ran.stderr);
 }
@@ -147,7 +146,7 @@ fn operator_releases_cancels_and_purges_jobs() {
     ok("queue create t --lease 1h");
     host.ok(&words("queue send t"), "a\nb\nc\nd\n");
     ok("queue receive t --count 2 --wait 1m");
-    assert_eq!(ok("queue cancel t 0:0"), "canceled: 1\n");
+    assert_eq!(ok("queue cancel t 0:0 --yes"), "canceled: 1\n");
     assert_eq!(host.run(&words("queue release t 0:2")).code, Some(4));
     assert_eq!(ok("queue release t --all"), "released: 1\n");
     assert_eq!(ok("queue receive t --accept --wait 1m"), "b\n");

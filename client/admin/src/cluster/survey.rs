@@ -1,17 +1,16 @@
 //! Asks all brokers for their health, and makes one story of the answers.
 //!
-//! A broker cannot tell a dead peer from a cut network. This command can: a broker that answers it is running.
+//! A broker cannot tell a dead peer from a cut network. A client can: a broker that answers it is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
+use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
-use corelog::{Admin, BrokerId};
 
-use super::listed;
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::units::listed;
+use crate::{Result, Session};
 
 /// Time for the answers of the other brokers.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -41,26 +40,27 @@ struct Answer {
 /// For each broker that has answered, the other brokers that have answered and have no contact with it.
 type Cuts = BTreeMap<BrokerId, BTreeSet<BrokerId>>;
 
-pub fn survey(context: &Context, admin: &Admin) -> Result<Survey, Failure> {
-    let mut answers = ask_all(context, admin)?;
+/// `configured`: the addresses that the user has given, separated by commas.
+pub fn survey(session: &Session, configured: &str) -> Result<Survey> {
+    let mut answers = ask_all(session, configured)?;
     if !cuts(&answers).is_empty() {
         thread::sleep(EVALUATION);
-        answers = ask_all(context, admin)?;
+        answers = ask_all(session, configured)?;
     }
     Ok(combine(&answers))
 }
 
 /// Returns at least one answer, and at most one of each broker.
-fn ask_all(context: &Context, admin: &Admin) -> Result<Vec<Answer>, Failure> {
-    let first = admin.health().map_err(|error| context.of_broker(&error))?;
+fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
+    let first = session.admin.health()?;
     let mut addresses: BTreeSet<&str> = first.peers.iter().map(|peer| &*peer.address).collect();
-    if !first.peers.is_empty() && context.broker.contains(',') {
+    if !first.peers.is_empty() && configured.contains(',') {
         // Behind forwarded ports, only the configured addresses work.
-        addresses.extend(context.broker.split(',').map(str::trim));
+        addresses.extend(configured.split(',').map(str::trim));
     }
     let others: Vec<Answer> = thread::scope(|scope| {
         let asking: Vec<_> =
-            addresses.iter().map(|address| scope.spawn(|| ask(context, address))).collect();
+            addresses.iter().map(|address| scope.spawn(|| ask(session, address))).collect();
         asking.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
     });
     let mut expected: BTreeSet<BrokerId> = first.peers.iter().map(|peer| peer.broker).collect();
@@ -69,11 +69,9 @@ fn ask_all(context: &Context, admin: &Admin) -> Result<Vec<Answer>, Failure> {
     Ok(answers)
 }
 
-fn ask(context: &Context, address: &str) -> Option<Answer> {
-    let timeout = context.timeout.min(PATIENCE);
-    let context = Context { timeout, delivery_timeout: Some(timeout), ..context.at(address) };
-    let health = context.admin(&context.connect().ok()?).health().ok()?;
-    Some(Answer { health, address: Some(context.broker) })
+fn ask(session: &Session, address: &str) -> Option<Answer> {
+    let health = session.admin_at(address, session.timeout.min(PATIENCE)).ok()?.health().ok()?;
+    Some(Answer { health, address: Some(address.into()) })
 }
 
 fn cuts(answers: &[Answer]) -> Cuts {

@@ -1,0 +1,56 @@
+//! Previews of the changes that remove copies or bytes. They can take hours, so only the command line runs them.
+
+use corelog::cluster::ClusterStatusReply;
+use corelog::{BrokerId, LaneId};
+
+use crate::Preview;
+use crate::units::{bytes, counted};
+
+/// Gives every lane `count` copies.
+pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
+    let mut copies = 0;
+    let mut dropped = 0;
+    let mut dropped_bytes = 0;
+    for lane in &status.lanes {
+        let surplus = lane.replicas.len().saturating_sub(count.into()) as u64;
+        copies += lane.replicas.len();
+        dropped += surplus;
+        dropped_bytes += surplus * lane.bytes().unwrap_or(0);
+    }
+    if dropped == 0 {
+        return Preview::default();
+    }
+
+    let text = format!(
+        "Deletes {dropped} of the {copies} copies of all lanes, with {}.",
+        bytes(Some(dropped_bytes))
+    );
+    let preview = Preview::default().loss(dropped, "copies", text);
+    match count {
+        1 => preview.note("With one copy, the loss of a disk loses its records."),
+        _ => preview,
+    }
+}
+
+/// Removes a broker from the cluster.
+pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
+    let count = status.lanes.iter().filter_map(|lane| lane.replica(broker)).count() as u64;
+    let text = format!(
+        "Removes broker {broker} permanently, with its copies of {}.",
+        counted(count, "lane")
+    );
+    Preview::default().loss(count, "copies", text).note("Other brokers get new copies first.")
+}
+
+/// Adds the erasure of deleted topics to a preview: in these lanes, or in all if none is named.
+pub fn erasure(mut preview: Preview, status: &ClusterStatusReply, lanes: &[LaneId]) -> Preview {
+    let chosen = status.lanes.iter().filter(|lane| lanes.is_empty() || lanes.contains(&lane.lane));
+    let size = chosen.clone().filter_map(|lane| lane.bytes()).sum();
+    let text = format!(
+        "Erases the bytes of deleted topics, and for that rewrites up to {} in {} on each replica.",
+        bytes(Some(size)),
+        counted(chosen.count() as u64, "lane"),
+    );
+    preview.rewritten_bytes = size;
+    preview.loss(size, "bytes", text)
+}

@@ -1,0 +1,356 @@
+//! Operations on consumer groups.
+
+use clap::{ArgGroup, Args};
+use corelog::ErrorCode;
+use corelog::group::{
+    self, GroupDescribeReply, GroupLoss, GroupMember, GroupStandstill, GroupSummary, Reset,
+    ResetTo, Subscription, kind_name,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::operation::is_refusal;
+use crate::place::Place;
+use crate::transaction::{HeldBack, held_back_warning};
+use crate::units::counted;
+use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, results};
+
+results! {
+    struct Group(summary: &GroupSummary) {
+        group: String = summary.name.clone(),
+        state: String = summary.state.to_string(),
+        members: u32 = summary.members,
+        /// `incremental`, `share`, or `classic:` and a type of protocol.
+        kind: String = kind_name(&summary.protocol_type),
+    }
+
+    /// A group with its lag, which is null if a broker has not answered in time.
+    struct RankedGroup(ranked: &group::RankedGroup) {
+        #[serde(flatten)]
+        group: Group = Group::of(&ranked.group),
+        lag: Option<u64> = ranked.lag().map(|lag| lag.records),
+        lag_seconds: Option<u64> = ranked.lag().map(|lag| lag.time.as_secs()),
+    }
+
+    struct GroupDescription(name: &str, reply: GroupDescribeReply) {
+        group: String = name.into(),
+        state: String = reply.state.to_string(),
+        epoch: i32 = reply.epoch,
+        kind: String = kind_name(&reply.protocol_type),
+        protocol: String = reply.protocol,
+        members: Vec<Member> = reply.members.into_iter().map(Member::from).collect(),
+        missing_topics: Vec<String> = reply.missing_topics,
+        standstill: Option<Standstill> = reply.standstill.map(Standstill::of),
+        loss: Option<LostRecords> = reply.loss.map(LostRecords::of),
+    }
+
+    struct Member(subscription: Subscription, is_kafka: bool, member: GroupMember) {
+        member: String = member.id,
+        instance: String = member.instance,
+        rack: String = member.rack,
+        epoch: i32 = member.epoch,
+        assigned: u32 = member.assigned,
+        revoking: u32 = member.revoking,
+        target: u32 = member.target,
+        topics: Vec<String> = subscription.topics,
+        pattern: String = subscription.pattern,
+        /// `open` or `closed`. Null for Kafka's clients, whose connections the coordinator does not watch.
+        connection: Option<&'static str> =
+            if member.is_disconnected { Some("closed") } else { (!is_kafka).then_some("open") },
+        session_timeout_ms: u32 = member.session_timeout_ms,
+        client_id: String = member.client_id,
+        host: String = member.client_host,
+        kind: &'static str = if is_kafka { "kafka" } else { "native" },
+    }
+
+    /// A record at which one member after the other was removed.
+    struct Standstill(at: GroupStandstill) {
+        topic: String = at.topic,
+        partition: u32 = at.index,
+        offset: u64 = at.offset.0,
+        removals: u32 = at.removals,
+        reason: String = at.reason,
+    }
+
+    /// Records that were deleted before the group read them, and the partition of the latest such loss.
+    struct LostRecords(loss: GroupLoss) {
+        topic: String = loss.topic,
+        partition: u32 = loss.index,
+        records: u64 = loss.records,
+    }
+
+    struct PartitionLag(lag: group::PartitionLag) {
+        topic: String = lag.partition.topic,
+        partition: u32 = lag.partition.index,
+        committed: Option<u64> = lag.partition.committed.as_ref().map(|committed| committed.offset.0),
+        /// The text that was committed with the offset.
+        text: Option<String> = lag.partition.committed.map(|committed| committed.text),
+        end: u64 = lag.end.0,
+        stable_end: u64 = lag.stable_end.0,
+        lag: Option<u64> = lag.lag,
+        lag_seconds: Option<u64> = lag.lag_time.map(|time| time.as_secs()),
+        lost: u64 = lag.lost,
+        owner: String = lag.partition.owner,
+    }
+
+    struct OffsetChange(reset: &Reset) {
+        partition: u32 = reset.partition.partition,
+        from: Option<u64> = reset.from.map(|offset| offset.0),
+        to: u64 = reset.to.0,
+    }
+
+    struct Removed(group: &str, member: &str) {
+        group: String = group.into(),
+        removed: String = member.into(),
+    }
+}
+
+impl From<GroupMember> for Member {
+    fn from(mut member: GroupMember) -> Self {
+        Self::of(
+            member.subscription.take().unwrap_or_default(),
+            !member.client_host.is_empty(),
+            member,
+        )
+    }
+}
+
+/// List all groups.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct ListGroups {}
+
+impl Operation for ListGroups {
+    type Output = Vec<Group>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(session.admin.list_groups()?.iter().map(Group::of).collect())
+    }
+}
+
+/// Show the state of a group, and its members.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct DescribeGroup {
+    /// Name of the group.
+    pub group: String,
+}
+
+impl Operation for DescribeGroup {
+    type Output = GroupDescription;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(GroupDescription::of(&self.group, session.admin.describe_group(&self.group)?))
+    }
+}
+
+/// Show the owner, the committed offset, the lag in records and in seconds, and the lost records of each partition.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct ShowLag {
+    /// Name of the group.
+    pub group: String,
+}
+
+impl Operation for ShowLag {
+    type Output = Vec<PartitionLag>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let lags = session.admin.group_lag(&self.group)?;
+        let mut held_back = Vec::new();
+        for lag in &lags {
+            let topic = lag.partition.topic.clone();
+            let partition = lag.partition.index;
+            if lag.is_beyond_end() {
+                session.warn(format!(
+                    "{topic} partition {partition} is committed beyond its end: \
+                     use `corelog group reset`"
+                ));
+            }
+
+            // The group has read all records in front of an open transaction.
+            let open_count = lag.end.0.saturating_sub(lag.stable_end.0);
+            if open_count > 0 && lag.lag == Some(open_count) {
+                held_back.push(HeldBack { topic, partition, stable_end: lag.stable_end });
+            }
+        }
+        if let Some(warning) = held_back_warning(&held_back) {
+            session.warn(warning);
+        }
+        Ok(lags.into_iter().map(PartitionLag::of).collect())
+    }
+}
+
+/// Set the committed offsets of a group without members.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[command(group(ArgGroup::new("target").required(true)))]
+pub struct ResetGroup {
+    /// Name of the group. It is created if necessary.
+    pub group: String,
+    /// Topic whose offsets are set.
+    topic: String,
+    /// Set only this partition. Can be repeated.
+    #[arg(long = "partition", value_name = "NUMBER")]
+    #[serde(default)]
+    partitions: Vec<u32>,
+    /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
+    #[arg(long, value_name = "PLACE", group = "target")]
+    to: Option<Place>,
+    /// Instead, skip so many records of each partition, or repeat them if negative.
+    #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
+    shift: Option<i64>,
+}
+
+impl ResetGroup {
+    fn plan(&self, session: &Session) -> Result<Vec<Reset>> {
+        let Self { group, topic, partitions, .. } = self;
+        let target = match (self.to, self.shift) {
+            (Some(place), None) => ResetTo::Position(place.position()),
+            (None, Some(shift)) => ResetTo::Shift(shift),
+            _ => {
+                return Err(ErrorKind::Input
+                    .error("the new position is unclear", "give either `to` or `shift`"));
+            }
+        };
+
+        let mut plan = session.admin.plan_reset(group, topic, target)?;
+        if let Some(&partition) = partitions.iter().find(|number| **number as usize >= plan.len()) {
+            return Err(corelog::Error::UnknownPartition {
+                topic: topic.as_str().into(),
+                partition,
+            }
+            .into());
+        }
+        plan.retain(|reset| {
+            partitions.is_empty() || partitions.contains(&reset.partition.partition)
+        });
+
+        if let Some(Place::Offset(wanted)) = self.to {
+            for Reset { partition, to, .. } in plan.iter().filter(|reset| reset.to.0 != wanted) {
+                session.warn(format!(
+                    "partition {} has no offset {wanted}: using {to}",
+                    partition.partition
+                ));
+            }
+        }
+        Ok(plan)
+    }
+}
+
+impl Operation for ResetGroup {
+    type Output = Vec<OffsetChange>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let plan = self.plan(session)?;
+        session.admin.reset_group(&self.group, &plan)?;
+        Ok(plan.iter().map(OffsetChange::of).collect())
+    }
+}
+
+impl Change for ResetGroup {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let mut preview = refusal_for_members(session, &self.group)?;
+        preview.offsets = self.plan(session)?.iter().map(OffsetChange::of).collect();
+
+        let mut overwritten = 0;
+        let mut skipped = 0u64;
+        let mut repeated = 0u64;
+        for &OffsetChange { from, to, .. } in &preview.offsets {
+            let Some(from) = from else { continue };
+            overwritten += 1;
+            skipped = skipped.saturating_add(to.saturating_sub(from));
+            repeated = repeated.saturating_add(from.saturating_sub(to));
+        }
+
+        if overwritten > 0 {
+            let text = format!(
+                "Overwrites {}. The group skips {}, and reads {} again.",
+                counted(overwritten, "committed offset"),
+                counted(skipped, "record"),
+                counted(repeated, "record"),
+            );
+            preview = preview.loss(overwritten, "offsets", text);
+        }
+        if self.to == Some(Place::End) {
+            preview =
+                preview.note("The group also skips all records that arrive until you confirm.");
+        }
+        Ok(preview)
+    }
+}
+
+/// Begins the preview of a change that needs a group without members.
+fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
+    let count = match session.admin.describe_group(group) {
+        Err(error) if is_refusal(&error, ErrorCode::UnknownGroup) => 0,
+        reply => reply?.members.len() as u64,
+    };
+    let advice =
+        "Stop its consumers first. Remove only members that have crashed: the others join again.";
+    let refusal =
+        (count > 0).then(|| format!("The group has {}. {advice}", counted(count, "member")));
+    Ok(Preview { refusal, ..Preview::default() })
+}
+
+/// Remove a member that hangs, so that other members get its partitions. A member that still works joins again.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveMember {
+    /// Name of the group.
+    pub group: String,
+    /// Id or instance of the member, as `group describe` shows them.
+    pub member: String,
+}
+
+impl Operation for RemoveMember {
+    type Output = Removed;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let Self { group, member } = self;
+        match session.admin.remove_group_member(group, member) {
+            Ok(()) => Ok(Removed::of(group, member)),
+            Err(error) if is_refusal(&error, ErrorCode::UnknownMember) => Err(ErrorKind::NotFound
+                .error(
+                    format!("group {group} has no member {member}"),
+                    format!("list the members with `corelog group describe {group}`"),
+                )),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Change for RemoveMember {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        Ok(Preview::default()
+            .note("The member loses its partitions. Their next owners repeat its uncommitted records.")
+            .note("A member that still runs joins again."))
+    }
+}
+
+/// Delete a group without members, and its committed offsets.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteGroup {
+    /// Name of the group.
+    pub group: String,
+}
+
+impl Operation for DeleteGroup {
+    type Output = Deleted;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        session.admin.delete_group(&self.group)?;
+        Ok(Deleted::of(&self.group))
+    }
+}
+
+impl Change for DeleteGroup {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let partitions = session.admin.group_offsets(&self.group)?;
+        let count =
+            partitions.iter().filter(|partition| partition.committed.is_some()).count() as u64;
+        let text = format!(
+            "Deletes the group and {}, and any in topics that you may not see. The records stay.",
+            counted(count, "committed offset")
+        );
+        Ok(refusal_for_members(session, &self.group)?.loss(count, "offsets", text))
+    }
+}

@@ -1,0 +1,116 @@
+//! Operations as routes of an HTTP API: JSON in, JSON out. The broker's admin port adds sockets and logins.
+
+mod command_line;
+mod openapi;
+
+use std::net::SocketAddr;
+
+pub use command_line::CommandLine;
+pub use openapi::{OpenApi, Signature};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::{
+    Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Result, Session, results,
+};
+
+/// An operation without its types.
+pub struct Route {
+    /// The path below `/api/`.
+    pub name: &'static str,
+    pub handler: Handler,
+    signature: Signature,
+}
+
+/// The functions return the JSON of the answer.
+#[derive(Clone, Copy)]
+pub enum Handler {
+    /// Takes the query of a GET.
+    Report(fn(&Session, &str) -> Result<String>),
+    /// Both take the body of a POST.
+    Change {
+        preview: fn(&Session, &[u8], CommandLine) -> Result<String>,
+        carry_out: fn(&Session, &[u8], Consent) -> Result<String>,
+    },
+}
+
+results! {
+    struct PreviewAnswer(preview: Preview, command: CommandLine) {
+        /// The command of `corelog` that makes the same change.
+        command: String = command.flag("yes", !preview.destroys.is_empty()).text(),
+        #[serde(flatten)]
+        dry_run: DryRun = preview.dry_run(),
+    }
+
+    struct ErrorAnswer(message: String, preview: Option<Preview>) {
+        error: ErrorMessage = ErrorMessage::of(message),
+        /// With status 428: the consequences that need a confirmation.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        preview: Option<Preview> = preview,
+    }
+
+    struct ErrorMessage(message: String) {
+        message: String = message,
+    }
+}
+
+impl Route {
+    pub(crate) const fn report<R: Operation>(name: &'static str) -> Self {
+        let handler = Handler::Report(|session, query| {
+            let report: R = from_query(query)?;
+            answer(session, &report, &report.run(session)?)
+        });
+        Self { name, handler, signature: Signature::of::<R, R::Output>() }
+    }
+
+    pub(crate) const fn change<C: Change>(name: &'static str) -> Self {
+        let handler = Handler::Change {
+            preview: |session, body, command| {
+                let change: C = from_body(body)?;
+                let definition = C::augment_args(clap::Command::default());
+                let command =
+                    change.complete_command(command.fields(&definition, &from_body(body)?));
+                to_json(&PreviewAnswer::of(change.preview(session)?, command))
+            },
+            carry_out: |session, body, consent| {
+                let change: C = from_body(body)?;
+                answer(session, &change, &change.carry_out(session, consent)?)
+            },
+        };
+        Self { name, handler, signature: Signature::of::<C, C::Output>() }
+    }
+
+    /// The equivalent command, still without its arguments.
+    pub fn command(&self, broker: SocketAddr) -> CommandLine {
+        CommandLine::new(self.name.replace('/', " "), broker)
+    }
+}
+
+fn answer<O: Operation>(session: &Session, operation: &O, output: &O::Output) -> Result<String> {
+    if let Err(error) = operation.check_complete(output) {
+        session.warn(error.to_string());
+    }
+    to_json(output)
+}
+
+/// An empty parameter counts as absent, since forms send their empty fields.
+pub fn from_query<T: DeserializeOwned>(query: &str) -> Result<T> {
+    let has_value = |pair: &&str| pair.split_once('=').is_some_and(|(_, value)| !value.is_empty());
+    let pairs: Vec<&str> = query.split('&').filter(has_value).collect();
+    serde_urlencoded::from_str(&pairs.join("&")).map_err(invalid_input)
+}
+
+fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    // Serde would also fill a struct from a list, and would add line and column to each message.
+    let fields = serde_json::from_slice(body).map_err(invalid_input)?;
+    serde_json::from_value(serde_json::Value::Object(fields)).map_err(invalid_input)
+}
+
+fn invalid_input(error: impl ToString) -> Error {
+    ErrorKind::Input.error("invalid input", error.to_string())
+}
+
+pub fn to_json(value: &impl Serialize) -> Result<String> {
+    serde_json::to_string(value)
+        .map_err(|error| ErrorKind::Refused.error("the result is no JSON", error.to_string()))
+}

@@ -1,0 +1,115 @@
+//! The parts of an operation: its input, its result and its errors.
+
+use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::http::CommandLine;
+use crate::{Consent, Preview, Session};
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The input of an operation, which can run it. An operation that is no [`Change`] only reports.
+pub trait Operation: Args + DeserializeOwned + JsonSchema {
+    type Output: Serialize + JsonSchema;
+
+    /// Front ends run a change through [`Change::carry_out`].
+    fn run(&self, session: &Session) -> Result<Self::Output>;
+
+    /// Fails if the result lacks a part of the work. The front ends show the result, and then this error.
+    fn check_complete(&self, _: &Self::Output) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// An operation that changes the cluster.
+pub trait Change: Operation {
+    /// Says what a run would destroy, and changes nothing. It has no default, so each new change must answer this.
+    fn preview(&self, session: &Session) -> Result<Preview>;
+
+    /// Runs the change, unless it would destroy data without consent.
+    fn carry_out(&self, session: &Session, consent: Consent) -> Result<Self::Output> {
+        consent.check(|| self.preview(session))?;
+        self.run(session)
+    }
+
+    /// Adds the input that is no argument to the equivalent command.
+    fn complete_command(&self, command: CommandLine) -> CommandLine {
+        command
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Cluster(#[from] corelog::Error),
+    /// A change that goes through the partitions in turn has failed.
+    #[error("{0}. Earlier partitions may be done: repeat the operation")]
+    PartlyDone(corelog::Error),
+    #[error("not confirmed, so nothing was changed")]
+    Unconfirmed(Box<Preview>),
+    /// The operation itself has found a problem. `fix` is the next step.
+    #[error("{message}: {fix}")]
+    Failed { kind: ErrorKind, message: String, fix: String },
+}
+
+/// Decides the exit code and the HTTP status.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ErrorKind {
+    Input,
+    NotFound,
+    Refused,
+    OutOfRange,
+    Unreachable,
+}
+
+impl ErrorKind {
+    pub fn error(self, message: impl ToString, fix: impl Into<String>) -> Error {
+        Error::Failed { kind: self, message: message.to_string(), fix: fix.into() }
+    }
+}
+
+/// Whether a broker has refused a request with this code.
+pub(crate) fn is_refusal(error: &corelog::Error, code: corelog::ErrorCode) -> bool {
+    matches!(error, corelog::Error::Refused(refusal) if refusal.code == code)
+}
+
+/// Declares results: structs that derive their JSON and its schema. One line has a field's name, type and value.
+///
+/// ```text
+/// struct Disk(status: &DiskStatus) {
+///     failed: bool = status.has_failed,
+/// }
+/// ```
+///
+/// This gives a public struct with the field `failed`, and the constructor `Disk::of(status)`.
+#[macro_export]
+macro_rules! results {
+    ($(
+        $(#[$attribute:meta])*
+        struct $name:ident($($argument:ident: $argument_type:ty),*) {
+            $($(#[$field_attribute:meta])* $field:ident: $field_type:ty = $value:expr,)*
+        }
+    )*) => {$(
+        #[derive(Clone, Debug, serde::Serialize, schemars::JsonSchema)]
+        $(#[$attribute])*
+        pub struct $name {
+            $($(#[$field_attribute])* pub $field: $field_type,)*
+        }
+
+        impl $name {
+            #[allow(clippy::redundant_field_names)]
+            pub fn of($($argument: $argument_type),*) -> Self {
+                Self { $($field: $value,)* }
+            }
+        }
+    )*};
+}
+
+results! {
+    /// The name of a topic, group or queue that was deleted.
+    struct Deleted(name: &str) {
+        deleted: String = name.into(),
+    }
+}

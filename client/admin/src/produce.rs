@@ -1,0 +1,73 @@
+//! Sends one record, for the console and for scripts. `corelog produce` is a stream, and has its own code.
+
+use clap::Args;
+use corelog::{Header, Record, Report};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::http::CommandLine;
+use crate::units::Pair;
+use crate::{Change, Operation, Preview, Result, Session, results};
+
+/// Send one record, and wait until it is stored.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Produce {
+    /// Topic to send to. It must exist.
+    topic: String,
+    /// By default the hash of the key decides.
+    #[arg(long)]
+    partition: Option<u32>,
+    #[arg(skip)]
+    key: Option<String>,
+    /// Null is a tombstone.
+    #[arg(skip)]
+    // A forgotten value must not delete a key, so the field is required.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schemars(with = "String", extend("type" = ["string", "null"]))]
+    value: Option<String>,
+    #[arg(skip)]
+    #[serde(default)]
+    headers: Vec<Pair>,
+}
+
+results! {
+    struct Stored(report: &Report) {
+        partition: u32 = report.partition,
+        offset: Option<u64> = report.offset.map(|offset| offset.0),
+    }
+}
+
+impl Operation for Produce {
+    type Output = Stored;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let headers = self
+            .headers
+            .iter()
+            .map(|Pair { name, value }| Header { name, value: Some(value.as_bytes()) });
+        let headers: Vec<_> = headers.collect();
+        let mut record = Record::to(&self.topic).headers(&headers);
+        record.partition = self.partition;
+        record.key = self.key.as_deref().map(str::as_bytes);
+        record.value = self.value.as_deref().map(str::as_bytes);
+        Ok(Stored::of(&session.client.producer().send(&record)?.wait()?))
+    }
+}
+
+impl Change for Produce {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let mut preview = Preview::default();
+        if session.admin.describe_topic(&self.topic)?.settings.cleanup.policy.compacts() {
+            preview = preview
+                .note("The topic is compacted: the earlier records with this key will be removed.");
+        }
+        Ok(preview)
+    }
+
+    fn complete_command(&self, command: CommandLine) -> CommandLine {
+        let line = json!({ "key": self.key, "value": self.value, "headers": self.headers });
+        command.input(&line.to_string()).option("format", "json")
+    }
+}

@@ -1,0 +1,485 @@
+//! Operations on work queues and their jobs.
+
+use std::ops::Range;
+
+use clap::Args;
+use corelog::Offset;
+use corelog::queue::{self, DeadLetters, QueueConfig, QueueStatus};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::place::Time;
+use crate::units::{Bytes, JobPlace, ShortSpan, counted};
+use crate::{Change, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results};
+
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct Name {
+    /// Topic with the jobs.
+    pub topic: String,
+    /// Name of the queue. Each queue of a topic gets every job.
+    #[arg(long, default_value_t = default_queue(), value_name = "NAME")]
+    #[serde(default = "default_queue")]
+    pub queue: String,
+}
+
+fn default_queue() -> String {
+    "default".into()
+}
+
+impl Name {
+    pub fn config(&self) -> QueueConfig {
+        QueueConfig::named(&self.topic, &self.queue)
+    }
+
+    /// The status of each partition. Asking for one job makes the leaders count the delayed ones.
+    fn status(&self, session: &Session) -> Result<Vec<QueueStatus>> {
+        Ok(session.admin.describe_queue(&self.topic, &self.queue, 1)?)
+    }
+
+    /// The preview of a change that gives up the unfinished jobs. `sentence` gets their number in words.
+    fn loss_of_jobs(&self, session: &Session, sentence: fn(String) -> String) -> Result<Preview> {
+        let JobCounts { waiting, delayed, leased, retrying, rejecting, .. } =
+            JobCounts::of(&self.status(session)?);
+        let count = waiting + delayed + leased + retrying + rejecting;
+        let states =
+            format!("{waiting} due, {delayed} delayed, {leased} running and {retrying} retrying");
+        let text = format!("{}: {states}.", sentence(counted(count, "unfinished job")));
+        Ok(Preview::of_topic(&self.topic).loss(count, "jobs", text))
+    }
+
+    /// Fails if some of the named jobs were not in the state that a change needs.
+    fn check_missed(&self, missed: &[String], state: &str) -> Result<()> {
+        let Self { topic, queue } = self;
+        if missed.is_empty() {
+            return Ok(());
+        }
+        Err(ErrorKind::NotFound.error(
+            format!("queue {queue} of topic {topic} has no {state} job at {}", missed.join(", ")),
+            format!("see the jobs with `corelog queue peek {topic} --queue {queue}`"),
+        ))
+    }
+}
+
+results! {
+    struct ListedQueue(name: String) {
+        queue: String = name,
+    }
+
+    struct QueueDescription(all: &[QueueStatus]) {
+        settings: QueueSettings =
+            QueueSettings::of(all.first().and_then(|status| status.settings.clone()).unwrap_or_default()),
+        /// Configs of a share group override some of the settings.
+        overridden: bool = all.iter().any(|status| status.own_settings.is_some()),
+        partitions: Vec<QueuePartition> =
+            (0..).zip(all).map(|(number, status)| QueuePartition::of(number, status)).collect(),
+    }
+
+    struct QueueSettings(settings: queue::QueueSettings) {
+        lease_ms: u32 = settings.lease_ms,
+        /// 0: unlimited.
+        deliveries_max: u32 = settings.deliveries_max,
+        leases_max: u32 = settings.leases_max,
+        backoff_ms: u32 = settings.backoff_ms,
+        backoff_ms_max: u32 = settings.backoff_ms_max,
+        delay_ms: u32 = settings.delay_ms,
+        order_by_key: bool = settings.order_by_key,
+        /// Empty: none.
+        dead_letter_topic: String = settings.dead_letter_topic,
+        window_bytes: u32 = settings.window_bytes,
+    }
+
+    struct QueuePartition(number: u32, status: &QueueStatus) {
+        partition: u32 = number,
+        #[serde(flatten)]
+        jobs: JobCounts = JobCounts::of(std::slice::from_ref(status)),
+        unreadable: u64 = status.unreadable,
+        /// Waiting jobs that may be delayed: the leader has not read them yet.
+        uncounted: u64 = status.uncounted,
+        out_of_memory: bool = status.is_out_of_memory,
+    }
+
+    /// The jobs of one or more partitions, by state.
+    struct JobCounts(all: &[QueueStatus]) {
+        /// Never delivered, and not known to be delayed.
+        waiting: u64 = sum(all, |status| status.waiting.saturating_sub(status.delayed)),
+        delayed: u64 = sum(all, |status| status.delayed),
+        leased: u64 = sum(all, |status| status.leased),
+        retrying: u64 = sum(all, |status| status.retrying),
+        rejecting: u64 = sum(all, |status| status.rejecting),
+        accepted: u64 = sum(all, |status| status.accepted),
+        rejected: u64 = sum(all, |status| status.rejected),
+        expired: u64 = sum(all, |status| status.expired),
+        canceled: u64 = sum(all, |status| status.canceled),
+        /// Time for which the next job has been due. 0 if there is none.
+        overdue_seconds: u64 = all.iter().map(|status| status.overdue_ms / 1_000).max().unwrap_or(0),
+    }
+
+    struct Released(count: u64, missed: Vec<String>) {
+        released: u64 = count,
+        /// The named jobs that were neither leased nor retrying.
+        missed: Vec<String> = missed,
+    }
+
+    struct Canceled(count: u64, missed: Vec<String>) {
+        canceled: u64 = count,
+        /// The named jobs that were finished already, or do not exist.
+        missed: Vec<String> = missed,
+    }
+
+    struct Redriven(redriven: &queue::Redriven) {
+        redriven: u64 = redriven.count,
+        /// The dead letters that are too large to be sent back.
+        too_large: Vec<String> =
+            redriven.too_large.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect(),
+    }
+}
+
+fn sum(all: &[QueueStatus], count: fn(&QueueStatus) -> u64) -> u64 {
+    all.iter().map(count).sum()
+}
+
+/// List the queues of a topic.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct ListQueues {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+impl Operation for ListQueues {
+    type Output = Vec<ListedQueue>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(session.admin.list_queues(&self.topic)?.into_iter().map(ListedQueue::of).collect())
+    }
+}
+
+/// Show the settings of a queue, and its jobs by state.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct DescribeQueue {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+}
+
+impl Operation for DescribeQueue {
+    type Output = QueueDescription;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(QueueDescription::of(&self.name.status(session)?))
+    }
+}
+
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct Settings {
+    /// Time for which a worker may be silent before it loses its jobs. Default 30s.
+    #[arg(long, value_name = "TIME")]
+    lease: Option<ShortSpan>,
+    /// Failed deliveries after which a job is rejected. Default 5; 0 is no limit.
+    #[arg(long, value_name = "COUNT")]
+    deliveries_max: Option<u32>,
+    /// Jobs of a partition that may be leased at a time. Default 2000.
+    #[arg(long, value_name = "COUNT")]
+    leases_max: Option<u32>,
+    /// Delay after a job's first release; it doubles with each delivery. Default 1s.
+    #[arg(long, value_name = "TIME")]
+    backoff: Option<ShortSpan>,
+    /// Upper bound of the backoff. Default 1m.
+    #[arg(long, value_name = "TIME")]
+    backoff_max: Option<ShortSpan>,
+    /// Delay of jobs that are sent without one.
+    #[arg(long, value_name = "TIME")]
+    delay: Option<ShortSpan>,
+    /// Deliver the jobs of a key one after the other.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "BOOL")]
+    order_by_key: Option<bool>,
+    /// Topic for rejected jobs, not compacted. Default TOPIC.dead; "" is none.
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<String>,
+    /// Memory for the next jobs of each partition. Default 32MiB.
+    #[arg(long, value_name = "SIZE")]
+    window: Option<Bytes>,
+}
+
+impl Settings {
+    pub fn applied_to(&self, old: queue::QueueSettings) -> queue::QueueSettings {
+        let ms = |new: Option<ShortSpan>, old| new.map_or(old, |span| span.ms);
+        let backoff_ms = ms(self.backoff, old.backoff_ms);
+        queue::QueueSettings {
+            lease_ms: ms(self.lease, old.lease_ms),
+            deliveries_max: self.deliveries_max.unwrap_or(old.deliveries_max),
+            leases_max: self.leases_max.unwrap_or(old.leases_max),
+            backoff_ms,
+            backoff_ms_max: ms(self.backoff_max, old.backoff_ms_max.max(backoff_ms)),
+            delay_ms: ms(self.delay, old.delay_ms),
+            order_by_key: self.order_by_key.unwrap_or(old.order_by_key),
+            dead_letter_topic: self.dead_letter_topic.clone().unwrap_or(old.dead_letter_topic),
+            window_bytes: self
+                .window
+                .map_or(old.window_bytes, |size| size.bytes.try_into().unwrap_or(u32::MAX)),
+        }
+    }
+}
+
+/// Change the settings of a queue.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AlterQueue {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+    #[command(flatten)]
+    #[serde(flatten)]
+    settings: Settings,
+}
+
+impl Operation for AlterQueue {
+    type Output = QueueSettings;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let old = session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
+        let config = QueueConfig { settings: self.settings.applied_to(old), ..self.name.config() };
+        session.admin.alter_queue(&config)?;
+        Ok(QueueSettings::of(config.settings))
+    }
+}
+
+impl Change for AlterQueue {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let old = session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
+        let new = self.settings.applied_to(old.clone());
+
+        // A job that is given up survives only as a dead letter.
+        let limit = |deliveries_max| if deliveries_max == 0 { u32::MAX } else { deliveries_max };
+        let gives_up_sooner = limit(new.deliveries_max) < limit(old.deliveries_max);
+        if new.dead_letter_topic.is_empty()
+            && (gives_up_sooner || !old.dead_letter_topic.is_empty())
+        {
+            return self.name.loss_of_jobs(session, |jobs| {
+                format!("Drops failing jobs without dead letters, out of {jobs}")
+            });
+        }
+        Ok(Preview::default())
+    }
+}
+
+/// Deliver leased or retrying jobs again at once. A delivery that this ends does not count.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseJobs {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+    /// The jobs, as `queue peek` shows them.
+    #[arg(value_name = "PARTITION:OFFSET", required_unless_present = "all")]
+    #[serde(default)]
+    jobs: Vec<JobPlace>,
+    /// Release all leased and retrying jobs. Those that still run will run twice.
+    #[arg(long, conflicts_with = "jobs")]
+    #[serde(default)]
+    all: bool,
+}
+
+impl Operation for ReleaseJobs {
+    type Output = Released;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let Name { topic, queue } = &self.name;
+        let release =
+            |partition, offsets| session.admin.release_jobs(topic, queue, partition, offsets);
+        let (mut count, missed) = edit_each(&self.jobs, release)?;
+        if self.all {
+            for partition in 0..session.admin.describe_topic(topic)?.settings.partitions {
+                count +=
+                    release(partition, Offset(0)..Offset(u64::MAX)).map_err(Error::PartlyDone)?;
+            }
+        }
+        Ok(Released::of(count, missed))
+    }
+
+    fn check_complete(&self, output: &Released) -> Result<()> {
+        self.name.check_missed(&output.missed, "leased or retrying")
+    }
+}
+
+impl Change for ReleaseJobs {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let jobs = if self.all {
+            let JobCounts { leased, retrying, .. } = JobCounts::of(&self.name.status(session)?);
+            format!("{} and {}", counted(leased, "leased job"), counted(retrying, "retrying job"))
+        } else {
+            counted(self.jobs.len() as u64, "job")
+        };
+        let text = format!(
+            "Delivers {jobs} again at once. A job that still runs loses its lease, and runs twice."
+        );
+        Ok(Preview::default().note(text))
+    }
+}
+
+/// Edits single jobs. Returns the number of edited jobs, and the places of the rest.
+fn edit_each(
+    jobs: &[JobPlace],
+    edit: impl Fn(u32, Range<Offset>) -> Result<u64, corelog::Error>,
+) -> Result<(u64, Vec<String>)> {
+    let mut missed = Vec::new();
+    for &JobPlace { partition, offset } in jobs {
+        if edit(partition, offset..offset.next()).map_err(Error::PartlyDone)? == 0 {
+            missed.push(format!("{partition}:{offset}"));
+        }
+    }
+    Ok(((jobs.len() - missed.len()) as u64, missed))
+}
+
+/// Finish jobs without a further delivery, and without dead letters. `queue work` kills the program of a running one.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelJobs {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+    /// The jobs, as `queue peek` shows them.
+    #[arg(value_name = "PARTITION:OFFSET", required = true)]
+    jobs: Vec<JobPlace>,
+}
+
+impl Operation for CancelJobs {
+    type Output = Canceled;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let Name { topic, queue } = &self.name;
+        let cancel =
+            |partition, offsets| session.admin.cancel_jobs(topic, queue, partition, offsets);
+        let (count, missed) = edit_each(&self.jobs, cancel)?;
+        Ok(Canceled::of(count, missed))
+    }
+
+    fn check_complete(&self, output: &Canceled) -> Result<()> {
+        self.name.check_missed(&output.missed, "unfinished")
+    }
+}
+
+impl Change for CancelJobs {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        // A mistyped name should fail before the question.
+        session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
+        let count = self.jobs.len() as u64;
+        let text = format!("Cancels {} without dead letters.", counted(count, "job"));
+        Ok(Preview::of_topic(&self.name.topic).loss(count, "jobs", text))
+    }
+}
+
+/// Cancel all unfinished jobs. Other queues of the topic keep theirs.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PurgeQueue {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+}
+
+impl Operation for PurgeQueue {
+    type Output = Canceled;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let count = session.admin.purge_queue(&self.name.topic, &self.name.queue);
+        Ok(Canceled::of(count.map_err(Error::PartlyDone)?, Vec::new()))
+    }
+}
+
+impl Change for PurgeQueue {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let preview = self
+            .name
+            .loss_of_jobs(session, |jobs| format!("Cancels {jobs} without dead letters"))?;
+        Ok(preview.note("Other queues and the groups of the topic still get these records."))
+    }
+}
+
+/// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RedriveJobs {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+    /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
+    #[arg(value_name = "PARTITION:OFFSET")]
+    #[serde(default)]
+    letters: Vec<JobPlace>,
+    /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<Time>,
+    /// Only jobs that were given up before this time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    until: Option<Time>,
+    /// Only jobs whose reason contains this text.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Operation for RedriveJobs {
+    type Output = Redriven;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let chosen = DeadLetters {
+            places: self.letters.iter().map(|letter| (letter.partition, letter.offset)).collect(),
+            since_ms: self.since.map(|time| time.ms),
+            until_ms: self.until.map(|time| time.ms),
+            reason: self.reason.clone(),
+        };
+        let redriven = session.admin.redrive(&self.name.topic, &self.name.queue, &chosen);
+        Ok(Redriven::of(&redriven.map_err(Error::PartlyDone)?))
+    }
+
+    fn check_complete(&self, Redriven { redriven, too_large }: &Redriven) -> Result<()> {
+        match too_large.first() {
+            Some(first) => Err(ErrorKind::Refused.error(
+                format!(
+                    "dead letters that are too large to be sent back: {}, the first at {first}",
+                    too_large.len()
+                ),
+                "read them with `corelog consume`, and send their jobs anew",
+            )),
+            None if *redriven < self.letters.len() as u64 => Err(ErrorKind::NotFound.error(
+                "some of these are no dead letters of this queue, or were sent back before",
+                "use the offsets of the dead-letter topic, not those of the jobs",
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Change for RedriveJobs {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        Ok(Preview::default().note(
+            "Each chosen dead letter becomes a new job of this queue, unless it was sent back before. \
+             It also stays in the dead-letter topic.",
+        ))
+    }
+}
+
+/// Delete a queue. Its topic stays, and finished jobs stay finished.
+///
+/// Under the policy queue, its unfinished jobs go if the topic has other queues, and these have finished them.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteQueue {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub name: Name,
+}
+
+impl Operation for DeleteQueue {
+    type Output = Deleted;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        session.admin.delete_queue(&self.name.topic, &self.name.queue)?;
+        Ok(Deleted::of(&self.name.queue))
+    }
+}
+
+impl Change for DeleteQueue {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        self.name.loss_of_jobs(session, |jobs| format!("Deletes the queue with {jobs}"))
+    }
+}

@@ -1,0 +1,64 @@
+//! The connection through which operations reach the cluster, with the rights of one user.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use corelog::{Admin, BrokerId, Builder, Client};
+
+use crate::{ErrorKind, Result};
+
+/// A dead host delays a question to all brokers by at most this time.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub struct Session {
+    pub client: Client,
+    pub admin: Admin,
+    /// Time limit for one request.
+    pub timeout: Duration,
+    /// The user's credentials, without an address.
+    credentials: Builder,
+    warnings: Mutex<Vec<String>>,
+}
+
+impl Session {
+    pub fn new(client: Client, credentials: Builder, timeout: Duration) -> Self {
+        let admin = client.admin().timeout(timeout);
+        Self { client, admin, timeout, credentials, warnings: Mutex::default() }
+    }
+
+    /// Connects to one particular broker.
+    pub(crate) fn admin_at(&self, address: &str, timeout: Duration) -> Result<Admin> {
+        let builder = self.credentials.clone().address(address);
+        match builder.connect_timeout(timeout.min(CONNECT_TIME_MAX)).connect() {
+            Ok(client) => Ok(client.admin().timeout(timeout)),
+            Err(error) => Err(ErrorKind::Unreachable.error(error, "see `corelog cluster status`")),
+        }
+    }
+
+    /// Asks each broker in turn, for the things that only it knows.
+    pub fn ask_each<T>(
+        &self,
+        ask: impl Fn(&Admin) -> Result<T, corelog::Error>,
+    ) -> Result<Vec<(BrokerId, Result<T>)>> {
+        let brokers = self.admin.cluster()?.brokers;
+        let answer = |address: String| match brokers.len() {
+            // A single broker may be behind a proxy, and not know its address.
+            1 => Ok(ask(&self.admin)?),
+            _ => Ok(ask(&self.admin_at(&address, self.timeout)?)?),
+        };
+        Ok(brokers.iter().map(|broker| (broker.id, answer(broker.address.to_string()))).collect())
+    }
+
+    /// Notes a problem that does not end the operation.
+    pub(crate) fn warn(&self, text: String) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        // A preview and its run find the same problems.
+        if !warnings.contains(&text) {
+            warnings.push(text);
+        }
+    }
+
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -1,0 +1,210 @@
+//! Operations on topics. This file has the reports, `settings` creates and alters, and `removal` trims and deletes.
+
+mod removal;
+mod settings;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use corelog::engine::PartitionOffsets;
+use corelog::{
+    Admin, BrokerId, BrokerPlace, ErrorCode, PartitionPlace, Position, TopicId, TopicInfo,
+    TopicSettings, TopicSummary,
+};
+pub use removal::{DeleteTopic, TrimTopic, Trimmed};
+use schemars::JsonSchema;
+use serde::Deserialize;
+pub use settings::{AlterTopic, CreateTopic, Created};
+
+use crate::operation::is_refusal;
+use crate::{Error, ErrorKind, Operation, Result, Session, results};
+
+/// Time for a leader to report its offsets. An election takes less.
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The offsets of a partition, or the reason for which they are unknown.
+pub type Bounds = Result<PartitionOffsets, String>;
+
+results! {
+    struct Topic(id: TopicId, name: &str, settings: TopicSettings, configs: BTreeMap<String, String>) {
+        name: String = name.into(),
+        id: u32 = id.0,
+        partitions: u32 = settings.partitions,
+        replicas: u8 = settings.replicas,
+        /// Null: unlimited.
+        retention_ms: Option<u64> = settings.retention_ms,
+        /// For each partition. Null: unlimited.
+        retention_bytes: Option<u64> = settings.retention_bytes,
+        policy: &'static str = settings.cleanup.policy.name(),
+        compaction_lag_ms_min: u64 = settings.cleanup.lag_ms_min,
+        compaction_lag_ms_max: Option<u64> = settings.cleanup.lag_ms_max,
+        tombstone_grace_ms: u64 = settings.cleanup.tombstone_ms,
+        /// The configs that are set, under Kafka's names.
+        configs: BTreeMap<String, String> = configs,
+    }
+
+    struct ListedTopic(topic: TopicSummary, sizes: &BTreeMap<TopicId, u64>, is_complete: bool) {
+        name: String = topic.name,
+        id: u32 = topic.id.0,
+        partitions: u32 = topic.partitions,
+        replicas: u8 = topic.replicas,
+        /// Sum of all replicas.
+        disk_bytes: u64 = sizes.get(&topic.id).copied().unwrap_or(0),
+        /// False if a broker has not answered, or if the user may not see sizes.
+        disk_bytes_complete: bool = is_complete,
+    }
+
+    struct TopicDescription(info: &TopicInfo, places: Vec<Partition>) {
+        #[serde(flatten)]
+        topic: Topic = info.into(),
+        /// Absent without a cluster.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        brokers: Vec<BrokerAddress> = info.brokers.places.iter().map(BrokerAddress::of).collect(),
+        places: Vec<Partition> = places,
+    }
+
+    struct Partition(number: u32, place: &PartitionPlace, replicas: Vec<u32>, bounds: Bounds) {
+        partition: u32 = number,
+        id: u32 = place.partition.0,
+        shard: u16 = place.shard.0,
+        lane: u32 = place.lane.0,
+        /// Absent without a cluster.
+        #[serde(flatten)]
+        replication: Option<Replication> = (!replicas.is_empty()).then(|| Replication::of(place, replicas)),
+        log_start: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.log_start.0),
+        /// The high watermark.
+        committed_end: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.committed_end.0),
+        /// The reason for which the offsets are null.
+        problem: Option<String> = bounds.err(),
+    }
+
+    struct Replication(place: &PartitionPlace, replicas: Vec<u32>) {
+        leader: Option<u32> = Some(place.broker.0).filter(|broker| *broker != 0),
+        epoch: u64 = place.epoch.0,
+        replicas: Vec<u32> = replicas,
+    }
+
+    struct BrokerAddress(broker: &BrokerPlace) {
+        id: u32 = broker.id.0,
+        address: String = broker.address.to_string(),
+        shards: u16 = broker.shards,
+        rack: String = broker.rack.clone(),
+    }
+}
+
+impl From<&TopicInfo> for Topic {
+    fn from(info: &TopicInfo) -> Self {
+        let configs = info.configs.iter().map(|config| (config.name.clone(), config.value.clone()));
+        Self::of(info.id, &info.name, info.settings, configs.collect())
+    }
+}
+
+/// List all topics, with the bytes that all their replicas take on disk.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct ListTopics {}
+
+impl Operation for ListTopics {
+    type Output = Vec<ListedTopic>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let topics = session.admin.list_topics()?;
+
+        let answers = session.ask_each(Admin::topic_space);
+        let mut is_complete = answers.is_ok();
+        match &answers {
+            // An ordinary user may list its topics, but may not see the cluster. That is no fault.
+            Err(Error::Cluster(error)) if !is_refusal(error, ErrorCode::AccessDenied) => {
+                session.warn(format!("the sizes are incomplete: {error}"));
+            }
+            _ => {}
+        }
+
+        let mut sizes = BTreeMap::<TopicId, u64>::new();
+        for (broker, answer) in answers.unwrap_or_default() {
+            if let Err(error) = &answer {
+                session.warn(format!("the sizes are incomplete: broker {broker}: {error}"));
+                is_complete = false;
+            }
+            for space in answer.unwrap_or_default() {
+                let sum = sizes.entry(space.topic).or_default();
+                *sum = sum.saturating_add(space.live).saturating_add(space.dead);
+            }
+        }
+        Ok(topics.into_iter().map(|topic| ListedTopic::of(topic, &sizes, is_complete)).collect())
+    }
+}
+
+/// Show a topic's settings, and the leader and offsets of each partition.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+pub struct DescribeTopic {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+impl Operation for DescribeTopic {
+    type Output = TopicDescription;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let info = session.admin.describe_topic(&self.topic)?;
+        let mut lookup = OffsetLookup::new(session, &self.topic, Duration::MAX);
+        let places = (0..).zip(&info.places).map(|(number, place)| {
+            let bounds = match place.broker {
+                BrokerId(0) if !info.brokers.places.is_empty() => Err("it has no leader".into()),
+                _ => lookup.ask(number, place, Position::End),
+            };
+            let replicas = info.replicas_of(place.lane).map(|broker| broker.0);
+            Partition::of(number, place, replicas.collect(), bounds)
+        });
+        Ok(TopicDescription::of(&info, places.collect()))
+    }
+
+    fn check_complete(&self, TopicDescription { places, .. }: &Self::Output) -> Result<()> {
+        let mut failed =
+            places.iter().filter_map(|place| Some((place.partition, place.problem.as_ref()?)));
+        let Some((first, cause)) = failed.next() else { return Ok(()) };
+        let message = format!(
+            "topic {}: the offsets of {} of {} partitions are unknown; partition {first}: {cause}",
+            self.topic,
+            1 + failed.count(),
+            places.len()
+        );
+        Err(ErrorKind::Unreachable
+            .error(message, "see what is wrong with `corelog cluster status`"))
+    }
+}
+
+/// Asks the leaders of a topic for offsets. A lane or broker that fails costs one timeout, not one per partition.
+pub struct OffsetLookup<'a> {
+    admin: Admin,
+    topic: &'a str,
+    deadline: Option<Instant>,
+    failures: Vec<(PartitionPlace, corelog::Error)>,
+}
+
+impl<'a> OffsetLookup<'a> {
+    /// After `time_max`, all further lookups fail.
+    pub fn new(session: &Session, topic: &'a str, time_max: Duration) -> Self {
+        let admin = session.admin.clone().timeout(session.timeout.min(LEADER_PATIENCE));
+        Self { admin, topic, deadline: Instant::now().checked_add(time_max), failures: Vec::new() }
+    }
+
+    pub fn ask(&mut self, number: u32, place: &PartitionPlace, at: Position) -> Bounds {
+        if self.deadline.is_some_and(|deadline| deadline < Instant::now()) {
+            return Err("the time has run out".into());
+        }
+        let known = self.failures.iter().find(|(failed, error)| match error {
+            corelog::Error::QuorumLost { .. } => true,
+            corelog::Error::Unreachable(_) => failed.broker == place.broker,
+            _ => failed.lane == place.lane,
+        });
+        if let Some((_, error)) = known {
+            return Err(error.to_string());
+        }
+
+        self.admin.offsets(self.topic, number, at).map_err(|error| {
+            self.failures.push((*place, error.clone()));
+            error.to_string()
+        })
+    }
+}

@@ -1,0 +1,156 @@
+//! Deletes the oldest records of a topic, or the whole topic.
+
+use clap::Args;
+use corelog::engine::PartitionOffsets;
+use corelog::{CleanupPolicy, Offset, Position, TopicInfo};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::OffsetLookup;
+use crate::place::Place;
+use crate::units::counted;
+use crate::{Change, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results};
+
+/// Delete the oldest records of a topic. The other records keep their offsets.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TrimTopic {
+    /// Name of the topic.
+    pub topic: String,
+    /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
+    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    before: Place,
+    /// Trim only this partition. Default: all.
+    #[arg(long, value_name = "NUMBER")]
+    partition: Option<u32>,
+}
+
+results! {
+    struct Trimmed(partition: u32, start: Offset) {
+        partition: u32 = partition,
+        log_start: u64 = start.0,
+    }
+}
+
+impl TrimTopic {
+    /// Finds the new start of each partition. So all positions are checked before the first record is deleted.
+    fn plan(&self, Session { admin, .. }: &Session) -> Result<Vec<(u32, PartitionOffsets)>> {
+        let topic = &self.topic;
+        let last = admin.describe_topic(topic)?.settings.partitions.saturating_sub(1);
+        let mut plan = Vec::new();
+        for partition in self.partition.map_or(0..=last, |only| only..=only) {
+            let offsets = admin.offsets(topic, partition, self.before.position())?;
+            let PartitionOffsets { found, committed_end: end, .. } = offsets;
+            if found > end {
+                return Err(ErrorKind::OutOfRange.error(
+                    format!("topic {topic}, partition {partition}: offset {found} is beyond the end, {end}"),
+                    "nothing was deleted; use --partition, or --before end",
+                ));
+            }
+            plan.push((partition, offsets));
+        }
+        Ok(plan)
+    }
+}
+
+impl Operation for TrimTopic {
+    type Output = Vec<Trimmed>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let mut trimmed = Vec::new();
+        for (partition, offsets) in self.plan(session)? {
+            let start = session.admin.delete_records(&self.topic, partition, offsets.found);
+            trimmed.push(Trimmed::of(partition, start.map_err(Error::PartlyDone)?));
+        }
+        Ok(trimmed)
+    }
+}
+
+impl Change for TrimTopic {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let plan = self.plan(session)?;
+        let count = plan
+            .iter()
+            .map(|(_, offsets)| offsets.found.0.saturating_sub(offsets.log_start.0))
+            .sum();
+        let partitions = counted(plan.len() as u64, "partition");
+        let text = format!(
+            "Deletes {} in {partitions} of topic {}.",
+            counted(count, "record"),
+            self.topic
+        );
+
+        let preview = Preview::of_topic(&self.topic).loss(count, "records", text);
+        Ok(match self.before {
+            Place::End => {
+                preview.note("The records that arrive until you confirm are deleted too.")
+            }
+            _ => preview,
+        })
+    }
+}
+
+/// Delete a topic and its records.
+#[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteTopic {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+impl Operation for DeleteTopic {
+    type Output = Deleted;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        session.admin.delete_topic(&self.topic)?;
+        Ok(Deleted::of(&self.topic))
+    }
+}
+
+impl Change for DeleteTopic {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let topic = &self.topic;
+        let info = session.admin.describe_topic(topic)?;
+        let (count, records) = count_records(session, &info, Position::End);
+        let partitions = counted(info.settings.partitions.into(), "partition");
+        let queues = match session.admin.list_queues(topic) {
+            Ok(queues) if !queues.is_empty() => {
+                format!("all its queues with their jobs, such as {}", queues.join(", "))
+            }
+            _ => "any queues on it".into(),
+        };
+
+        Ok(Preview::of_topic(topic)
+            .loss(
+                count,
+                "records",
+                format!("Deletes topic {topic} with {records} in {partitions}."),
+            )
+            .note(format!("Deletes the offsets of all groups in it, and {queues}.")))
+    }
+}
+
+/// Counts the records before a position, as a number and in words. There is no number if a leader does not answer.
+pub(super) fn count_records(
+    session: &Session,
+    info: &TopicInfo,
+    before: Position,
+) -> (Option<u64>, String) {
+    let mut lookup = OffsetLookup::new(session, &info.name, session.timeout);
+    let all: Vec<_> =
+        (0..).zip(&info.places).map(|(number, place)| lookup.ask(number, place, before)).collect();
+    let count_of = |offsets: &PartitionOffsets| {
+        let end = if before == Position::End { offsets.committed_end } else { offsets.found };
+        end.0.saturating_sub(offsets.log_start.0)
+    };
+    let count = all.iter().flatten().map(count_of).sum();
+
+    // After compaction, some offsets have no record.
+    let is_dense = info.settings.cleanup.policy == CleanupPolicy::Delete;
+    let words = counted(count, if is_dense { "record" } else { "offset" });
+    if all.iter().all(Result::is_ok) {
+        (Some(count), words)
+    } else {
+        (None, format!("at least {words}"))
+    }
+}
