@@ -159,8 +159,8 @@ mod tests {
     use corelog_protocol::ids::{Epoch, ProducerId};
     use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
 
-    use super::super::parts::Lanes;
     use super::*;
+    use crate::engine::transaction::parts::Lanes;
     use crate::{LaneId, Offset, Record};
 
     const FRAME_BYTES: usize = 64 << 10;

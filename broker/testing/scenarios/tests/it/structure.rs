@@ -13,8 +13,17 @@ const SHARD_FOLDERS: [&str; 10] =
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
 /// The folders of the client's engine, lowest first, as the table in its `mod.rs` has them.
-const ENGINE_FOLDERS: [&str; 8] =
-    ["step", "connection", "cluster", "producer", "consumer", "group", "worker", "dispatch"];
+const ENGINE_FOLDERS: [&str; 9] = [
+    "step",
+    "connection",
+    "cluster",
+    "producer",
+    "consumer",
+    "group",
+    "worker",
+    "dispatch",
+    "transaction",
+];
 
 const FUNCTION_LINES_MAX: usize = 100;
 

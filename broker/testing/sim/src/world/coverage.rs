@@ -305,7 +305,6 @@ pub const TRANSACTIONS: &[&str] = &[
     "commits reported as aborted",
     "commits reported as fenced",
     "commits reported as unknown",
-    "commits reported as indeterminate",
     "producer ids used up",
     "aborted batches skipped",
     "reads that ended at an open transaction",

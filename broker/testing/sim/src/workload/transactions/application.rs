@@ -7,6 +7,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use corelog::ErrorCode;
 use corelog::engine::transaction::{
     HeldJob, Outcome, PendingCommit, TransactionalConfig, TransactionalProducer,
 };
@@ -308,13 +309,20 @@ impl Application {
                 (Fate::InDoubt, "commits reported as unknown")
             }
             Outcome::Indeterminate(cause) => {
-                if final_code(&cause).is_none() {
-                    let text = format!(
-                        "transaction {number} is given up, though a retry may tell: {cause}"
-                    );
-                    judge(cx, Err(Violation::new("T1", text)));
-                }
-                (Fate::InDoubt, "commits reported as indeterminate")
+                let fate = match final_code(&cause) {
+                    Some(ErrorCode::DuplicateForgotten) => Fate::InDoubt,
+                    // A lane must recognize the retry of a committed write before it looks for a reason to refuse it.
+                    Some(_) if self.is_atomic() => Fate::Aborted,
+                    None | Some(ErrorCode::TransactionAborted) => {
+                        let text = format!(
+                            "transaction {number} is given up, though its outcome can be known: {cause}"
+                        );
+                        judge(cx, Err(Violation::new("T1", text)));
+                        Fate::InDoubt
+                    }
+                    Some(_) => Fate::InDoubt,
+                };
+                (fate, "commits reported as indeterminate")
             }
         };
 
