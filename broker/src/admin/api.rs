@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use corelog_admin::http::{Handler, OpenApi, Route, Signature, from_query, to_json};
-use corelog_admin::{Consent, OPERATIONS};
+use corelog_admin::{Consent, ErrorKind, OPERATIONS};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -103,12 +103,16 @@ pub fn answer(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Re
     Ok(Response::ok(JSON, body))
 }
 
-/// The query of a change. An unknown parameter, such as `dry_run`, must not be ignored.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Confirmation {
-    #[serde(default)]
-    confirm: bool,
+/// Reads the query of a change. An unknown parameter, such as `dry_run`, must not be ignored, with or without a value.
+fn consent_of(query: &str) -> Result<Consent, corelog_admin::Error> {
+    match query {
+        "confirm=true" => Ok(Consent::Given),
+        "confirm=false" | "" => Ok(Consent::Missing),
+        _ => Err(ErrorKind::Input.error(
+            "a change takes no parameter but confirm=true",
+            "put its input into the body, and add /preview to the path for a dry run",
+        )),
+    }
 }
 
 fn operate(
@@ -135,8 +139,7 @@ fn operate(
         }
         Handler::Change { carry_out, .. } => {
             admit_change(site, request, viewer)?;
-            let Confirmation { confirm } = from_query(&request.query)?;
-            let consent = if confirm { Consent::Given } else { Consent::Missing };
+            let consent = consent_of(&request.query)?;
             session = site.clients.open_for_change(viewer, CHANGE_TIMEOUT)?;
             let result = carry_out(&session, &request.body, consent);
 

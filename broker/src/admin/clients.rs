@@ -26,6 +26,8 @@ pub const PATIENCE: Duration = Duration::from_secs(2);
 /// A list is left incomplete after this time. In an outage, each of its rows would wait for a timeout.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const CLIENTS_MAX: usize = 16;
+/// An operation occupies one of the few clients, so it must end.
+const OPERATION_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub struct Clients {
     own_address: SocketAddr,
@@ -136,6 +138,7 @@ impl Clients {
         let permit = self.take_permit(user)?;
         let address = own_client::dialable(address);
         let client = builder.clone().address(address).connect_lazy().map_err(HttpError::Client)?;
-        Ok(OpenClient { session: Session::new(client, builder, patience), _permit: permit })
+        let session = Session::new(client, builder, patience).with_time_max(OPERATION_TIME_MAX);
+        Ok(OpenClient { session, _permit: permit })
     }
 }

@@ -3,14 +3,17 @@
 use std::ops::Range;
 
 use clap::Args;
-use corelog::Offset;
 use corelog::queue::{self, DeadLetters, QueueConfig, QueueStatus};
+use corelog::{ErrorCode, Offset};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::operation::is_refusal;
 use crate::place::Time;
 use crate::units::{Bytes, JobPlace, ShortSpan, counted};
-use crate::{Change, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{
+    Change, Consent, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results,
+};
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 pub struct Name {
@@ -41,8 +44,11 @@ impl Name {
         let JobCounts { waiting, delayed, leased, retrying, rejecting, .. } =
             JobCounts::of(&self.status(session)?);
         let count = waiting + delayed + leased + retrying + rejecting;
-        let states =
+        let mut states =
             format!("{waiting} due, {delayed} delayed, {leased} running and {retrying} retrying");
+        if rejecting > 0 {
+            states += &format!(", and {rejecting} not yet stored as dead letters");
+        }
         let text = format!("{}: {states}.", sentence(counted(count, "unfinished job")));
         Ok(Preview::of_topic(&self.topic).loss(count, "jobs", text))
     }
@@ -279,18 +285,31 @@ pub struct ReleaseJobs {
     all: bool,
 }
 
+impl ReleaseJobs {
+    fn check(&self) -> Result<()> {
+        if self.all == self.jobs.is_empty() {
+            return Ok(());
+        }
+        Err(ErrorKind::Input
+            .error("it is unclear which jobs to release", "give either `jobs` or `all`"))
+    }
+}
+
 impl Operation for ReleaseJobs {
     type Output = Released;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
+        self.check()?;
+
         let Name { topic, queue } = &self.name;
         let release =
             |partition, offsets| session.admin.release_jobs(topic, queue, partition, offsets);
-        let (mut count, missed) = edit_each(&self.jobs, release)?;
+        let (mut count, missed) = edit_each(session, &self.jobs, release)?;
         if self.all {
             for partition in 0..session.admin.describe_topic(topic)?.settings.partitions {
-                count +=
-                    release(partition, Offset(0)..Offset(u64::MAX)).map_err(Error::PartlyDone)?;
+                count += session.step(partition as usize, |_| {
+                    release(partition, Offset(0)..Offset(u64::MAX))
+                })?;
             }
         }
         Ok(Released::of(count, missed))
@@ -303,6 +322,8 @@ impl Operation for ReleaseJobs {
 
 impl Change for ReleaseJobs {
     fn preview(&self, session: &Session) -> Result<Preview> {
+        self.check()?;
+
         let jobs = if self.all {
             let JobCounts { leased, retrying, .. } = JobCounts::of(&self.name.status(session)?);
             format!("{} and {}", counted(leased, "leased job"), counted(retrying, "retrying job"))
@@ -314,16 +335,30 @@ impl Change for ReleaseJobs {
         );
         Ok(Preview::default().note(text))
     }
+
+    /// A release destroys nothing, so it need not wait for the counts of all leaders.
+    fn carry_out(&self, session: &Session, _: Consent) -> Result<Released> {
+        self.run(session)
+    }
+}
+
+/// A wrong name or a missing right fails at the first partition. Any other error may come after some were changed.
+fn failure_of_whole_queue(error: corelog::Error) -> Error {
+    let fails_at_once = matches!(error, corelog::Error::UnknownTopic(_))
+        || is_refusal(&error, ErrorCode::UnknownQueue)
+        || is_refusal(&error, ErrorCode::AccessDenied);
+    if fails_at_once { Error::Cluster(error) } else { Error::PartlyDone(error) }
 }
 
 /// Edits single jobs. Returns the number of edited jobs, and the places of the rest.
 fn edit_each(
+    session: &Session,
     jobs: &[JobPlace],
     edit: impl Fn(u32, Range<Offset>) -> Result<u64, corelog::Error>,
 ) -> Result<(u64, Vec<String>)> {
     let mut missed = Vec::new();
-    for &JobPlace { partition, offset } in jobs {
-        if edit(partition, offset..offset.next()).map_err(Error::PartlyDone)? == 0 {
+    for (done, &JobPlace { partition, offset }) in jobs.iter().enumerate() {
+        if session.step(done, |_| edit(partition, offset..offset.next()))? == 0 {
             missed.push(format!("{partition}:{offset}"));
         }
     }
@@ -349,7 +384,7 @@ impl Operation for CancelJobs {
         let Name { topic, queue } = &self.name;
         let cancel =
             |partition, offsets| session.admin.cancel_jobs(topic, queue, partition, offsets);
-        let (count, missed) = edit_each(&self.jobs, cancel)?;
+        let (count, missed) = edit_each(session, &self.jobs, cancel)?;
         Ok(Canceled::of(count, missed))
     }
 
@@ -382,7 +417,7 @@ impl Operation for PurgeQueue {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let count = session.admin.purge_queue(&self.name.topic, &self.name.queue);
-        Ok(Canceled::of(count.map_err(Error::PartlyDone)?, Vec::new()))
+        Ok(Canceled::of(count.map_err(failure_of_whole_queue)?, Vec::new()))
     }
 }
 
@@ -428,7 +463,7 @@ impl Operation for RedriveJobs {
             reason: self.reason.clone(),
         };
         let redriven = session.admin.redrive(&self.name.topic, &self.name.queue, &chosen);
-        Ok(Redriven::of(&redriven.map_err(Error::PartlyDone)?))
+        Ok(Redriven::of(&redriven.map_err(failure_of_whole_queue)?))
     }
 
     fn check_complete(&self, Redriven { redriven, too_large }: &Redriven) -> Result<()> {
@@ -450,7 +485,9 @@ impl Operation for RedriveJobs {
 }
 
 impl Change for RedriveJobs {
-    fn preview(&self, _: &Session) -> Result<Preview> {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        // A dry run with a mistyped name should fail.
+        session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
         Ok(Preview::default().note(
             "Each chosen dead letter becomes a new job of this queue, unless it was sent back before. \
              It also stays in the dead-letter topic.",

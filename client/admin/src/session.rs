@@ -1,11 +1,11 @@
 //! The connection through which operations reach the cluster, with the rights of one user.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog::{Admin, BrokerId, Builder, Client};
 
-use crate::{ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// A dead host delays a question to all brokers by at most this time.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -18,12 +18,37 @@ pub struct Session {
     /// The user's credentials, without an address.
     credentials: Builder,
     warnings: Mutex<Vec<String>>,
+    deadline: Option<Instant>,
 }
 
 impl Session {
     pub fn new(client: Client, credentials: Builder, timeout: Duration) -> Self {
         let admin = client.admin().timeout(timeout);
-        Self { client, admin, timeout, credentials, warnings: Mutex::default() }
+        Self { client, admin, timeout, credentials, warnings: Mutex::default(), deadline: None }
+    }
+
+    /// Limits the operations that send a request for each partition or job. By default they take as long as they need.
+    pub fn with_time_max(self, time_max: Duration) -> Self {
+        Self { deadline: Instant::now().checked_add(time_max), ..self }
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        self.deadline
+            .map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Runs one of many steps, unless the time is over. `steps_done`: the earlier steps that have changed something.
+    pub(crate) fn step<T>(
+        &self,
+        steps_done: usize,
+        step: impl FnOnce(&Admin) -> Result<T, corelog::Error>,
+    ) -> Result<T> {
+        if self.time_left().is_zero() {
+            let message = format!("the time for one operation is over, after {steps_done} changes");
+            return Err(ErrorKind::Unreachable
+                .error(message, "name fewer partitions or jobs, or use the command line"));
+        }
+        step(&self.admin).map_err(if steps_done == 0 { Error::Cluster } else { Error::PartlyDone })
     }
 
     /// Connects to one particular broker.

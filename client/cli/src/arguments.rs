@@ -163,6 +163,8 @@ pub enum ClusterCommand {
         disk: Option<(u32, u16)>,
         #[command(flatten)]
         how: OperationOptions,
+        #[command(flatten)]
+        yes: Yes,
     },
     /// Give every lane this many copies, while it serves. For example after growing from one broker to three.
     ///

@@ -45,10 +45,10 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             }
             (operation, how)
         }
-        ClusterCommand::Move { which, replicas, disk: None, how } => {
+        ClusterCommand::Move { which, replicas, disk: None, how, yes } => {
             let lane = lane(context, &admin, &which)?;
             let replicas: Vec<BrokerId> = replicas.into_iter().map(BrokerId).collect();
-            return plan::move_lane(context, output, &admin, (lane, replicas), &how);
+            return plan::move_lane(context, output, &admin, (lane, replicas), &how, yes);
         }
         ClusterCommand::Replicas { count, how, yes } => {
             return plan::replicas(context, output, &admin, count, &how, yes);

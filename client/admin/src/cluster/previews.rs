@@ -32,6 +32,19 @@ pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
     }
 }
 
+/// Leaves a lane with one copy, on any broker.
+pub fn only_copy(status: &ClusterStatusReply, lane: LaneId) -> Preview {
+    let copies = status.lane(lane).map_or(0, |lane| lane.replicas.len() as u64);
+    if copies <= 1 {
+        return Preview::default();
+    }
+    Preview::default().loss(
+        copies - 1,
+        "copies",
+        format!("Leaves lane {lane} with 1 copy instead of {copies}."),
+    )
+}
+
 /// Removes a broker from the cluster.
 pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
     let count = status.lanes.iter().filter_map(|lane| lane.replica(broker)).count() as u64;

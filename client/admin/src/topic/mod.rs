@@ -147,7 +147,7 @@ impl Operation for DescribeTopic {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let info = session.admin.describe_topic(&self.topic)?;
-        let mut lookup = OffsetLookup::new(session, &self.topic, Duration::MAX);
+        let mut lookup = OffsetLookup::new(session, &self.topic, session.time_left());
         let places = (0..).zip(&info.places).map(|(number, place)| {
             let bounds = match place.broker {
                 BrokerId(0) if !info.brokers.places.is_empty() => Err("it has no leader".into()),

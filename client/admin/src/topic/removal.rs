@@ -1,5 +1,7 @@
 //! Deletes the oldest records of a topic, or the whole topic.
 
+use std::time::Duration;
+
 use clap::Args;
 use corelog::engine::PartitionOffsets;
 use corelog::{CleanupPolicy, Offset, Position, TopicInfo};
@@ -9,7 +11,10 @@ use serde::Deserialize;
 use super::OffsetLookup;
 use crate::place::Place;
 use crate::units::counted;
-use crate::{Change, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, results};
+
+/// A count asks each partition in turn, so it needs more time than one request.
+const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// Delete the oldest records of a topic. The other records keep their offsets.
 #[derive(Args, Debug, Deserialize, JsonSchema)]
@@ -34,12 +39,13 @@ results! {
 
 impl TrimTopic {
     /// Finds the new start of each partition. So all positions are checked before the first record is deleted.
-    fn plan(&self, Session { admin, .. }: &Session) -> Result<Vec<(u32, PartitionOffsets)>> {
+    fn plan(&self, session: &Session) -> Result<Vec<(u32, PartitionOffsets)>> {
         let topic = &self.topic;
-        let last = admin.describe_topic(topic)?.settings.partitions.saturating_sub(1);
+        let last = session.admin.describe_topic(topic)?.settings.partitions.saturating_sub(1);
         let mut plan = Vec::new();
         for partition in self.partition.map_or(0..=last, |only| only..=only) {
-            let offsets = admin.offsets(topic, partition, self.before.position())?;
+            let offsets =
+                session.step(0, |admin| admin.offsets(topic, partition, self.before.position()))?;
             let PartitionOffsets { found, committed_end: end, .. } = offsets;
             if found > end {
                 return Err(ErrorKind::OutOfRange.error(
@@ -59,8 +65,10 @@ impl Operation for TrimTopic {
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let mut trimmed = Vec::new();
         for (partition, offsets) in self.plan(session)? {
-            let start = session.admin.delete_records(&self.topic, partition, offsets.found);
-            trimmed.push(Trimmed::of(partition, start.map_err(Error::PartlyDone)?));
+            let start = session.step(trimmed.len(), |admin| {
+                admin.delete_records(&self.topic, partition, offsets.found)
+            })?;
+            trimmed.push(Trimmed::of(partition, start));
         }
         Ok(trimmed)
     }
@@ -136,7 +144,7 @@ pub(super) fn count_records(
     info: &TopicInfo,
     before: Position,
 ) -> (Option<u64>, String) {
-    let mut lookup = OffsetLookup::new(session, &info.name, session.timeout);
+    let mut lookup = OffsetLookup::new(session, &info.name, session.timeout.max(COUNT_TIME_MIN));
     let all: Vec<_> =
         (0..).zip(&info.places).map(|(number, place)| lookup.ask(number, place, before)).collect();
     let count_of = |offsets: &PartitionOffsets| {

@@ -308,6 +308,9 @@ impl Change for AlterTopic {
         if new.retention_ms != old.retention_ms && changes.retention_ms.is_none() {
             preview = preview.note(format!("The retention becomes: {}.", age(new.retention_ms)));
         }
+        if changes.partitions.is_some_and(|count| count < old.partitions) {
+            preview = preview.note("The cluster will refuse this: partitions cannot be removed.");
+        }
         if changes.partitions > Some(old.partitions) {
             preview = preview.note(
                 "Records with a key may go to another partition from now on. Partitions cannot be removed again.",

@@ -127,6 +127,7 @@ pub fn move_lane(
     admin: &Admin,
     (lane, replicas): (LaneId, Vec<BrokerId>),
     how: &OperationOptions,
+    yes: Yes,
 ) -> Result<(), Failure> {
     let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
     let operation = Operation::Replace { lane, replicas: replicas.clone() };
@@ -147,7 +148,15 @@ pub fn move_lane(
                 .fix("leave out --no-wait"));
             }
             let plan = |status: &ClusterStatusReply| plan_move_of_only_copy(status, lane, to);
-            carry_out(context, output, admin, plan, (&effect(&operation), &(*how).into()), None)
+            let guard = Guard { preview: &|status| previews::only_copy(status, lane), yes };
+            carry_out(
+                context,
+                output,
+                admin,
+                plan,
+                (&effect(&operation), &(*how).into()),
+                Some(guard),
+            )
         }
         _ if replicas.len() == count => super::operate(context, output, admin, &operation, how),
         _ => Err(Failure::new(

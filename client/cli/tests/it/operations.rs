@@ -223,6 +223,10 @@ fn destruction_is_counted_and_needs_a_confirmation_in_both_front_ends() {
     // A mistyped restriction must not widen a change.
     let mistyped = r#"{"topic":"t","qeue":"another"}"#;
     assert_eq!(host.http("POST", "queue/purge?confirm=true", mistyped).0, 400);
+    assert_eq!(host.http("POST", "topic/delete?confirm=true&dry_run", r#"{"topic":"t"}"#).0, 400);
+    for unclear in [r#"{"topic":"t"}"#, r#"{"topic":"t","jobs":["0:1"],"all":true}"#] {
+        assert_eq!(host.http("POST", "queue/release", unclear).0, 400);
+    }
     assert_eq!(
         host.http("POST", "queue/purge?confirm=true&dry_run=true", r#"{"topic":"t"}"#).0,
         400
