@@ -116,7 +116,10 @@ impl AccessEdit {
             | Self::SetPassword { name, .. }
             | Self::DeleteUser { name }
             | Self::SetVerifier { name, .. }
-            | Self::RemoveVerifier { name, .. } => name,
+            | Self::RemoveVerifier { name, .. } => {
+                // Errors show the subject, and a caller may have written `name:password`.
+                name.split_inclusive(':').next().unwrap_or_default()
+            }
             Self::AddRule(rule) | Self::RemoveRule(rule) => rule.principal.as_str(),
             Self::AddMember(membership) | Self::RemoveMember(membership) => {
                 membership.member.as_str()
