@@ -35,10 +35,12 @@ pub fn run(input: &[u8]) -> bool {
 /// The first inputs: a request with each kind of login.
 pub fn seeds() -> Vec<Vec<u8>> {
     let requests = [
-        "GET /api/topics?skip=50&name=a%20b HTTP/1.1\r\nHost: [::1]:9420\r\nCookie: a=b; corelog-session-9420=c\r\n\r\n",
+        "GET /api/topics?skip=50&name=a%20b HTTP/1.1\r\nHost: [::1]:9420\r\nCookie: a=b; \
+         corelog-session-9420=c\r\n\r\n",
         "HEAD /metrics HTTP/1.0\r\nAuthorization: Basic c2hvcDpndWVzcw==\r\n\r\n",
-        "POST /login HTTP/1.1\r\nHost: console.example\r\nOrigin: https://console.example\r\n\
-         Content-Type: application/json; charset=utf-8\r\nContent-Length: 27\r\n\r\n{\"user\":\"a\",\"password\":\"b\"}",
+        "POST /login HTTP/1.1\r\nHost: console.example\r\nOrigin: \
+         https://console.example\r\nContent-Type: application/json; \
+         charset=utf-8\r\nContent-Length: 27\r\n\r\n{\"user\":\"a\",\"password\":\"b\"}",
     ];
     requests.map(Vec::from).into()
 }

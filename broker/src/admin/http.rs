@@ -208,7 +208,8 @@ impl Response {
         // Clients ignore the reason phrase, and RFC 9112 allows an empty one.
         let reason = if status == 200 { "OK" } else { "" };
         let text = format!(
-            "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{HEADERS}{headers}\r\n{}",
+            "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: \
+             {}\r\n{HEADERS}{headers}\r\n{}",
             body.len(),
             if method == Method::Head { "" } else { body.as_str() }
         );

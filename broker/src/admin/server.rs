@@ -47,10 +47,15 @@ impl AdminPort {
         let listener = Arc::new(match config.admin.listen {
             Listen::Off => return Ok(None),
             Listen::Auto => bind_near(config.listen.port()).map_err(StartError::thread)?,
-            Listen::At(address) => TcpListener::bind(address).map_err(|error| StartError::Host {
-                reason: FatalReason::Listen,
-                sentence: format!("Cannot listen on {address} ({error}): set `admin.listen` to a free port of this host."),
-            })?,
+            Listen::At(address) => {
+                TcpListener::bind(address).map_err(|error| StartError::Host {
+                    reason: FatalReason::Listen,
+                    sentence: format!(
+                        "Cannot listen on {address} ({error}): set `admin.listen` to a \
+                    free port of this host."
+                    ),
+                })?
+            }
         });
         let address = listener.local_addr().map_err(StartError::thread)?;
         let clients = Clients::new(broker, keyring.clone());

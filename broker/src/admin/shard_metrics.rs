@@ -13,16 +13,20 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("connections_opened", "connections_opened_total", "Accepted connections."),
     ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),
     ("kafka_requests", "kafka_requests_total", "Requests of Kafka clients."),
-    ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were closed in place of a response."),
+    ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were \
+        closed in place of a response."),
     ("connections_stalled", "connections_stalled_total", "Connections closed because the client did not read."),
-    ("connections_revoked", "connections_revoked_total", "Connections closed because their password was changed or deleted."),
-    ("connections_expired", "connections_expired_total", "Connections closed because their token, certificate or previous password has expired."),
+    ("connections_revoked", "connections_revoked_total", "Connections closed because their \
+        password was changed or deleted."),
+    ("connections_expired", "connections_expired_total", "Connections closed because their token, \
+        certificate or previous password has expired."),
     ("logins", "logins_total", "Successful logins."),
     ("logins_failed", "logins_failed_total", "Logins with wrong credentials, or without any."),
     ("logins_postponed", "logins_postponed_total", "Logins that were told to try again later."),
     ("logins_delayed", "logins_delayed_total", "Logins that had to wait because their address had failed often."),
     ("quota_pauses", "quota_pauses_total", "Times that a connection was paused because its user exceeded a quota."),
-    ("quota_refusals", "quota_refusals_total", "Requests that were told to try again later because their user exceeded a quota."),
+    ("quota_refusals", "quota_refusals_total", "Requests that were told to try again later \
+        because their user exceeded a quota."),
     ("quota_connections_refused", "quota_connections_refused_total", "Connections refused because their user had too many."),
     ("bytes_in", "network_received_bytes_total", "Bytes from clients and brokers."),
     ("bytes_out", "network_sent_bytes_total", "Bytes to clients and brokers."),
@@ -30,7 +34,8 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("records_in", "produced_records_total", "Records appended as leader."),
     ("batch_bytes_in", "produced_bytes_total", "Bytes of batches appended as leader."),
     ("batches_duplicate", "duplicate_batches_total", "Retries that were recognized, and not stored again."),
-    ("batches_unknown_producer", "unknown_producer_batches_total", "Batches of Kafka clients that were stored although their producer was forgotten. Each may be a duplicate."),
+    ("batches_unknown_producer", "unknown_producer_batches_total", "Batches of Kafka clients that \
+        were stored although their producer was forgotten. Each may be a duplicate."),
     ("batches_invalid", "invalid_batches_total", "Batches that failed validation."),
     ("batches_pending", "pending_batches", "Batches that are appended and not committed."),
     ("batches_waiting", "waiting_batches", "Batches that wait for room in a log."),
@@ -47,7 +52,8 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("partitions", "partition_replicas", "Partitions with a replica on the shard."),
     ("producers", "remembered_producers", "Pairs of producer and partition that the shard's lanes remember."),
     ("producers_max", "remembered_producers_max", "Sum of the bounds of these lanes."),
-    ("producers_evicted", "evicted_producers_total", "Pairs that a lane has forgotten early, because it was at its bound."),
+    ("producers_evicted", "evicted_producers_total", "Pairs that a lane has forgotten early, \
+        because it was at its bound."),
     ("copy_bytes_in", "replication_received_bytes_total", "Bytes of entries from leaders."),
     ("copy_bytes_out", "replication_sent_bytes_total", "Bytes of entries to followers."),
     ("peer_links_lost", "peer_links_lost_total", "Losses of established links to other brokers."),
@@ -55,16 +61,20 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("group_commits", "group_commits_total", "Requests to commit offsets."),
     ("transactional_ids", "transactional_ids", "Transactional ids that the shard coordinates."),
     ("transactions_unfinished", "unfinished_transactions", "Those of them whose transaction is open or ending."),
-    ("transactions_oldest_us", "oldest_transaction_age_seconds", "Age of the oldest of these transactions, or 0. It holds back the consumers of its partitions."),
+    ("transactions_oldest_us", "oldest_transaction_age_seconds", "Age of the oldest of these \
+        transactions, or 0. It holds back the consumers of its partitions."),
     ("transactions_committed", "committed_transactions_total", "Transactions that a coordinator has decided to commit."),
-    ("transactions_aborted", "aborted_transactions_total", "Transactions that a coordinator has decided to abort, for any reason."),
+    ("transactions_aborted", "aborted_transactions_total", "Transactions that a coordinator has \
+        decided to abort, for any reason."),
     ("transactions_timed_out", "timed_out_transactions_total", "Transactions that were aborted after their timeout."),
     ("atomic_writes", "atomic_writes_total", "Transactions within one lane that were committed without a coordinator."),
-    ("aborted_ranges", "aborted_ranges", "Aborted transactions that the shard's lanes remember, counted once per partition."),
+    ("aborted_ranges", "aborted_ranges", "Aborted transactions that the shard's lanes remember, \
+        counted once per partition."),
     ("queue_deliveries", "queue_deliveries_total", "Records sent to workers."),
     ("queue_redeliveries", "queue_redeliveries_total", "Records sent to workers again."),
     ("queue_dead_letters", "queue_dead_letters_total", "Records copied to dead-letter topics."),
-    ("queues_stalled", "stalled_queues", "Queues whose dead-letter topic takes no records, counted once per partition."),
+    ("queues_stalled", "stalled_queues", "Queues whose dead-letter topic takes no records, \
+        counted once per partition."),
     ("log_commits", "log_commits_total", "Groups of entries written to the disk."),
     ("log_flushes", "log_flushes_total", "Flushes of the disk."),
     ("log_rolls", "log_rolls_total", "Changes to the next segment."),
@@ -86,13 +96,18 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("driver_disk_reads", "driver_disk_reads_total", "Reads from the disk."),
     ("driver_disk_zeroes", "driver_disk_zeroes_total", "Orders to fill a part of a file with zeros."),
     ("driver_disk_others", "driver_disk_others_total", "Other disk orders, such as opening or removing a file."),
-    ("driver_commit_ring_orders", "driver_commit_ring_orders_total", "Writes and flushes for which the shard waited on its own ring."),
-    ("driver_request_wait_hits", "driver_request_wait_hits_total", "Requests that came after a flush, before the executor had parked."),
+    ("driver_commit_ring_orders", "driver_commit_ring_orders_total", "Writes and flushes for \
+        which the shard waited on its own ring."),
+    ("driver_request_wait_hits", "driver_request_wait_hits_total", "Requests that came after a \
+        flush, before the executor had parked."),
     ("driver_sockets_handed_over", "driver_sockets_handed_over_total", "Connections passed on to the shard that the client named."),
-    ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because their first bytes or their TLS handshake were wrong or late."),
+    ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because \
+        their first bytes or their TLS handshake were wrong or late."),
     ("driver_tls_connections", "driver_tls_connections_total", "Connections with TLS, accepted or dialed."),
-    ("driver_tls_distrusted", "driver_tls_distrusted_total", "Connections closed because their certificate is no longer trusted."),
-    ("driver_tls_timed_out", "driver_tls_timed_out_total", "Connections closed because a TLS record stayed incomplete for 30 s."),
+    ("driver_tls_distrusted", "driver_tls_distrusted_total", "Connections closed because their \
+        certificate is no longer trusted."),
+    ("driver_tls_timed_out", "driver_tls_timed_out_total", "Connections closed because a TLS \
+        record stayed incomplete for 30 s."),
 ];
 
 /// `shards`: the status counters of each shard.

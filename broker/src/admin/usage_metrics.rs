@@ -88,7 +88,11 @@ impl Usage {
             self.followers.iter().filter_map(|replica| Some((replica, lag(replica)?))).collect();
         lags.sort_by_key(|(_, entries)| Reverse(*entries));
         page.omitted("replicas", lags.len(), count_max);
-        page.family("replica_lag_entries", "Entries that this broker has as leader, and that a replica has not flushed. Absent if the replica takes no part.");
+        page.family(
+            "replica_lag_entries",
+            "Entries that this broker has as leader, and that a \
+            replica has not flushed. Absent if the replica takes no part.",
+        );
         for (replica, entries) in lags.into_iter().take(count_max) {
             page.sample(&[("lane", &replica.lane.0), ("broker", &replica.broker)], entries);
         }

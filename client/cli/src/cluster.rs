@@ -342,11 +342,13 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
 
 fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
     output.line(
-        "LOAD is the work of leading, in bytes: incoming bytes once per follower, outgoing bytes, and 4 KiB per request; averaged \
-         over about 30 s; ? if unknown",
+        "LOAD is the work of leading, in bytes: incoming bytes once per follower, outgoing bytes, \
+         and 4 KiB per request; averaged over about 30 s; ? if unknown",
     )?;
-    output
-        .line("the number of entries that a replica is behind is in parentheses; ? if unknown; 2/1 is disk 1 of broker 2")?;
+    output.line(
+        "the number of entries that a replica is behind is in parentheses; ? if unknown; \
+            2/1 is disk 1 of broker 2",
+    )?;
     let mut columns = vec![
         ("LANE", Column::Number),
         ("EPOCH", Column::Number),

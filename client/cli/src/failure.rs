@@ -13,11 +13,14 @@ use crate::access::denial_fix;
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
 /// The next step without a usable profile.
-pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or `corelog user add` has written for this cluster, or use --cluster-key";
+pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or \
+    `corelog user add` has written for this cluster, or use --cluster-key";
 
-const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotation of the key, update the profile with `corelogd rotate-key KEY --profiles-only --profile FILE`";
+const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotation of the key, \
+    update the profile with `corelogd rotate-key KEY --profiles-only --profile FILE`";
 
-const CREDENTIALS_FIX: &str = "an admin, or `corelog --cluster-key FILE`, can see the users with `user list`, and write a new profile with `user rotate NAME`";
+const CREDENTIALS_FIX: &str = "an admin, or `corelog --cluster-key FILE`, can see the users with \
+    `user list`, and write a new profile with `user rotate NAME`";
 
 /// Shown by `corelog --help`, and listed in the README.
 pub const EXIT_CODES: &str = "\
@@ -155,7 +158,8 @@ impl Failure {
                         failure.fix("start another broker with `join = true`, or undrain one")
                     }
                     NoPlan::ControllerUnreachable => failure.fix("see what is wrong with `corelog cluster status`"),
-                    NoPlan::TooFewBrokers { .. } => failure.fix("add brokers with `corelogd add-brokers`, or start or undrain those that exist"),
+                    NoPlan::TooFewBrokers { .. } => failure.fix("add brokers with `corelogd \
+                        add-brokers`, or start or undrain those that exist"),
                     NoPlan::OnlyCopy { .. } => failure.fix("start that broker"),
                     NoPlan::NoRoom { .. } => failure.fix("add a disk to that broker's `data`, or free space there"),
                     _ if why.is_temporary() => failure.fix("try again in a moment"),
@@ -163,7 +167,8 @@ impl Failure {
                 }
             }
             Error::Unfinished { .. } => Self::new(Exit::Unknown, what(&error.to_string()))
-                .fix("see `corelog cluster status --all` and the brokers' logs, then run the command again to continue"),
+                .fix("see `corelog cluster status --all` and the brokers' logs, then run the \
+                    command again to continue"),
             Error::QuorumLost { sent, .. } => {
                 let exit = if *sent { Exit::Unknown } else { Exit::Unreachable };
                 Self::new(exit, what(&error.to_string())).fix(QUORUM_FIX)
@@ -258,18 +263,19 @@ impl Failure {
         match error {
             Error::OffsetOutOfRange { offset, committed_end, .. } if offset > committed_end => {
                 Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "that is beyond the current end; to wait for new records: --partition {partition} --from end --follow"
+                    "that is beyond the current end; to wait for new records: --partition \
+                     {partition} --from end --follow"
                 ))
             }
             Error::OffsetOutOfRange { log_start, .. } => {
                 Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "the record has expired or was deleted; the oldest record: --partition {partition} --from offset:{log_start}"
+                    "the record has expired or was deleted; the oldest record: --partition \
+                     {partition} --from offset:{log_start}"
                 ))
             }
             Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. } => {
-                Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "to skip it: --partition {partition} --from offset:{end}"
-                ))
+                Self::new(Exit::Unreadable, named(error.to_string()))
+                    .fix(format!("to skip it: --partition {partition} --from offset:{end}"))
             }
             Error::CorruptEntry { .. } | Error::NotDense { .. } => {
                 Self::new(Exit::Unreadable, named(error.to_string()))

@@ -258,17 +258,20 @@ pub enum FailedPrecondition {
     NoRoom { lane: LaneId, broker: BrokerId, bytes: u64 },
     /// The disk of the lane's only replica has failed or is missing.
     #[error(
-        "the only copy of lane {lane} is on a failed or missing disk of broker {broker}: restart the broker with that disk, or once with --accept-lost-files to give the records up"
+        "the only copy of lane {lane} is on a failed or missing disk of broker {broker}: restart \
+         the broker with that disk, or once with --accept-lost-files to give the records up"
     )]
     OnlyCopyLost { lane: LaneId, broker: BrokerId },
     /// The lane's only replica has entries that cannot be read, so no other broker can get a whole copy.
     #[error(
-        "the only copy of lane {lane}, on broker {broker}, is damaged: see `corelog cluster status`, and trim the affected topics or put the files back"
+        "the only copy of lane {lane}, on broker {broker}, is damaged: see `corelog cluster \
+         status`, and trim the affected topics or put the files back"
     )]
     OnlyCopyDamaged { lane: LaneId, broker: BrokerId },
     /// A replica that would stay in a smaller set has entries that cannot be read.
     #[error(
-        "the replica of lane {lane} on broker {broker} is damaged, and needs the others: wait until `corelog cluster status` shows it repaired"
+        "the replica of lane {lane} on broker {broker} is damaged, and needs the others: wait \
+         until `corelog cluster status` shows it repaired"
     )]
     ReplicaDamaged { lane: LaneId, broker: BrokerId },
     /// The program of this broker supports only this cluster version.
@@ -278,7 +281,8 @@ pub enum FailedPrecondition {
     BrokerTooOld { broker: BrokerId, version: u64 },
     /// A topic that was created under release 0.2.0 has the name that transactions need.
     #[error(
-        "the brokers need the name of your topic __transactions: go back to release 0.2.0, copy its records to another topic, and delete it"
+        "the brokers need the name of your topic __transactions: go back to release 0.2.0, copy \
+         its records to another topic, and delete it"
     )]
     ReservedTopicExists,
 }

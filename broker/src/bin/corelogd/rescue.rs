@@ -20,9 +20,8 @@ pub fn recover(
     let question = "\nThis gives the old cluster up. There is no way back.";
     let may_run = is_confirmed || (!is_dry_run && corelog_admin::ask_at_terminal(question, "yes"));
     if !may_run {
-        say(
-            "\nNothing was changed. If the other brokers are gone for good, run this again with --yes. There is no way back.",
-        );
+        say("\nNothing was changed. If the other brokers are gone for good, run this again with \
+             --yes. There is no way back.");
         return Ok(i32::from(!is_dry_run));
     }
     let key = if recovery.is_secured() {

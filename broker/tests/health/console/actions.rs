@@ -34,8 +34,9 @@ pub fn post_all(browser: &Browser) -> Vec<u64> {
     let post = |(name, form): &(&str, &str)| {
         let body = json!(form.replace("{}", &json!(ATTACK).to_string()));
         let script = format!(
-            "fetch('api/session').then(answer => answer.json()).then(({{ token }}) => fetch('api/{name}?confirm=true', \
-             {{ method: 'POST', headers: {{ 'Content-Type': 'application/json', 'X-Corelog-Token': token ?? '' }}, body: {body} }})) \
+            "fetch('api/session').then(answer => answer.json()).then(({{ token }}) => \
+             fetch('api/{name}?confirm=true', {{ method: 'POST', headers: {{ 'Content-Type': \
+             'application/json', 'X-Corelog-Token': token ?? '' }}, body: {body} }})) \
              .then(answer => answer.status)"
         );
         browser.evaluate(&script).as_u64().unwrap()

@@ -154,8 +154,14 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
         let about_it =
             all().flat_map(|health| &health.findings).filter(|finding| finding.subject == subject);
         let advice = match all().any(|health| health.broker == broker && is_not_ready(health)) {
-            true => format!("read its log. If the cluster has refused its disk as new or outdated, start a broker with a new number, and run `corelog cluster remove {broker} --onto NEW`. Otherwise check the network"),
-            false => "check the network and the firewalls between these brokers; none of them needs to be replaced".into(),
+            true => format!(
+                "read its log. If the cluster has refused its disk as new or \
+                outdated, start a broker with a new number, and run `corelog cluster remove \
+                {broker} --onto NEW`. Otherwise check the network"
+            ),
+            false => "check the network and the firewalls between these brokers; none of them \
+                needs to be replaced"
+                .into(),
         };
         findings.push(Finding {
             condition: CUT_OFF.into(),

@@ -117,8 +117,8 @@ impl ClientFile {
             let protocol =
                 if matches!(trust, Trust::NoTls) { "SASL_PLAINTEXT" } else { "SASL_SSL" };
             format!(
-                "# Corelog user {user}. Keep this file secret.\nbootstrap.servers={servers}\nsecurity.protocol={protocol}\n\
-                 sasl.mechanism=SCRAM-SHA-256\n"
+                "# Corelog user {user}. Keep this file \
+                 secret.\nbootstrap.servers={servers}\nsecurity.protocol={protocol}\nsasl.mechanism=SCRAM-SHA-256\n"
             )
         };
         let secret = password.expose_secret();
@@ -169,9 +169,13 @@ fn kafka_trust(
         (Some(_), Some(path)) => read_authority(path).map(Trust::Authority),
         (Some(tls), None) if shows_foreign_certificate(context, tls) => Err(Failure::new(
             Exit::Input,
-            "the brokers show Kafka's clients the certificate in `tls.certificate`, whose authority this command does not know",
+            "the brokers show Kafka's clients the certificate in `tls.certificate`, whose \
+             authority this command does not know",
         )
-        .fix("add --authority FILE with that authority's certificate, or --authority system if the clients' hosts trust it")),
+        .fix(
+            "add --authority FILE with that authority's certificate, or --authority system if \
+            the clients' hosts trust it",
+        )),
         (Some(tls), None) => Ok(Trust::Authority(tls.authorities_pem.clone())),
     }
 }

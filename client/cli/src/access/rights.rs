@@ -120,7 +120,9 @@ impl Right {
                 Ok(Self { operation, kind: Cluster, pattern: Pattern::cluster() })
             }
             (Some(kind), Some(name)) if kind != Cluster => Ok(Self::new(operation, kind, name)),
-            _ => Err("use OPERATION:topic:NAME, OPERATION:group:NAME, OPERATION:transactionalid:NAME or OPERATION:cluster".into()),
+            _ => Err("use OPERATION:topic:NAME, OPERATION:group:NAME, \
+                OPERATION:transactionalid:NAME or OPERATION:cluster"
+                .into()),
         }
     }
 }

@@ -149,7 +149,8 @@ fn failure(context: &Context, name: &str, error: &Error) -> Failure {
     match error {
         Error::Refused(refusal) if refusal.code == ErrorCode::UserExists => {
             Failure::new(Exit::Exists, format!("user {name} exists already")).fix(format!(
-                "add rights with `corelog grant {name}`, or get a file with a new password: `corelog user rotate {name}` ends the old one, unless you add --keep"
+                "add rights with `corelog grant {name}`, or get a file with a new password: \
+                 `corelog user rotate {name}` ends the old one, unless you add --keep"
             ))
         }
         Error::Refused(refusal) if refusal.code == ErrorCode::UnknownUser => {

@@ -19,7 +19,8 @@ use crate::output::Output;
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);
-const CONTINUE: &str = "the erasure goes on by itself once all replicas run and no cleaner is paused; `corelog cluster status --all` shows it";
+const CONTINUE: &str = "the erasure goes on by itself once all replicas run and no cleaner is \
+    paused; `corelog cluster status --all` shows it";
 
 /// The lanes of a topic, ascending.
 fn lanes_of(context: &Context, admin: &Admin, topic: &str) -> Result<Vec<LaneId>, Failure> {
@@ -58,7 +59,9 @@ pub fn delete(
 
     admin.delete_topic(topic).map_err(context.of_topic(topic))?;
     output.progress().say(format!(
-        "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase --lanes {}`", numbers.join(",")
+        "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase \
+         --lanes {}`",
+        numbers.join(",")
     ));
     let after = carry_out(context, output, &admin, &erase, PATIENCE)?;
     finish(output, &after, &format!("erased topic {topic} from all replicas"))

@@ -49,7 +49,8 @@ pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply
     let peers = health.peers.iter().map(|peer| peer.address.as_str());
     if let Some(address) = first_beyond_loopback(context.broker.split(',').chain(peers)) {
         let message = format!(
-            "insecure: anybody who reaches {address} can read and delete everything; secure the cluster with `corelogd init --config FILE`"
+            "insecure: anybody who reaches {address} can read and delete everything; secure the \
+             cluster with `corelogd init --config FILE`"
         );
         warn(output.json, &message);
     }

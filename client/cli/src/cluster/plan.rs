@@ -42,7 +42,8 @@ pub fn remove(
     let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
     let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
     let done = format!(
-        "broker {broker} is removed permanently: stop it if it is running; its number cannot be reused; if the cluster is secured, its host still has the cluster key"
+        "broker {broker} is removed permanently: stop it if it is running; its number cannot be \
+         reused; if the cluster is secured, its host still has the cluster key"
     );
     let guard = Guard { preview: &|status| previews::removal(status, broker), yes };
     carry_out(context, output, admin, plan, (&done, how), Some(guard))
@@ -108,7 +109,9 @@ pub fn drain_disk(
         return Err(failure.fix("disks are numbered from 0: see `corelog cluster status --all`"));
     }
     let done = format!(
-        "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the broker. If it is the first one there, which has the metadata, first restart once with it at the end"
+        "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the \
+         broker. If it is the first one there, which has the metadata, first restart once with it \
+         at the end"
     );
     carry_out(
         context,

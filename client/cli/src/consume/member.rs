@@ -37,7 +37,8 @@ pub fn run(
     if settings.cleanup.policy == corelog::CleanupPolicy::Queue {
         let topic = &command.topic;
         let text = format!(
-            "topic {topic} has the policy queue: records go when its queues have finished them, even if group {group} has not read them"
+            "topic {topic} has the policy queue: records go when its queues have finished them, \
+             even if group {group} has not read them"
         );
         warn(output.json, &text);
     }

@@ -116,7 +116,10 @@ fn create(
     })?;
     if settings != config.settings {
         let text = format!("queue {queue} of topic {topic} exists with other settings");
-        return Err(Failure::new(Exit::Refused, text).fix("change them with `corelog queue alter`, unless `corelog queue describe` says that a share group overrides them"));
+        return Err(Failure::new(Exit::Refused, text).fix(
+            "change them with `corelog queue alter`, \
+            unless `corelog queue describe` says that a share group overrides them",
+        ));
     }
     output.result(&QueueSettings::of(settings), |settings| settings_text(name, settings))
 }

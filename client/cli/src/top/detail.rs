@@ -46,7 +46,10 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
     let commits = count(figures.per_second.commits);
     vec![
         Style::Heading.of(format!("broker {broker} shard {shard}")),
-        Style::Plain.of(format!("busy {busy_percent}%, stolen {stolen_percent}%, queue {queue}, connections {connections}, memory {used} of {budget}")),
+        Style::Plain.of(format!(
+            "busy {busy_percent}%, stolen {stolen_percent}%, queue {queue}, \
+            connections {connections}, memory {used} of {budget}"
+        )),
         Style::Plain.of(format!("{commits} commits/s: write {write}; flush {flush}")),
     ]
 }

@@ -55,7 +55,7 @@ declare!(Operate {
         (!operate.check_only).then(|| format!("change the cluster: {:?}", operate.operation))
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
 
 declare!(AccessChange {
@@ -90,7 +90,7 @@ declare!(AccessChange {
         (!edits.is_empty()).then(|| edits.join(", "))
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
     heap_bytes: |change| change.edits.len() * ACCESS_ENTRY_BYTES_MAX,
 });
 

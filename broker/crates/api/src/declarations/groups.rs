@@ -128,7 +128,7 @@ declare!(GroupAlter {
         (!check_only).then(|| format!("alter group {group:?}: {}", edits.join(", ")))
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
 
 declare!(KafkaGroupRequest {

@@ -150,7 +150,7 @@ pub enum Freshness {
     /// As `CaughtUp`. In a cluster, a quorum has also confirmed the view after the request arrived.
     Confirmed,
     /// `Confirmed` in a cluster, and `Any` on a single broker, whose controller refuses the changes that it cannot make.
-    ConfirmedInCluster,
+    ConfirmedUnlessAlone,
 }
 
 /// A rule that a request violates.

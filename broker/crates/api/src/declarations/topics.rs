@@ -35,7 +35,7 @@ declare!(TopicDescribe {
     route: AdminRoute::View,
     freshness: |describe, view| match view.topic(&describe.name) {
         // A single broker has the only copy: topics that survive damaged metadata must stay readable.
-        Some(_) => Freshness::ConfirmedInCluster,
+        Some(_) => Freshness::ConfirmedUnlessAlone,
         None => Freshness::Confirmed,
     },
 });
@@ -59,7 +59,7 @@ declare!(TopicCreate {
         Some(format!("create topic {:?}: {:?}{configs}", create.name, create.settings))
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
     heap_bytes: |create| {
         create.configs.iter().map(|config| config_bytes(&config.name, &config.value)).sum()
     },
@@ -89,7 +89,7 @@ declare!(TopicAlter {
         Some(format!("alter topic {:?}: {:?}{configs}", alter.name, alter.changes))
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
     heap_bytes: |alter| {
         alter.configs.iter().map(|change| config_bytes(&change.name, &change.value)).sum()
     },
@@ -120,7 +120,7 @@ declare!(TopicDelete {
     validate: |delete| validate_changed_topic(&delete.name),
     audit: |delete, _| Some(format!("delete topic {:?}", delete.name)),
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
 
 type TopicDeleteById = TopicId;
@@ -134,7 +134,7 @@ declare!(TopicDeleteById {
         None => Some(format!("delete the topic with id {id}")),
     },
     route: AdminRoute::Controller,
-    freshness: |_, _| Freshness::ConfirmedInCluster,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
 
 /// The configs of a new topic, as the metadata stores them.

@@ -18,6 +18,7 @@ pub fn encode(producers_max: u32, before: Epoch) -> [u8; BODY_BYTES] {
 
 /// The bound of the producer table from this entry on. 0: the body names none.
 pub fn producers_max(body: &[u8]) -> u32 {
+    // An entry that was marked as lost keeps its length, and has the mark in place of the bound.
     let is_intact = body.len() == BODY_BYTES && body[4..8] != LOST_MARK[..];
     if is_intact { u32_at(body, 4) } else { 0 }
 }

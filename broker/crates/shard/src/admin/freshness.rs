@@ -32,7 +32,7 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
     cx.config.is_clustered()
         && matches!(
             request.freshness(cx.view),
-            Freshness::Confirmed | Freshness::ConfirmedInCluster
+            Freshness::Confirmed | Freshness::ConfirmedUnlessAlone
         )
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn check(
     let needs_view = match request.freshness(cx.view) {
         Freshness::Any => false,
         Freshness::CaughtUp | Freshness::Confirmed => true,
-        Freshness::ConfirmedInCluster => needs_confirmation,
+        Freshness::ConfirmedUnlessAlone => needs_confirmation,
     };
     if !needs_view {
         return Ok(());

@@ -563,7 +563,8 @@ pub(super) fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError
     match (dialect, error) {
         (Dialect::Kafka { .. }, BatchError::Attributes { .. }) => Refusal::new(
             ErrorCode::InvalidBatch,
-            "the batch is a control batch, is transactional without a producer id, or has other attributes that a producer may not set",
+            "the batch is a control batch, is transactional without a producer id, or has other \
+             attributes that a producer may not set",
         ),
         _ => Refusal::new(error.code(), "the batch is invalid; nothing was appended"),
     }

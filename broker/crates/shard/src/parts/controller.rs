@@ -112,12 +112,15 @@ impl Parts {
         if handler.take_state_changed() {
             self.publish_view(cx);
         }
-        if self.controller().is_some_and(|mut handler| handler.follow_members()) {
+        let is_removed = self.controller().is_some_and(|mut handler| handler.follow_members());
+        if is_removed {
             self.leave_cluster(cx);
         }
         if let Some(mut handler) = self.controller() {
             handler.answer_decided(cx, dropped);
         }
+
+        // The group may have confirmed the view, for which some requests wait.
         self.unconfirmed.wake();
     }
 

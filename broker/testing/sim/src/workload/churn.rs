@@ -77,7 +77,7 @@ impl Churn {
         (self.topic, self.request, self.step) = (Some(topic), asked, next);
     }
 
-    /// A topic was made or deleted, or that is not known: then it is asked for again, which may find it done.
+    /// Handles the answer to a creation or a deletion. Only a deletion is repeated until the topic is known to be gone.
     pub fn on_answered(&mut self, cx: &mut Cx, answer: &Result<AdminReply, Error>) {
         let is_done = match answer {
             Ok(_) | Err(Error::UnknownTopic(_)) => true,

@@ -33,7 +33,8 @@ const WRITE_BYTES: usize = 512;
 
 const NOT_JOINED: Refusal = Refusal::retry_soon(
     ErrorCode::TransactionBusy,
-    "the lane could not take the write in time: its log is busy, the coordinator does not answer, or the producer's previous transaction has not ended",
+    "the lane could not take the write in time: its log is busy, the coordinator does not answer, \
+     or the producer's previous transaction has not ended",
 );
 
 /// The waiting writes of one producer, oldest first. Never empty between two steps.

@@ -54,7 +54,8 @@ const FAULTS_MAX: usize = 8;
 
 pub(super) const LANE_FULL: Refusal = Refusal::retry_soon(
     ErrorCode::TransactionBusy,
-    "the lane has too many open and aborted transactions, and is purging the aborted ones: see `corelog cluster status`",
+    "the lane has too many open and aborted transactions, and is purging the aborted ones: see \
+     `corelog cluster status`",
 );
 const NOT_COMMITTED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,

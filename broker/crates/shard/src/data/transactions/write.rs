@@ -28,7 +28,8 @@ use crate::{Cx, LaneIndex};
 
 const NOT_ONE_LANE: Refusal = Refusal::new(
     ErrorCode::NotOneLane,
-    "the parts of the write lie in different lanes: use a transactional id, or create the topics with the config `beside`",
+    "the parts of the write lie in different lanes: use a transactional id, or create the topics \
+     with the config `beside`",
 );
 const FOREIGN_BATCH: Refusal = Refusal::new(
     ErrorCode::InvalidBatch,

@@ -51,7 +51,8 @@ const LACKS_PARTITION: Refusal = Refusal::new(
 );
 const DEFAULT_GROUP: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
-    "this config would change the queue `default` of every topic: use `corelog queue alter`, or another name for the group",
+    "this config would change the queue `default` of every topic: use `corelog queue alter`, or \
+     another name for the group",
 );
 const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-letter topic: \
      check the cluster's status, and its limits of topics and partitions";

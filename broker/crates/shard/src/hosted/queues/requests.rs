@@ -36,7 +36,8 @@ const ORDER_DENIED: Refusal = Refusal::denied(
 );
 const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
-    "the topic's retention would delete every job before the queue's delay is over: shorten the delay, or raise `retention.ms`",
+    "the topic's retention would delete every job before the queue's delay is over: shorten the \
+     delay, or raise `retention.ms`",
 );
 const NOTHING_TO_REPLAY: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
@@ -44,8 +45,8 @@ const NOTHING_TO_REPLAY: Refusal = Refusal::new(
 );
 const BACKLOG_SKIPPED: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
-    "the topic has the policy queue, so its only queue would delete the jobs that it skips: start at the beginning, and purge \
-     the queue if they may go",
+    "the topic has the policy queue, so its only queue would delete the jobs that it skips: start \
+     at the beginning, and purge the queue if they may go",
 );
 const OVERRIDDEN: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,

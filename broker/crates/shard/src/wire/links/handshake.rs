@@ -109,8 +109,9 @@ impl Links {
         if !can_share && self.refusals.insert(format!("metadata of {broker}")) {
             tracing::error!(
                 %broker,
-                "the other broker is in another cluster of the same `cluster.id`, and the two take no part with each other: \
-                 start the one that has nothing yet with an empty data directory and `cluster.join = true`"
+                "the other broker is in another cluster of the same `cluster.id`, and the two \
+                 take no part with each other: start the one that has nothing yet with an empty \
+                 data directory and `cluster.join = true`"
             );
         }
         can_share
