@@ -14,8 +14,8 @@ use super::login::{Form, check_origin, cookie_key, cookie_name};
 pub fn run(input: &[u8]) -> bool {
     let peer = Ipv4Addr::LOCALHOST.into();
     let (first, second) = input.split_at(input.len() / 2);
-    let in_pieces = Request::read(&mut first.chain(second), peer).ok();
-    let Ok(request) = Request::read(&mut &input[..], peer) else { return false };
+    let in_pieces = Request::read(&mut first.chain(second), peer, |_| {}).ok();
+    let Ok(request) = Request::read(&mut &input[..], peer, |_| {}) else { return false };
     assert!(
         in_pieces.is_some_and(|other| other.path == request.path),
         "the pieces make no difference"

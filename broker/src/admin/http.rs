@@ -46,7 +46,7 @@ pub enum HttpError {
     LoginFailed,
     #[error("too many logins from this address have failed: try again in a few seconds")]
     LoginPaused,
-    #[error("the request does not come from the console's own page: {0}")]
+    #[error("the request could come from a foreign web page: {0}")]
     Forged(&'static str),
     /// The text names the principal and the missing right.
     #[error("{0}")]
@@ -100,7 +100,12 @@ pub struct Request {
 }
 
 impl Request {
-    pub fn read(stream: &mut impl Read, peer: IpAddr) -> Result<Self, HttpError> {
+    /// `ask_for_body` is called if the client waits for the status 100 before it sends its body.
+    pub fn read<S: Read>(
+        stream: &mut S,
+        peer: IpAddr,
+        ask_for_body: fn(&mut S),
+    ) -> Result<Self, HttpError> {
         let (mut bytes, mut length) = (vec![0; HEAD_BYTES_MAX], 0);
         loop {
             match stream.read(&mut bytes[length..]) {
@@ -113,6 +118,12 @@ impl Request {
             if let httparse::Status::Complete(head_bytes) = status {
                 let mut request = Self::from_head(&head, peer)?;
                 if request.method == Method::Post {
+                    if request
+                        .header("expect")
+                        .is_some_and(|value| value.eq_ignore_ascii_case("100-continue"))
+                    {
+                        ask_for_body(stream);
+                    }
                     request.read_body(bytes[head_bytes..length].chain(stream))?;
                 }
                 return Ok(request);
@@ -254,7 +265,8 @@ impl HttpError {
             Self::Operation(Error::Unconfirmed(preview)) => Some((**preview).clone()),
             _ => None,
         };
-        match to_json(&ErrorAnswer::of(self.to_string(), preview)) {
+        let next_step = if preview.is_some() { ": add ?confirm=true to the path" } else { "" };
+        match to_json(&ErrorAnswer::of(format!("{self}{next_step}"), preview)) {
             Ok(body) => Response { content_type: JSON, body, ..self.into() },
             Err(_) => self.into(),
         }

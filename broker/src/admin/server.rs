@@ -157,7 +157,7 @@ fn serve(socket: &TcpStream, peer: IpAddr, site: &Arc<Site>, keyring: Option<&Ke
         || secured.map(|(keyring, logins)| (keyring.server_config(Port::Admin, []), logins.pace()));
     let Some(mut stream) = Stream::accept(socket, tls) else { return };
     // The request is read in any case: unread bytes would turn the close into a reset, which may destroy the answer.
-    let request = Request::read(&mut stream, peer);
+    let request = Request::read(&mut stream, peer, Stream::ask_for_body);
     let method = request.as_ref().map_or(Method::Get, |it| it.method);
     let response = match keyring.is_some() && !stream.is_tls() && !peer.is_loopback() {
         true => Err(HttpError::TlsRequired),

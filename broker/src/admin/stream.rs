@@ -56,6 +56,15 @@ impl<'a> Stream<'a> {
         matches!(self, Self::Tls(_))
     }
 
+    /// Answers `Expect: 100-continue`. If this fails, so does the read of the body.
+    pub fn ask_for_body(&mut self) {
+        let output: &mut dyn Write = match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream,
+        };
+        _ = output.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").and_then(|()| output.flush());
+    }
+
     /// Sends the response, and ends the TLS session.
     pub fn finish(self, response: &[u8]) -> io::Result<()> {
         match self {

@@ -9,7 +9,7 @@ use corelog::group::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::operation::is_refusal;
+use crate::operation::{is_refusal, non_empty};
 use crate::place::Place;
 use crate::transaction::{HeldBack, held_back_warning};
 use crate::units::counted;
@@ -189,7 +189,7 @@ pub struct ResetGroup {
     topic: String,
     /// Set only this partition. Can be repeated.
     #[arg(long = "partition", value_name = "NUMBER")]
-    #[serde(default)]
+    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
     partitions: Vec<u32>,
     /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
     #[arg(long, value_name = "PLACE", group = "target")]
@@ -269,6 +269,12 @@ impl Change for ResetGroup {
             );
             preview = preview.loss(overwritten, "offsets", text);
         }
+        if let Some(Place::Offset(wanted)) = self.to
+            && preview.offsets.iter().any(|change| change.to != wanted)
+        {
+            preview =
+                preview.note(format!("A partition without offset {wanted} gets its nearest one."));
+        }
         if self.to == Some(Place::End) {
             preview =
                 preview.note("The group also skips all records that arrive until you confirm.");
@@ -318,6 +324,11 @@ impl Operation for RemoveMember {
 }
 
 impl Change for RemoveMember {
+    fn check(&self, session: &Session) -> Result<()> {
+        session.admin.describe_group(&self.group)?;
+        Ok(())
+    }
+
     fn preview(&self, _: &Session) -> Result<Preview> {
         Ok(Preview::default()
             .note("The member loses its partitions. Their next owners repeat its uncommitted records.")
@@ -348,7 +359,8 @@ impl Change for DeleteGroup {
         let count =
             partitions.iter().filter(|partition| partition.committed.is_some()).count() as u64;
         let text = format!(
-            "Deletes the group and {}, and any in topics that you may not see. The records stay.",
+            "Deletes group {} and {}, and any in topics that you may not see. The records stay.",
+            self.group,
             counted(count, "committed offset")
         );
         Ok(refusal_for_members(session, &self.group)?.loss(count, "offsets", text))

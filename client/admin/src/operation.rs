@@ -2,8 +2,8 @@
 
 use clap::Args;
 use schemars::JsonSchema;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::http::CommandLine;
 use crate::{Consent, Preview, Session};
@@ -27,6 +27,17 @@ pub trait Operation: Args + DeserializeOwned + JsonSchema {
 pub trait Change: Operation {
     /// Says what a run would destroy, and changes nothing. It has no default, so each new change must answer this.
     fn preview(&self, session: &Session) -> Result<Preview>;
+
+    /// Finds the common mistakes for which the cluster would refuse a run. A run leaves this to the cluster.
+    fn check(&self, _: &Session) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the preview of a change that is likely to succeed.
+    fn dry_run(&self, session: &Session) -> Result<Preview> {
+        self.check(session)?;
+        self.preview(session)
+    }
 
     /// Runs the change, unless it would destroy data without consent.
     fn carry_out(&self, session: &Session, consent: Consent) -> Result<Self::Output> {
@@ -73,6 +84,17 @@ impl ErrorKind {
 /// Whether a broker has refused a request with this code.
 pub(crate) fn is_refusal(error: &corelog::Error, code: corelog::ErrorCode) -> bool {
     matches!(error, corelog::Error::Refused(refusal) if refusal.code == code)
+}
+
+/// Reads a list that means "all" if it is left out. An empty one is refused: a script's filter may have matched nothing.
+pub(crate) fn non_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Vec<T>, D::Error> {
+    let list = Vec::deserialize(input)?;
+    if list.is_empty() {
+        return Err(D::Error::custom("a list is empty; leave the field out to choose all"));
+    }
+    Ok(list)
 }
 
 /// Declares results: structs that derive their JSON and its schema. One line has a field's name, type and value.

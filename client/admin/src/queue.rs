@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use clap::Args;
 use corelog::queue::{self, DeadLetters, QueueConfig, QueueStatus};
-use corelog::{ErrorCode, Offset};
+use corelog::{CleanupPolicy, ErrorCode, Offset};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::operation::is_refusal;
+use crate::operation::{is_refusal, non_empty};
 use crate::place::Time;
 use crate::units::{Bytes, JobPlace, ShortSpan, counted};
 use crate::{
@@ -34,6 +34,11 @@ impl Name {
         QueueConfig::named(&self.topic, &self.queue)
     }
 
+    fn check_exists(&self, session: &Session) -> Result<()> {
+        session.admin.queue_settings(&self.topic, &self.queue)?;
+        Ok(())
+    }
+
     /// The status of each partition. Asking for one job makes the leaders count the delayed ones.
     fn status(&self, session: &Session) -> Result<Vec<QueueStatus>> {
         Ok(session.admin.describe_queue(&self.topic, &self.queue, 1)?)
@@ -50,7 +55,8 @@ impl Name {
             states += &format!(", and {rejecting} not yet stored as dead letters");
         }
         let text = format!("{}: {states}.", sentence(counted(count, "unfinished job")));
-        Ok(Preview::of_topic(&self.topic).loss(count, "jobs", text))
+        let subject = format!("This is queue {} of topic {}.", self.queue, self.topic);
+        Ok(Preview::of_topic(&self.topic).loss(count, "jobs", text).note(subject))
     }
 
     /// Fails if some of the named jobs were not in the state that a change needs.
@@ -161,6 +167,7 @@ impl Operation for ListQueues {
 
 /// Show the settings of a queue, and its jobs by state.
 #[derive(Args, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct DescribeQueue {
     #[command(flatten)]
     #[serde(flatten)]
@@ -286,7 +293,7 @@ pub struct ReleaseJobs {
 }
 
 impl ReleaseJobs {
-    fn check(&self) -> Result<()> {
+    fn check_choice(&self) -> Result<()> {
         if self.all == self.jobs.is_empty() {
             return Ok(());
         }
@@ -299,7 +306,7 @@ impl Operation for ReleaseJobs {
     type Output = Released;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
-        self.check()?;
+        self.check_choice()?;
 
         let Name { topic, queue } = &self.name;
         let release =
@@ -321,8 +328,12 @@ impl Operation for ReleaseJobs {
 }
 
 impl Change for ReleaseJobs {
+    fn check(&self, session: &Session) -> Result<()> {
+        self.name.check_exists(session)
+    }
+
     fn preview(&self, session: &Session) -> Result<Preview> {
-        self.check()?;
+        self.check_choice()?;
 
         let jobs = if self.all {
             let JobCounts { leased, retrying, .. } = JobCounts::of(&self.name.status(session)?);
@@ -396,7 +407,7 @@ impl Operation for CancelJobs {
 impl Change for CancelJobs {
     fn preview(&self, session: &Session) -> Result<Preview> {
         // A mistyped name should fail before the question.
-        session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
+        self.name.check_exists(session)?;
         let count = self.jobs.len() as u64;
         let text = format!("Cancels {} without dead letters.", counted(count, "job"));
         Ok(Preview::of_topic(&self.name.topic).loss(count, "jobs", text))
@@ -426,7 +437,13 @@ impl Change for PurgeQueue {
         let preview = self
             .name
             .loss_of_jobs(session, |jobs| format!("Cancels {jobs} without dead letters"))?;
-        Ok(preview.note("Other queues and the groups of the topic still get these records."))
+
+        let policy = session.admin.describe_topic(&self.name.topic)?.settings.cleanup.policy;
+        Ok(preview.note(if policy == CleanupPolicy::Queue {
+            "The topic deletes these records once its other queues have finished them. Groups lose them too."
+        } else {
+            "Other queues and the groups of the topic still get these records."
+        }))
     }
 }
 
@@ -439,7 +456,7 @@ pub struct RedriveJobs {
     pub name: Name,
     /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
     #[arg(value_name = "PARTITION:OFFSET")]
-    #[serde(default)]
+    #[serde(default, deserialize_with = "non_empty")]
     letters: Vec<JobPlace>,
     /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
@@ -485,9 +502,11 @@ impl Operation for RedriveJobs {
 }
 
 impl Change for RedriveJobs {
-    fn preview(&self, session: &Session) -> Result<Preview> {
-        // A dry run with a mistyped name should fail.
-        session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
+    fn check(&self, session: &Session) -> Result<()> {
+        self.name.check_exists(session)
+    }
+
+    fn preview(&self, _: &Session) -> Result<Preview> {
         Ok(Preview::default().note(
             "Each chosen dead letter becomes a new job of this queue, unless it was sent back before. \
              It also stays in the dead-letter topic.",
@@ -497,7 +516,7 @@ impl Change for RedriveJobs {
 
 /// Delete a queue. Its topic stays, and finished jobs stay finished.
 ///
-/// Under the policy queue, its unfinished jobs go if the topic has other queues, and these have finished them.
+/// A topic with the policy `queue` then deletes the records that all its remaining queues have finished.
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteQueue {

@@ -21,6 +21,9 @@ pub fn quoted(word: &str) -> String {
     for letter in word.chars() {
         if is_visible(letter) && !matches!(letter, '\'' | '\\' | '!') {
             escaped.push(letter);
+        } else if letter == '\0' {
+            // No argument can hold this byte. The shell would cut the word here, and so name something else.
+            escaped.push_str("<NUL>");
         } else {
             for byte in letter.to_string().bytes() {
                 _ = write!(escaped, "\\x{byte:02x}");
@@ -33,6 +36,11 @@ pub fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn word_with_a_zero_byte_does_not_become_its_prefix() {
+        assert_eq!(quoted("g\0x"), "$'g<NUL>x'");
+    }
 
     #[test]
     fn shell_reads_every_word_back_unchanged() {

@@ -73,7 +73,7 @@ impl Subject<'_> {
                 failure
             }
             Error::Unconfirmed(ref preview) => {
-                Failure::new(Exit::Input, format!("{error}\n{preview}"))
+                Failure::new(Exit::Input, format!("{error}. The preview was:\n{preview}"))
                     .fix("use --yes to do this without confirmation")
             }
             Error::Failed { kind, message, fix } => {
@@ -113,7 +113,8 @@ impl Runner<'_> {
         text: impl FnOnce(&C::Output) -> String,
     ) -> Result<(), Failure> {
         if change.dry_run {
-            let preview = self.in_session(subject, |session| change.preview(session))?;
+            let preview =
+                self.in_session(subject, |session| Change::dry_run(&change.change, session))?;
             return print_preview(self.output, preview);
         }
         let result =

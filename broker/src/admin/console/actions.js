@@ -27,7 +27,7 @@ const settings = (configHint) => [
 ];
 
 const lines = (text = "") => text.split("\n").filter((line) => line.trim());
-const listOf = (value) => (value === undefined ? [] : [value]);
+const listOf = (value) => (value === undefined ? undefined : [value]);
 const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
 /**

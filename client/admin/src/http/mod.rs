@@ -70,7 +70,7 @@ impl Route {
                 let definition = C::augment_args(clap::Command::default());
                 let command =
                     change.complete_command(command.fields(&definition, &from_body(body)?));
-                to_json(&PreviewAnswer::of(change.preview(session)?, command))
+                to_json(&PreviewAnswer::of(change.dry_run(session)?, command))
             },
             carry_out: |session, body, consent| {
                 let change: C = from_body(body)?;

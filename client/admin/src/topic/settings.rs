@@ -145,6 +145,14 @@ impl Operation for CreateTopic {
 }
 
 impl Change for CreateTopic {
+    fn check(&self, session: &Session) -> Result<()> {
+        if !self.if_missing && session.admin.describe_topic(&self.topic).is_ok() {
+            let message = format!("topic {} exists already", self.topic);
+            return Err(ErrorKind::Refused.error(message, "choose another name"));
+        }
+        Ok(())
+    }
+
     fn preview(&self, _: &Session) -> Result<Preview> {
         self.settings()?;
         if corelog_protocol::message::check_topic_name(&self.topic).is_err() {
@@ -286,6 +294,24 @@ impl Operation for AlterTopic {
 }
 
 impl Change for AlterTopic {
+    fn check(&self, session: &Session) -> Result<()> {
+        for Pair { name, value } in &self.configs {
+            let is_number = name.ends_with(".ms") || name.ends_with(".bytes");
+            if is_number && value.trim().parse::<i64>().is_err() {
+                let message = format!("config {name:?} has the value {value:?}");
+                return Err(ErrorKind::Input.error(message, "give a whole number without a unit"));
+            }
+        }
+
+        let old = session.admin.describe_topic(&self.topic)?.settings;
+        let partitions = self.partitions.unwrap_or(old.partitions);
+        if partitions < old.partitions {
+            let message = format!("topic {} has {} partitions", self.topic, old.partitions);
+            return Err(ErrorKind::Refused.error(message, "partitions cannot be removed"));
+        }
+        Ok(())
+    }
+
     fn preview(&self, session: &Session) -> Result<Preview> {
         let changes = self.changes()?;
         let info = session.admin.describe_topic(&self.topic)?;
@@ -307,9 +333,6 @@ impl Change for AlterTopic {
 
         if new.retention_ms != old.retention_ms && changes.retention_ms.is_none() {
             preview = preview.note(format!("The retention becomes: {}.", age(new.retention_ms)));
-        }
-        if changes.partitions.is_some_and(|count| count < old.partitions) {
-            preview = preview.note("The cluster will refuse this: partitions cannot be removed.");
         }
         if changes.partitions > Some(old.partitions) {
             preview = preview.note(

@@ -330,3 +330,48 @@ fn preview_predicts_the_settings_that_the_broker_chooses() {
     }
     assert!(accepted > 200, "{accepted}");
 }
+
+#[test]
+fn dry_run_fails_for_common_mistakes() {
+    let Some(host) = Host::start() else { return };
+    host.json("topic create wide --partitions 2");
+    for (line, reason) in [
+        ("topic create t", "exists already"),
+        ("topic alter wide --partitions 1", "cannot be removed"),
+        ("topic alter t --config retention.ms=7d", "without a unit"),
+        ("queue redrive t --queue typo", "typo"),
+    ] {
+        let ran = host.run(&format!("{line} --dry-run"));
+        assert_ne!(ran.code, Some(0), "{line}");
+        assert!(ran.stderr.contains(reason), "{line}: {}", ran.stderr);
+    }
+}
+
+#[test]
+fn empty_list_does_not_mean_all() {
+    let Some(host) = Host::start() else { return };
+    let reset = r#"{"group":"g","topic":"t","to":"end","partitions":[]}"#;
+    assert_eq!(host.http("POST", "group/reset?confirm=true", reset).0, 400);
+    assert_eq!(host.http("POST", "queue/redrive", r#"{"topic":"t","letters":[]}"#).0, 400);
+}
+
+#[test]
+fn purge_says_whether_groups_lose_the_records() {
+    let Some(host) = Host::start() else { return };
+    host.json("queue create jobs");
+    assert!(host.run("queue purge jobs --dry-run").stdout.contains("Groups lose them too"));
+    assert!(host.run("queue purge t --dry-run").stdout.contains("still get these records"));
+}
+
+#[test]
+fn client_that_expects_status_100_gets_it_before_its_body() {
+    let Some(host) = Host::start() else { return };
+    let address = host.cluster.brokers()[0].as_ref().unwrap().admin_address().unwrap();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let head = "POST /api/produce HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
+    stream.write_all(head.as_bytes()).unwrap();
+
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100");
+}
