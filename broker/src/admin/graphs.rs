@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corelog::{BrokerId, ShardId, SlowRequest};
-use corelog_admin::causes::{ExplainedRequest, Ranked, RankedCause, SHARE_MIN, rank, slow_from_us};
+use corelog_admin::causes::{ExplainedRequest, RankedCause, SHARE_MIN, rank, slow_from_us};
 use corelog_admin::results;
 use corelog_controller::View;
 use corelog_controller::topic::is_internal_name;
@@ -77,11 +77,11 @@ results! {
         request: ExplainedRequest = ExplainedRequest::of(broker, request),
     }
 
-    struct Moment(slot: Slot, all: &[(BrokerId, SlowRequest)], causes: &[Ranked], changes: Vec<HealthChange>) {
+    struct Moment(slot: Slot, all: &[(BrokerId, SlowRequest)], causes: &[RankedCause], changes: Vec<HealthChange>) {
         time_ms: u64 = slot * SLOT_MS,
         step_ms: u64 = SLOT_MS,
         causes: Vec<RankedCause> =
-            causes.iter().filter(|ranked| ranked.share >= SHARE_MIN).map(RankedCause::of).collect(),
+            causes.iter().filter(|ranked| ranked.share >= SHARE_MIN).cloned().collect(),
         requests: Vec<ExplainedRequest> =
             all.iter().map(|(broker, request)| ExplainedRequest::of(*broker, request)).collect(),
         changes: Vec<HealthChange> = changes,

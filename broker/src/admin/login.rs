@@ -10,6 +10,7 @@ use std::time::{Instant, SystemTime};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use corelog::access::{Mechanism, Principal};
 use corelog::{ExposeSecret, Login, SecretString};
+use corelog_admin::place::wall_ms;
 use corelog_api::Subject;
 use corelog_api::address::{FailedLogins, Slowdown};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
@@ -22,9 +23,9 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::http::{HttpError, JSON, Method, Request, Response};
+use super::lock;
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
-use super::{lock, unix_ms};
 
 /// Rate of logins for an address that has failed often.
 /// An early attempt is refused, since a delay would hold one of the port's few threads.
@@ -315,5 +316,5 @@ fn random_text() -> String {
 }
 
 fn wall_now() -> Wall {
-    Wall(unix_ms() as i64)
+    Wall(wall_ms())
 }

@@ -45,7 +45,6 @@ mod users;
 mod viewer;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_api::Subject;
 use corelog_controller::View;
@@ -232,8 +231,4 @@ fn file(files: &[File], path: &str) -> Option<Response> {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

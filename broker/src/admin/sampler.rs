@@ -5,12 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_admin::place::wall_ms;
 use corelog_driver::PeriodicThread;
 use corelog_health::activity::{BACKLOGS_MAX, Backlog, Backlogs};
 
 use super::consumer_metrics::OwnConsumers;
 use super::history::SLOT_MS;
-use super::{Site, lock, unix_ms};
+use super::{Site, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -21,7 +22,7 @@ pub fn start(site: Arc<Site>) -> io::Result<PeriodicThread> {
         if let Ok(results) = site.monitor.results() {
             let brokers = results.evaluator.brokers.iter();
             let reports = brokers.filter_map(|(id, broker)| Some((*id, broker.current_report()?)));
-            lock(&site.history).sample(unix_ms(), reports);
+            lock(&site.history).sample(wall_ms() as u64, reports);
         }
         if rounds.is_multiple_of(SLOT_MS / 1_000) {
             report_backlogs(&site);

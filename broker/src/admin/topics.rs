@@ -43,7 +43,7 @@ results! {
         rates: Option<Rates> = usage.rates(topic).map(Rates::of),
         /// `retention_ms`, spelled as an input.
         retention_text: String = units::age(topic.settings.retention_ms),
-        retention_bytes_text: String = units::bytes(topic.settings.retention_bytes),
+        retention_bytes_text: String = topic.settings.retention_bytes.map_or("unlimited".into(), units::bytes),
     }
 
     struct TopicsView(page: Page<TopicRow>, has_quorum: bool, actions: Actions) {

@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use corelog::{BrokerId, Disturbance, SlowOutcome, SlowRequest, StageTimes};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// A request that takes less is never slow.
 const SLOW_US_MIN: u64 = 2_000;
@@ -138,13 +140,22 @@ pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
     times
 }
 
-/// One cause over all slow requests.
-pub struct Ranked {
-    pub advice: Advice,
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct RankedCause {
+    pub cause: &'static str,
     /// Share of the time of all slow requests, 0 to 1.
     pub share: f64,
-    /// The most that the cause has cost one request, and that request's broker and shard.
-    pub worst: (u64, BrokerId, u16),
+    pub worst: WorstCost,
+    pub meaning: &'static str,
+    pub cure: &'static str,
+}
+
+/// The most that a cause has cost one request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, JsonSchema)]
+pub struct WorstCost {
+    pub us: u64,
+    pub broker: u32,
+    pub shard: u16,
 }
 
 /// Name and microseconds of the stage in which a request has spent the most time.
@@ -159,17 +170,16 @@ pub fn slow_from_us(slowest_us: u64) -> u64 {
 }
 
 /// The causes of these requests, largest share first.
-pub fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<Ranked> {
+pub fn rank(requests: &[(BrokerId, SlowRequest)]) -> Vec<RankedCause> {
     let total_us: f64 = requests.iter().map(|(_, request)| f64::from(request.total_us)).sum();
-    let mut by_cause = BTreeMap::<Cause, Ranked>::new();
+    let mut by_cause = BTreeMap::<Cause, RankedCause>::new();
     for (broker, request) in requests {
         for (cause, us) in causes_of(request) {
-            let worst = (us, *broker, request.shard.0);
-            let ranked = by_cause.entry(cause).or_insert(Ranked {
-                advice: cause.advice(),
-                share: 0.0,
-                worst,
-            });
+            let Advice { name, meaning, cure } = cause.advice();
+            let worst = WorstCost { us, broker: broker.0, shard: request.shard.0 };
+            let first = RankedCause { cause: name, share: 0.0, worst, meaning, cure };
+
+            let ranked = by_cause.entry(cause).or_insert(first);
             ranked.share += us as f64 / total_us;
             ranked.worst = ranked.worst.max(worst);
         }
@@ -189,22 +199,6 @@ pub fn outcome_name(outcome: SlowOutcome) -> &'static str {
 }
 
 crate::results! {
-    struct RankedCause(ranked: &Ranked) {
-        cause: &'static str = ranked.advice.name,
-        /// Share of the time of all slow requests, 0 to 1.
-        share: f64 = ranked.share,
-        worst: WorstCost = WorstCost::of(ranked.worst),
-        meaning: &'static str = ranked.advice.meaning,
-        cure: &'static str = ranked.advice.cure,
-    }
-
-    /// The most that a cause has cost one request.
-    struct WorstCost(worst: (u64, BrokerId, u16)) {
-        us: u64 = worst.0,
-        broker: u32 = worst.1.0,
-        shard: u16 = worst.2,
-    }
-
     struct ExplainedRequest(broker: BrokerId, request: &SlowRequest) {
         /// Its age when its broker reported it.
         age_ms: u32 = request.age_ms,

@@ -94,11 +94,6 @@ impl Preview {
         self.notes.push(text.into());
         self
     }
-
-    /// The JSON of a dry run.
-    pub fn dry_run(self) -> DryRun {
-        DryRun::of(self)
-    }
 }
 
 crate::results! {

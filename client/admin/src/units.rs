@@ -242,25 +242,24 @@ pub fn rough_duration(seconds: u64) -> String {
     duration(Duration::from_secs(seconds - seconds % unit))
 }
 
-/// Formats a retention time: `7 days`, or "forever".
-pub fn age(ms: Option<u64>) -> String {
-    match ms {
-        None => "forever".into(),
-        Some(ms) => duration(Duration::from_millis(ms)),
-    }
+/// Like [`duration`], for a number of ms.
+pub fn millis(ms: u64) -> String {
+    duration(Duration::from_millis(ms))
 }
 
-/// Formats a size: `10.0 GiB`, or "unlimited".
-pub fn bytes(bytes: Option<u64>) -> String {
-    match bytes {
-        None => "unlimited".into(),
-        Some(bytes) => ByteSize(bytes).display().iec().to_string(),
-    }
+/// Formats a retention time: `7 days`, or "forever".
+pub fn age(ms: Option<u64>) -> String {
+    ms.map_or("forever".into(), millis)
+}
+
+/// Formats a size: `10.0 GiB`.
+pub fn bytes(size: u64) -> String {
+    ByteSize(size).display().iec().to_string()
 }
 
 /// Formats a rate: `1.5 MiB/s`.
-pub fn rate(bytes: u64) -> String {
-    format!("{}/s", ByteSize(bytes).display().iec())
+pub fn rate(size: u64) -> String {
+    format!("{}/s", bytes(size))
 }
 
 /// Formats a number with separators: `1,234,567`.

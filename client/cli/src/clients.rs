@@ -12,14 +12,14 @@ pub fn text(all: &[Connection]) -> String {
         return "no connection matches the filter".into();
     }
     let columns = [
-        ("ADDRESS", Column::Text),
-        ("SHARD", Column::Text),
-        ("USER", Column::Text),
-        ("PROTOCOL", Column::Text),
-        ("NAME", Column::Text),
-        ("AGE", Column::Number),
-        ("RECEIVED", Column::Number),
-        ("SENT", Column::Number),
+        Column::Text("ADDRESS"),
+        Column::Text("SHARD"),
+        Column::Text("USER"),
+        Column::Text("PROTOCOL"),
+        Column::Text("NAME"),
+        Column::Number("AGE"),
+        Column::Number("RECEIVED"),
+        Column::Number("SENT"),
     ];
     lines(table_lines(&columns, all.iter().map(row)))
 }
@@ -35,7 +35,7 @@ fn row(connection: &Connection) -> Vec<String> {
         connection.protocol.into(),
         shown(&connection.name),
         duration(Duration::from_secs(connection.age_ms / 1_000)),
-        bytes(Some(connection.bytes_in)),
-        bytes(Some(connection.bytes_out)),
+        bytes(connection.bytes_in),
+        bytes(connection.bytes_out),
     ]
 }

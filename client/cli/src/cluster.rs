@@ -6,11 +6,13 @@ mod plan;
 mod progress;
 mod restart;
 
+use std::time::Duration;
+
 use corelog::cluster::{
     BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, Operation, PlannedTransfer,
     ReplicaStatus, Standing, planned_transfers, standing,
 };
-use corelog::{Admin, BrokerId, LaneId};
+use corelog::{Admin, BrokerId, Error, LaneId};
 use corelog_admin::Session;
 use corelog_admin::cluster::{ClusterStatus, Survey, load_of_broker, survey};
 use corelog_admin::units::{bytes, count, listed, rate};
@@ -23,37 +25,43 @@ use crate::failure::{Exit, Failure, warn};
 use crate::operation::Subject;
 use crate::output::{Column, Output};
 
+/// The connection and the output of one command. `plan` and `erase` add their commands to it.
+struct Cluster<'a> {
+    context: &'a Context,
+    output: &'a mut Output,
+    admin: &'a Admin,
+}
+
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<(), Failure> {
     let session = context.session()?;
-    let admin = session.admin.clone();
+    let mut cluster = Cluster { context, output, admin: &session.admin };
     let (operation, how) = match command {
         ClusterCommand::Status { all } => return status(context, output, &session, all),
         ClusterCommand::Transfer { which, to, how } => {
-            let lane = lane(context, &admin, &which)?;
+            let lane = cluster.lane(&which)?;
             (Operation::Transfer { lane, to: BrokerId(to) }, how)
         }
         ClusterCommand::Move { which, disk: Some((broker, disk)), how, .. } => {
-            let lane = lane(context, &admin, &which)?;
+            let lane = cluster.lane(&which)?;
             let operation = Operation::MoveReplica { lane, broker: BrokerId(broker), disk };
-            let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+            let status = cluster.status()?;
             if standing(&operation, &status) == Standing::Done {
-                return match output.json {
-                    true => output
-                        .json(&json!({ "done": true, "version": status.version, "moved": [] })),
-                    false => output.line(&format!("{} already", effect(&operation))),
-                };
+                let result = json!({ "done": true, "version": status.version, "moved": [] });
+                return cluster
+                    .output
+                    .result(&result, |_| format!("{} already", effect(&operation)));
             }
             (operation, how)
         }
         ClusterCommand::Move { which, replicas, disk: None, how, yes } => {
-            let lane = lane(context, &admin, &which)?;
+            let lane = cluster.lane(&which)?;
             let replicas: Vec<BrokerId> = replicas.into_iter().map(BrokerId).collect();
-            return plan::move_lane(context, output, &admin, (lane, replicas), &how, yes);
+            return cluster.move_lane(lane, replicas, &how, yes);
         }
         ClusterCommand::Replicas { count, how, yes } => {
-            return plan::replicas(context, output, &admin, count, &how, yes);
+            return cluster.set_replicas(count, &how, yes);
         }
-        ClusterCommand::CopyRate { rate: None, .. } => return copy_rate(context, output, &admin),
+        ClusterCommand::CopyRate { rate: None, .. } => return cluster.copy_rate(),
         ClusterCommand::CopyRate { rate: Some(low), .. } if low.0 < COPY_BYTES_PER_SECOND_MIN => {
             let failure =
                 Failure::new(Exit::Input, format!("{} is too slow for a copy", rate(low.0)));
@@ -64,27 +72,21 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         }
         ClusterCommand::Erase { lanes, how, yes } => {
             let lanes = lanes.into_iter().map(LaneId).collect();
-            return erase::erase_lanes(context, output, &admin, lanes, &how, yes);
+            return cluster.erase_lanes(lanes, &how, yes);
         }
         ClusterCommand::Upgrade { how } => {
-            let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+            let status = cluster.status()?;
             let newest = status.brokers.iter().map(|broker| broker.cluster_version).max();
             let version = newest.unwrap_or(status.cluster_version);
-            if how.dry_run && !output.json && version == status.cluster_version {
-                return output.line(&format!(
+            if how.dry_run && !cluster.output.json && version == status.cluster_version {
+                return cluster.output.line(&format!(
                     "nothing would change: no broker supports more than cluster version {version}"
                 ));
             }
             (Operation::Upgrade { version }, how)
         }
         ClusterCommand::Drain { number, disk: Some(disk), how } => {
-            return plan::drain_disk(
-                context,
-                output,
-                &admin,
-                (BrokerId(number), disk),
-                &how.into(),
-            );
+            return cluster.drain_disk(BrokerId(number), disk, &how.into());
         }
         ClusterCommand::Drain { number, disk: None, how } => {
             (Operation::Drain { broker: BrokerId(number) }, how)
@@ -93,74 +95,83 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             (Operation::Undrain { broker: BrokerId(number) }, how)
         }
         ClusterCommand::Remove { number, onto, how, yes } => {
-            return plan::remove(context, output, &admin, (number, &onto), &how, yes);
+            return cluster.remove(BrokerId(number), &onto, &how, yes);
         }
         ClusterCommand::Restart { numbers, run, how } => {
-            return restart::restart(context, output, &admin, (&numbers, run.as_deref()), &how);
+            return restart::restart(cluster, &numbers, run.as_deref(), &how);
         }
-        ClusterCommand::Balance { how } => return plan::balance(context, output, &admin, &how),
+        ClusterCommand::Balance { how } => return cluster.balance(&how),
     };
-    operate(context, output, &admin, &operation, &how)
+    cluster.operate(&operation, &how)
 }
 
-fn copy_rate(context: &Context, output: &mut Output, admin: &Admin) -> Result<(), Failure> {
-    let bytes_per_second =
-        admin.cluster().map_err(|error| context.of_broker(&error))?.copy_bytes_per_second;
-    match output.json {
-        true => output.json(&json!({ "bytes_per_second": bytes_per_second })),
-        false => output.line(&effect(&Operation::SetCopyRate { bytes_per_second })),
+impl Cluster<'_> {
+    fn status(&self) -> Result<ClusterStatusReply, Failure> {
+        self.admin.cluster().map_err(|error| self.context.of_broker(&error))
     }
-}
 
-/// The lane given by number, or the lane of the given partition.
-fn lane(context: &Context, admin: &Admin, which: &LaneSelector) -> Result<LaneId, Failure> {
-    let Some((topic, number)) = &which.partition else {
-        return Ok(LaneId(which.lane.unwrap_or_default()));
-    };
-    let info = admin.describe_topic(topic).map_err(context.of_topic(topic))?;
-    let place = info.places.get(*number as usize);
-    place.map(|place| place.lane).ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("topic {topic} has no partition {number}"))
-            .fix(format!("see its partitions with `corelog topic describe {topic}`"))
-    })
-}
+    fn check(&self, operation: &Operation) -> Result<(), Failure> {
+        self.admin.check(operation).map_err(|error| self.context.of_broker(&error))?;
+        Ok(())
+    }
 
-fn operate(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    operation: &Operation,
-    how: &OperationOptions,
-) -> Result<(), Failure> {
-    let failed = |error| context.of_broker(&error);
-    let before = admin.cluster().map_err(failed)?;
-    let moves = planned_transfers(operation, &before);
-    if how.dry_run {
-        admin.check(operation).map_err(failed)?;
-        return print_plan(output, operation, &moves, "would change", "dry-run");
+    /// Begins an operation, and shows its progress until it is done.
+    fn carry_out(
+        &self,
+        operation: &Operation,
+        patience: Duration,
+    ) -> Result<ClusterStatusReply, Failure> {
+        let mut meter = progress::Meter::new(self.output);
+        let after = self.admin.carry_out(operation, patience, |status, standing| {
+            meter.show(operation, standing, status)
+        });
+        after.map_err(|error| self.context.of_broker(&error))
     }
-    if how.no_wait {
-        admin.operate(operation).map_err(failed)?;
-        return print_plan(output, operation, &moves, "begun", "begun");
+
+    fn copy_rate(&mut self) -> Result<(), Failure> {
+        let bytes_per_second = self.status()?.copy_bytes_per_second;
+        let result = json!({ "bytes_per_second": bytes_per_second });
+        self.output.result(&result, |_| effect(&Operation::SetCopyRate { bytes_per_second }))
     }
-    let mut meter = progress::Meter::new(output);
-    let on_status = |status: &ClusterStatusReply, standing: &Standing| {
-        meter.show(operation, standing, status);
-    };
-    let after = admin.carry_out(operation, how.patience, on_status).map_err(failed)?;
-    if output.json {
-        return output.json(&json!({
-            "done": true, "version": after.version, "moved": moves_json(&moves, Some(&after)),
-        }));
+
+    /// The lane given by number, or the lane of the given partition.
+    fn lane(&self, which: &LaneSelector) -> Result<LaneId, Failure> {
+        let Some((topic, number)) = &which.partition else {
+            return Ok(LaneId(which.lane.unwrap_or_default()));
+        };
+        let info = self.admin.describe_topic(topic).map_err(self.context.of_topic(topic))?;
+        let unknown = Error::UnknownPartition { topic: topic.as_str().into(), partition: *number };
+        let place =
+            info.places.get(*number as usize).ok_or_else(|| self.context.of_broker(&unknown))?;
+        Ok(place.lane)
     }
-    for planned in &moves {
-        let leader = after.lane(planned.lane).and_then(|lane| lane.leader);
-        // An undrained broker gets its lanes back later.
-        if leader.is_some() && leader != planned.from {
-            output.line(&moved(planned, leader))?;
+
+    fn operate(&mut self, operation: &Operation, how: &OperationOptions) -> Result<(), Failure> {
+        let before = self.status()?;
+        let moves = planned_transfers(operation, &before);
+        if how.dry_run {
+            self.check(operation)?;
+            return print_plan(self.output, operation, &moves, "would change", "dry-run");
         }
+        if how.no_wait {
+            self.admin.operate(operation).map_err(|error| self.context.of_broker(&error))?;
+            return print_plan(self.output, operation, &moves, "begun", "begun");
+        }
+        let after = self.carry_out(operation, how.patience)?;
+        if self.output.json {
+            return self.output.json(&json!({
+                "done": true, "version": after.version, "moved": moves_json(&moves, Some(&after)),
+            }));
+        }
+        for planned in &moves {
+            let leader = after.lane(planned.lane).and_then(|lane| lane.leader);
+            // An undrained broker gets its lanes back later.
+            if leader.is_some() && leader != planned.from {
+                self.output.line(&moved(planned, leader))?;
+            }
+        }
+        self.output.line(&done(operation, &moves))
     }
-    output.line(&done(operation, &moves))
 }
 
 fn done(operation: &Operation, moves: &[PlannedTransfer]) -> String {
@@ -306,21 +317,21 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
         output.line(&format!("voters: {}{replicated}", brokers_text(&status.voters)))?;
     }
     let mut columns = vec![
-        ("BROKER", Column::Number),
-        ("ADDRESS", Column::Text),
-        ("KAFKA", Column::Text),
-        ("RACK", Column::Text),
-        ("SHARDS", Column::Number),
-        ("VERSION", Column::Number),
-        ("FREE BY DISK", Column::Text),
-        ("STATE", Column::Text),
-        ("LEADS", Column::Number),
-        ("REPLICAS", Column::Number),
+        Column::Number("BROKER"),
+        Column::Text("ADDRESS"),
+        Column::Text("KAFKA"),
+        Column::Text("RACK"),
+        Column::Number("SHARDS"),
+        Column::Number("VERSION"),
+        Column::Text("FREE BY DISK"),
+        Column::Text("STATE"),
+        Column::Number("LEADS"),
+        Column::Number("REPLICAS"),
     ];
     columns.extend(LOAD_COLUMNS);
     let or_dash = |text: &str| if text.is_empty() { "-".into() } else { text.to_owned() };
     let rows = status.brokers.iter().map(|broker| {
-        let has = |lane: &&LaneStatus| lane.replicas.iter().any(|it| it.broker == broker.id);
+        let has = |lane: &&LaneStatus| lane.replica(broker.id).is_some();
         let mut row = vec![
             broker.id.to_string(),
             broker.address.to_string(),
@@ -350,20 +361,20 @@ fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<(), F
             2/1 is disk 1 of broker 2",
     )?;
     let mut columns = vec![
-        ("LANE", Column::Number),
-        ("EPOCH", Column::Number),
-        ("LEADER", Column::Number),
-        ("SIZE", Column::Number),
-        ("STATE", Column::Text),
+        Column::Number("LANE"),
+        Column::Number("EPOCH"),
+        Column::Number("LEADER"),
+        Column::Number("SIZE"),
+        Column::Text("STATE"),
     ];
     columns.extend(LOAD_COLUMNS);
-    columns.push(("REPLICAS, PREFERRED LEADER FIRST", Column::Text));
+    columns.push(Column::Text("REPLICAS, PREFERRED LEADER FIRST"));
     let rows = status.lanes.iter().map(|lane| {
         let mut row = vec![
             lane.lane.to_string(),
             lane.epoch.to_string(),
             lane.leader.map_or("-".into(), |leader| leader.to_string()),
-            lane.bytes().map_or("?".into(), |size| bytes(Some(size))),
+            lane.bytes().map_or("?".into(), bytes),
             lane_state(lane),
         ];
         row.extend(load_cells(lane.load));
@@ -374,16 +385,16 @@ fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<(), F
 }
 
 /// Headings for the columns of [`load_cells`].
-const LOAD_COLUMNS: [(&str, Column); 4] = [
-    ("LOAD", Column::Number),
-    ("IN", Column::Number),
-    ("RECORDS/S", Column::Number),
-    ("OUT", Column::Number),
+const LOAD_COLUMNS: [Column<'_>; 4] = [
+    Column::Number("LOAD"),
+    Column::Number("IN"),
+    Column::Number("RECORDS/S"),
+    Column::Number("OUT"),
 ];
 
 fn load_cells(load: Option<LaneLoad>) -> [String; 4] {
     match load {
-        None => ["?".into(), "?".into(), "?".into(), "?".into()],
+        None => ["?"; 4].map(String::from),
         Some(it) => [rate(it.load), rate(it.bytes_in), count(it.records_in), rate(it.bytes_out)],
     }
 }
@@ -393,7 +404,7 @@ fn disks_text(broker: &BrokerStatus) -> String {
     let text = |disk: &DiskStatus| match disk.free_bytes {
         _ if disk.has_failed => format!("{}: failed", disk.disk),
         None => format!("{}: ?", disk.disk),
-        free_bytes => format!("{}: {}", disk.disk, bytes(free_bytes)),
+        Some(free_bytes) => format!("{}: {}", disk.disk, bytes(free_bytes)),
     };
     broker.disks.iter().map(text).collect::<Vec<_>>().join(", ")
 }

@@ -69,6 +69,11 @@ impl Context {
         if is_alone { self.clone() } else { self.at(member.address) }
     }
 
+    /// Connects for a command that sends only admin requests.
+    pub fn connect_admin(&self) -> Result<Admin, Failure> {
+        Ok(self.admin(&self.connect()?))
+    }
+
     pub fn admin(&self, client: &Client) -> Admin {
         client.admin().timeout(self.timeout)
     }
@@ -80,7 +85,7 @@ impl Context {
 
     /// Converts the error of a request about the broker.
     pub fn of_broker(&self, error: &Error) -> Failure {
-        Failure::of_broker(&self.broker, error)
+        Failure::of_request(&self.broker, "", error)
     }
 }
 

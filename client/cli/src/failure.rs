@@ -1,6 +1,6 @@
 //! Errors of commands, each with an exit code, and with advice if there is any.
 
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use corelog::access::{Denial, Operation, ResourceKind};
@@ -105,11 +105,6 @@ impl Failure {
         )
     }
 
-    /// Converts the error of a request about the broker.
-    pub fn of_broker(broker: &str, error: &Error) -> Self {
-        Self::of_request(broker, "", error)
-    }
-
     /// Converts the error of a request about a topic.
     pub fn of_topic(broker: &str, topic: &str, error: &Error) -> Self {
         let mut failure = Self::of_request(broker, topic, error);
@@ -121,7 +116,7 @@ impl Failure {
     }
 
     /// Converts the error of a request. `topic` is empty if the request is not about a topic.
-    fn of_request(broker: &str, topic: &str, error: &Error) -> Self {
+    pub fn of_request(broker: &str, topic: &str, error: &Error) -> Self {
         let what = |text: &str| match topic {
             "" => text.to_owned(),
             topic => format!("topic {topic}: {text}"),
@@ -136,7 +131,8 @@ impl Failure {
                 Self::new(Exit::NotFound, format!("topic {topic} has no partition {partition}"))
                     .fix(format!("see its partitions with `corelog topic describe {topic}`"))
             }
-            Error::FailedPrecondition(FailedPrecondition::UnknownBroker { .. } | FailedPrecondition::UnknownLane { .. }) => {
+            Error::FailedPrecondition(FailedPrecondition::UnknownBroker { .. } | FailedPrecondition::UnknownLane { .. })
+            | Error::NoPlan(NoPlan::UnknownBroker { .. }) => {
                 Self::new(Exit::NotFound, what(&error.to_string()))
                     .fix("see brokers and lanes with `corelog cluster status --all`")
             }
@@ -146,10 +142,6 @@ impl Failure {
                     true => failure.fix("try again in a moment"),
                     false => failure,
                 }
-            }
-            Error::NoPlan(NoPlan::UnknownBroker { .. }) => {
-                Self::new(Exit::NotFound, what(&error.to_string()))
-                    .fix("see brokers and lanes with `corelog cluster status --all`")
             }
             Error::NoPlan(why) => {
                 let failure = Self::new(Exit::Refused, what(&format!("not done: {why}")));
@@ -292,10 +284,10 @@ impl Failure {
             let object = serde_json::json!({
                 "error": { "message": self.what, "fix": self.fix, "exit": self.exit as u8 }
             });
-            io::Write::write_fmt(&mut stderr, format_args!("{object}\n"))
+            writeln!(stderr, "{object}")
         } else {
             let fix = self.fix.as_ref().map(|fix| format!("  fix: {fix}\n")).unwrap_or_default();
-            io::Write::write_fmt(&mut stderr, format_args!("corelog: {}\n{fix}", self.what))
+            write!(stderr, "corelog: {}\n{fix}", self.what)
         };
     }
 }
@@ -307,7 +299,7 @@ pub fn warn(json: bool, message: &str) {
         false => format!("corelog: warning: {message}"),
     };
     // Stderr may be closed.
-    let _ = io::Write::write_fmt(&mut io::stderr(), format_args!("{line}\n"));
+    let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// Errors of writing the output.

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use clap::Args;
-use corelog_admin::{Change, Consent, Error, ErrorKind, Operation, Preview, Session};
+use corelog_admin::{Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Session};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
@@ -123,7 +123,7 @@ impl Runner<'_> {
     }
 
     /// Connects, does the work, and prints its warnings.
-    pub fn in_session<T>(
+    fn in_session<T>(
         &self,
         subject: Subject<'_>,
         work: impl FnOnce(&Session) -> Result<T, Error>,
@@ -152,7 +152,7 @@ impl Runner<'_> {
 
 pub fn print_preview(output: &mut Output, preview: Preview) -> Result<(), Failure> {
     output.progress().say("dry run: nothing is changed".into());
-    output.result(&preview.dry_run(), |dry_run| {
+    output.result(&DryRun::of(preview), |dry_run| {
         let preview = &dry_run.preview;
         let verdict = if preview.destroys.is_empty() { "Destroys nothing." } else { "" };
         lines([

@@ -23,11 +23,11 @@ pub struct Progress {
     last_line: String,
 }
 
-/// How a column of a table is aligned.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Column {
-    Text,
-    Number,
+/// A column of a table, with its heading. Numbers are aligned to the right.
+#[derive(Clone, Copy)]
+pub enum Column<'a> {
+    Text(&'a str),
+    Number(&'a str),
 }
 
 impl Output {
@@ -77,7 +77,7 @@ impl Output {
 
     pub fn table(
         &mut self,
-        columns: &[(&str, Column)],
+        columns: &[Column<'_>],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), Failure> {
         table_lines(columns, rows).iter().try_for_each(|line| self.line(line))
@@ -104,18 +104,18 @@ impl Progress {
 
 /// Formats a table: the headings, then one line per row.
 pub fn table_lines(
-    columns: &[(&str, Column)],
+    columns: &[Column<'_>],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> Vec<String> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
-    table.set_header(columns.iter().map(|(name, _)| *name));
+    table.set_header(columns.iter().map(|(Column::Text(title) | Column::Number(title))| *title));
     for row in rows {
         table.add_row(row);
     }
-    for (column, (_, kind)) in table.column_iter_mut().zip(columns) {
+    for (column, kind) in table.column_iter_mut().zip(columns) {
         column.set_padding((0, 2));
-        if *kind == Column::Number {
+        if let Column::Number(_) = kind {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
@@ -129,11 +129,15 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     }
     let rows: Vec<Value> = rows.iter().map(|row| json!(row)).collect();
     let titles = fields.to_uppercase();
-    let kind = |field| {
-        if rows.iter().any(|row| row[field].is_number()) { Column::Number } else { Column::Text }
+    let column = |(field, title)| {
+        if rows.iter().any(|row| row[field].is_number()) {
+            Column::Number(title)
+        } else {
+            Column::Text(title)
+        }
     };
 
-    let columns: Vec<_> = titles.split(' ').zip(fields.split(' ').map(kind)).collect();
+    let columns: Vec<_> = fields.split(' ').zip(titles.split(' ')).map(column).collect();
     let cells = rows.iter().map(|row| fields.split(' ').map(|field| cell(&row[field])).collect());
     lines(table_lines(&columns, cells))
 }

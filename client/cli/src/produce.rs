@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::{Builder, Error, Header, ObjectiveState, Record};
-use corelog_admin::units::count;
+use corelog_admin::units::{count, counted};
 use indicatif::{ProgressBar, ProgressStyle};
 use input::{Input, split};
 use json::JsonRecord;
@@ -194,13 +194,11 @@ fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Resul
         true => format!("stored, {}", command.durability),
         false => "sent, without an answer".to_owned(),
     };
-    let records = if state.stored == 1 { "record" } else { "records" };
-    output.line(&format!("{} {records} to topic {topic} {level}", count(state.stored)))?;
+    output.line(&format!("{} to topic {topic} {level}", counted(state.stored, "record")))?;
     if state.places.is_empty() {
         return Ok(());
     }
-    let columns =
-        [("PARTITION", Column::Number), ("RECORDS", Column::Number), ("OFFSETS", Column::Text)];
+    let columns = [Column::Number("PARTITION"), Column::Number("RECORDS"), Column::Text("OFFSETS")];
     let rows = state.places.iter().map(|(partition, place)| {
         let offsets = match place.offsets {
             Some((first, last)) if first == last => first.to_string(),

@@ -75,10 +75,10 @@ pub fn cleaner(
         });
         output.json(&objects.collect::<Value>())?;
     } else {
-        let mut columns = vec![("BROKER", Column::Number), ("CLEANER", Column::Text)];
-        columns.extend(PROGRESS.map(|(_, name)| (name, Column::Number)));
+        let mut columns = vec![Column::Number("BROKER"), Column::Text("CLEANER")];
+        columns.extend(PROGRESS.map(|(_, name)| Column::Number(name)));
         let rows = answers.into_iter().map(|(broker, (state, [sizes @ .., records]))| {
-            let sizes = sizes.map(|size| bytes(Some(size)));
+            let sizes = sizes.map(bytes);
             [&[broker.to_string(), state.to_owned()][..], &sizes, &[count(records)]].concat()
         });
         output.table(&columns, rows)?;
@@ -133,13 +133,11 @@ pub fn space_json(reply: &SpaceReply) -> Value {
 pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<(), Failure> {
     output
         .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(reply)))?;
-    let mut columns = ["DISK", "LIVE", "DEAD", "RESERVED", "OTHER", "FREE"]
-        .map(|name| (name, Column::Number))
-        .to_vec();
-    columns.extend([("FULL", Column::Text), ("PATH", Column::Text)]);
+    let mut columns =
+        ["DISK", "LIVE", "DEAD", "RESERVED", "OTHER", "FREE"].map(Column::Number).to_vec();
+    columns.extend([Column::Text("FULL"), Column::Text("PATH")]);
     let rows = directories(reply).map(|Directory { number, path, space, other }| {
-        let sizes = [space.live, space.dead, space.reserved, other, space.free]
-            .map(|size| bytes(Some(size)));
+        let sizes = [space.live, space.dead, space.reserved, other, space.free].map(bytes);
         [&[number.to_string()][..], &sizes, &[forecast(space), path.to_owned()]].concat()
     });
     output.table(&columns, rows)
@@ -153,7 +151,7 @@ fn forecast(space: &DirectorySpace) -> String {
         Some(seconds) => seconds,
     };
     let time = rough_duration(seconds);
-    format!("in {time} at {} per hour", bytes(Some(space.growth_per_hour.unsigned_abs())))
+    format!("in {time} at {} per hour", bytes(space.growth_per_hour.unsigned_abs()))
 }
 
 #[cfg(test)]

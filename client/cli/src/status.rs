@@ -15,25 +15,24 @@ use crate::space::{print_space, space_json};
 use crate::topic::brokers_text;
 
 pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(), Failure> {
-    let client = context.connect()?;
+    let admin = context.connect_admin()?;
     let prefix = command.counters.as_deref().unwrap_or_default();
-    let status =
-        context.admin(&client).status(prefix).map_err(|error| context.of_broker(&error))?;
+    let status = admin.status(prefix).map_err(|error| context.of_broker(&error))?;
     if status.names.is_empty() {
         let what = format!("no counter name starts with {prefix}");
         return Err(Failure::new(Exit::NotFound, what)
             .fix("see all counters with `corelog status --counters`"));
     }
-    let space = context.admin(&client).space().map_err(|error| context.of_broker(&error))?;
+    let space = admin.space().map_err(|error| context.of_broker(&error))?;
 
     // Without a quorum no broker lists topics, and the counters must not wait for that.
-    let brokers = brokers(&client.admin().timeout(context.timeout.min(Duration::from_secs(2))));
+    let brokers = brokers(&admin.clone().timeout(context.timeout.min(Duration::from_secs(2))));
     let addresses: Vec<_> =
         brokers.iter().flat_map(|brokers| &brokers.places).map(BrokerAddress::of).collect();
 
     // Asking for groups would create their internal topic.
     let has_groups = command.counters.is_none() && status.total("group_topic_exists") > Some(0);
-    let groups = has_groups.then(|| crate::group::overview(&context.admin(&client)));
+    let groups = has_groups.then(|| crate::group::overview(&admin));
     if output.json {
         let mut reply = object(context, &status);
         reply["space"] = space_json(&space);
@@ -81,8 +80,8 @@ fn object(context: &Context, status: &StatusReply) -> Value {
 fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(), Failure> {
     let names: Vec<String> =
         status.shards.iter().map(|shard| format!("SHARD {}", shard.shard.0)).collect();
-    let mut columns = vec![("COUNTER", Column::Text)];
-    columns.extend(names.iter().map(|name| (name.as_str(), Column::Number)));
+    let mut columns = vec![Column::Text("COUNTER")];
+    columns.extend(names.iter().map(|name| Column::Number(name)));
     // The buckets of the histograms would double the list.
     let is_shown = |name: &str| !prefix.is_empty() || !name.contains("_le_");
     let rows =
@@ -110,16 +109,16 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
     ))?;
     output.line("commit times of the last one to two minutes")?;
     let columns = [
-        ("SHARD", Column::Number),
-        ("LANES", Column::Number),
-        ("PARTITIONS", Column::Number),
-        ("MEMORY", Column::Number),
-        ("OF", Column::Number),
-        ("WRITE P50", Column::Number),
-        ("P99", Column::Number),
-        ("FLUSH P50", Column::Number),
-        ("P99", Column::Number),
-        ("FORWARDED", Column::Number),
+        Column::Number("SHARD"),
+        Column::Number("LANES"),
+        Column::Number("PARTITIONS"),
+        Column::Number("MEMORY"),
+        Column::Number("OF"),
+        Column::Number("WRITE P50"),
+        Column::Number("P99"),
+        Column::Number("FLUSH P50"),
+        Column::Number("P99"),
+        Column::Number("FORWARDED"),
     ];
     let rows = status.shards.iter().map(|shard| {
         let value = |name: &str| {
@@ -127,17 +126,18 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
             at.and_then(|at| shard.values.get(at)).copied()
         };
         let number = |name: &str| value(name).map_or("?".to_owned(), count);
-        let size = |name: &str| value(name).map_or("?".to_owned(), |size| bytes(Some(size)));
+        let size = |name: &str| value(name).map_or("?".to_owned(), bytes);
+        let time = |name: &str| value(name).map_or("?".to_owned(), micros);
         vec![
             shard.shard.to_string(),
             number("lanes"),
             number("partitions"),
             size("memory_used_bytes"),
             size("memory_budget_bytes"),
-            micros(value("commit_write_p50_us")),
-            micros(value("commit_write_p99_us")),
-            micros(value("commit_flush_p50_us")),
-            micros(value("commit_flush_p99_us")),
+            time("commit_write_p50_us"),
+            time("commit_write_p99_us"),
+            time("commit_flush_p50_us"),
+            time("commit_flush_p99_us"),
             number("requests_forwarded"),
         ]
     });
@@ -145,13 +145,12 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
 }
 
 /// Formats a latency: `87 µs`, `4.2 ms`; `-` if there was no commit.
-pub fn micros(us: Option<u64>) -> String {
+pub fn micros(us: u64) -> String {
     match us {
-        None => "?".into(),
-        Some(0) => "-".into(),
-        Some(us @ ..1_000) => format!("{us} µs"),
-        Some(us @ ..1_000_000) => format!("{:.1} ms", us as f64 / 1e3),
-        Some(us) => format!("{:.1} s", us as f64 / 1e6),
+        0 => "-".into(),
+        1..1_000 => format!("{us} µs"),
+        1_000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
+        _ => format!("{:.1} s", us as f64 / 1e6),
     }
 }
 
@@ -163,7 +162,7 @@ mod tests {
     fn latencies_are_formatted_in_a_fitting_unit() {
         let table = [(0, "-"), (87, "87 µs"), (4_213, "4.2 ms"), (2_000_000, "2.0 s")];
         for (us, text) in table {
-            assert_eq!(micros(Some(us)), text);
+            assert_eq!(micros(us), text);
         }
     }
 }

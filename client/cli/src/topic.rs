@@ -5,7 +5,7 @@ use corelog_admin::topic::{
     AlterTopic, BrokerAddress, CreateTopic, Created, DeleteTopic, DescribeTopic, ListTopics,
     ListedTopic, Topic, TopicDescription, TrimTopic, Trimmed,
 };
-use corelog_admin::units::{age, bytes, count, counted};
+use corelog_admin::units::{age, bytes, count, counted, millis};
 use serde_json::json;
 
 use crate::cluster::erase;
@@ -72,14 +72,14 @@ fn list_text(topics: &[ListedTopic]) -> String {
         return "no topics yet: create one with `corelog topic create NAME`".into();
     }
     let columns = [
-        ("TOPIC", Column::Text),
-        ("PARTITIONS", Column::Number),
-        ("REPLICAS", Column::Number),
-        ("ON DISK", Column::Number),
+        Column::Text("TOPIC"),
+        Column::Number("PARTITIONS"),
+        Column::Number("REPLICAS"),
+        Column::Number("ON DISK"),
     ];
     let rows = topics.iter().map(|topic| {
         let is_unknown = topic.disk_bytes == 0 && !topic.disk_bytes_complete;
-        let size = if is_unknown { "-".into() } else { bytes(Some(topic.disk_bytes)) };
+        let size = if is_unknown { "-".into() } else { bytes(topic.disk_bytes) };
         vec![topic.name.clone(), topic.partitions.to_string(), topic.replicas.to_string(), size]
     });
     lines(table_lines(&columns, rows))
@@ -88,18 +88,18 @@ fn list_text(topics: &[ListedTopic]) -> String {
 fn description_text(TopicDescription { topic, brokers, places }: &TopicDescription) -> String {
     let is_cluster = !brokers.is_empty();
     let mut text = vec![format!("topic {}: {}", topic.name, settings_text(topic))];
-    let mut columns = vec![("PARTITION", Column::Number)];
+    let mut columns = vec![Column::Number("PARTITION")];
     if is_cluster {
         text.push(brokers_text(brokers));
         columns.extend([
-            ("LEADER", Column::Number),
-            ("REPLICAS", Column::Text),
-            ("EPOCH", Column::Number),
+            Column::Number("LEADER"),
+            Column::Text("REPLICAS"),
+            Column::Number("EPOCH"),
         ]);
     }
     // After compaction, some offsets have no record.
     let unit = if topic.policy == "delete" { "RECORDS" } else { "OFFSETS" };
-    columns.extend(["SHARD", "LANE", "START", "END", unit].map(|title| (title, Column::Number)));
+    columns.extend(["SHARD", "LANE", "START", "END", unit].map(Column::Number));
 
     let rows = places.iter().map(|place| {
         let mut row = vec![place.partition.to_string()];
@@ -153,13 +153,13 @@ fn retention_text(topic: &Topic) -> String {
     let partitions = counted(topic.partitions.into(), "partition");
     let kept = match (topic.retention_ms, topic.retention_bytes) {
         (None, None) => "records kept forever".to_owned(),
-        (Some(ms), None) => format!("records kept {}", age(Some(ms))),
-        (None, Some(size)) => format!("the newest {} of each partition kept", bytes(Some(size))),
+        (Some(ms), None) => format!("records kept {}", millis(ms)),
+        (None, Some(size)) => format!("the newest {} of each partition kept", bytes(size)),
         (Some(ms), Some(size)) => {
             format!(
                 "records kept {} or the newest {} of each partition, whichever is less",
-                age(Some(ms)),
-                bytes(Some(size))
+                millis(ms),
+                bytes(size)
             )
         }
     };
@@ -176,10 +176,10 @@ fn retention_text(topic: &Topic) -> String {
     }
     let lag = match (topic.compaction_lag_ms_min, topic.compaction_lag_ms_max) {
         (0, None) => String::new(),
-        (least, None) => format!(" after {} or more", age(Some(least))),
-        (least, most) => format!(" after {} to {}", age(Some(least)), age(most)),
+        (least, None) => format!(" after {} or more", millis(least)),
+        (least, most) => format!(" after {} to {}", millis(least), age(most)),
     };
-    let grace = age(Some(topic.tombstone_grace_ms));
+    let grace = millis(topic.tombstone_grace_ms);
     format!("{partitions}, policy {policy}: {kept}, compacted by key{lag}, tombstones kept {grace}")
 }
 

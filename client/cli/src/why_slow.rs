@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use corelog::{BrokerId, SlowOutcome, SlowRequest};
 use corelog_admin::causes::{
-    Advice, ExplainedRequest, Ranked, RankedCause, SHARE_MIN, causes_of, longest_stage,
-    outcome_name, rank, slow_from_us,
+    ExplainedRequest, RankedCause, SHARE_MIN, WorstCost, causes_of, longest_stage, outcome_name,
+    rank, slow_from_us,
 };
 use corelog_admin::units::{duration, span};
 use serde_json::json;
@@ -47,18 +47,19 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     let ranking = rank(&requests);
     requests.truncate(command.requests);
     if output.json {
-        let causes: Vec<_> = ranking.iter().map(RankedCause::of).collect();
         let requests: Vec<_> = requests
             .iter()
             .map(|(broker, request)| ExplainedRequest::of(*broker, request))
             .collect();
-        return output.json(&json!({ "slowest_us": slowest_us, "over_us": over_us, "causes": causes, "requests": requests }));
+        return output.json(&json!({
+            "slowest_us": slowest_us, "over_us": over_us, "causes": ranking, "requests": requests,
+        }));
     }
     let last = duration(command.last);
-    if slowest_us.is_none() {
+    let Some(slowest_us) = slowest_us else {
         return output.line(&format!("No produce request was answered in the last {last}."));
-    }
-    let (slowest, over) = (micros(slowest_us.max(Some(1))), micros(Some(over_us.max(1))));
+    };
+    let (slowest, over) = (micros(slowest_us.max(1)), micros(over_us.max(1)));
     output.line(&format!("The slowest produce request of the last {last} took {slowest}."))?;
     if ranking.is_empty() {
         return output.line(&format!(
@@ -71,11 +72,11 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         .subsequent_indent("   ")
         .word_splitter(textwrap::WordSplitter::NoHyphenation);
     for (number, ranked) in (1..).zip(ranking.iter().filter(|it| it.share >= SHARE_MIN)) {
-        let Ranked { advice: Advice { name, meaning, cure }, share, worst: (us, broker, shard) } =
+        let RankedCause { cause, share, worst: WorstCost { us, broker, shard }, meaning, cure } =
             ranked;
-        let (percent, worst) = (share * 100.0, micros(Some(*us)));
+        let (percent, worst) = (share * 100.0, micros(*us));
         output.line(&format!(
-            "{number}. {name}: {percent:.0} %, up to {worst} on broker {broker} shard {shard}"
+            "{number}. {cause}: {percent:.0} %, up to {worst} on broker {broker} shard {shard}"
         ))?;
         output.line(&textwrap::fill(&format!("{meaning}\nCure: {cure}"), &indented))?;
         output.line("")?;
@@ -117,12 +118,12 @@ pub fn request_table<'a>(
     requests: impl Iterator<Item = (BrokerId, &'a SlowRequest)>,
 ) -> Vec<String> {
     let columns = [
-        ("AGO", Column::Number),
-        ("SHARD", Column::Text),
-        ("PARTITION", Column::Text),
-        ("TOOK", Column::Number),
-        ("LONGEST STAGE", Column::Text),
-        ("CAUSE", Column::Text),
+        Column::Number("AGO"),
+        Column::Text("SHARD"),
+        Column::Text("PARTITION"),
+        Column::Number("TOOK"),
+        Column::Text("LONGEST STAGE"),
+        Column::Text("CAUSE"),
     ];
     let row = |(broker, request): (BrokerId, &SlowRequest)| {
         let longest = longest_stage(request);
@@ -134,8 +135,8 @@ pub fn request_table<'a>(
                 "" => "-".into(),
                 topic => format!("{topic}/{}", request.partition),
             },
-            micros(Some(request.total_us.into())),
-            longest.map_or("-".into(), |(name, us)| format!("{name} {}", micros(Some(us.into())))),
+            micros(request.total_us.into()),
+            longest.map_or("-".into(), |(name, us)| format!("{name} {}", micros(us.into()))),
             match request.outcome {
                 SlowOutcome::Acknowledged => cause.into(),
                 outcome => format!("{cause} ({})", outcome_name(outcome)),

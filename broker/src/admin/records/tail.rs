@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use corelog::{Client, ConsumedRecord, Consumer, Position};
+use corelog_admin::place::wall_ms;
 
 use super::{Filter, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
 use crate::admin::http::HttpError;
-use crate::admin::unix_ms;
 
 /// Maximum number of records in one answer. Equals `TAIL_RECORDS_MAX` of `records.js`.
 const RECORDS_MAX: usize = 200;
@@ -62,7 +62,7 @@ impl Tail {
                 break;
             };
             throttle.spend(batch.as_bytes().len());
-            is_behind = (unix_ms() as i64).saturating_sub(batch.append_time_ms) > BEHIND_MS;
+            is_behind = wall_ms().saturating_sub(batch.append_time_ms) > BEHIND_MS;
             let found: Vec<ConsumedRecord> =
                 batch.into_iter().filter(|record| self.filter.matches(&record.get())).collect();
             matches += found.len();

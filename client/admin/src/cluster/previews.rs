@@ -23,7 +23,7 @@ pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
 
     let text = format!(
         "Deletes {dropped} of the {copies} copies of all lanes, with {}.",
-        bytes(Some(dropped_bytes))
+        bytes(dropped_bytes)
     );
     let preview = Preview::default().loss(dropped, "copies", text);
     match count {
@@ -61,7 +61,7 @@ pub fn erasure(mut preview: Preview, status: &ClusterStatusReply, lanes: &[LaneI
     let size = chosen.clone().filter_map(|lane| lane.bytes()).sum();
     let text = format!(
         "Erases the bytes of deleted topics, and for that rewrites up to {} in {} on each replica.",
-        bytes(Some(size)),
+        bytes(size),
         counted(chosen.count() as u64, "lane"),
     );
     preview.rewritten_bytes = size;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
 
+use crate::place::wall_ms;
 use crate::units::listed;
 use crate::{Result, Session};
 
@@ -171,10 +172,7 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
                 listed("broker", others)
             ),
             advice,
-            since_ms: about_it
-                .map(|finding| finding.since_ms)
-                .min()
-                .unwrap_or_else(|| jiff::Timestamp::now().as_millisecond()),
+            since_ms: about_it.map(|finding| finding.since_ms).min().unwrap_or_else(wall_ms),
             subject,
         });
         cuts.remove(&broker);

@@ -39,7 +39,7 @@ results! {
         /// The command of `corelog` that makes the same change.
         command: String = command.flag("yes", !preview.destroys.is_empty()).text(),
         #[serde(flatten)]
-        dry_run: DryRun = preview.dry_run(),
+        dry_run: DryRun = DryRun::of(preview),
     }
 
     struct ErrorAnswer(message: String, preview: Option<Preview>) {

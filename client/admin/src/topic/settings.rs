@@ -13,7 +13,7 @@ use super::Topic;
 use super::removal::count_records;
 use crate::operation::is_refusal;
 use crate::place::wall_ms;
-use crate::units::{Age, Bytes, Pair, Policy, Span, age, bytes};
+use crate::units::{Age, Bytes, Pair, Policy, Span, age, bytes, millis};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, results};
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
@@ -322,7 +322,7 @@ impl Change for AlterTopic {
         if let Some(ms) = lowered(old.retention_ms, new.retention_ms) {
             let oldest_kept = Position::AppendTime(wall_ms().saturating_sub_unsigned(ms).max(0));
             let (count, records) = count_records(session, &info, oldest_kept);
-            let text = format!("Deletes all records older than {}: {records} now.", age(Some(ms)));
+            let text = format!("Deletes all records older than {}: {records} now.", millis(ms));
             preview = preview.loss(count, "records", text);
         }
         for victims in uncountable_losses(old, new) {
@@ -352,7 +352,7 @@ fn lowered(old: Option<u64>, new: Option<u64>) -> Option<u64> {
 fn uncountable_losses(old: TopicSettings, new: TopicSettings) -> Vec<String> {
     let mut losses = Vec::new();
     if let Some(limit) = lowered(old.retention_bytes, new.retention_bytes) {
-        losses.push(format!("all but the newest {} of each partition", bytes(Some(limit))));
+        losses.push(format!("all but the newest {} of each partition", bytes(limit)));
     }
 
     let old = old.cleanup;

@@ -95,23 +95,20 @@ pub fn run(context: &Context, output: &mut Output, command: QuotaCommand) -> Res
         QuotaCommand::Set { principal, limits } => {
             let quotas = limits.quotas_of(&principal);
             quotas.iter().try_for_each(Quota::check)?;
-            let client = context.connect()?;
-            let admin = context.admin(&client);
+            let admin = context.connect_admin()?;
             let reply = admin.set_quotas(&quotas).map_err(failed)?;
             warn_of_missing_users(output, &admin, [&principal]);
             report(output, "set", &quotas, &reply)
         }
         QuotaCommand::List { principal } => {
-            let client = context.connect()?;
-            let quotas = context.admin(&client).list_quotas().map_err(failed)?;
+            let quotas = context.connect_admin()?.list_quotas().map_err(failed)?;
             match principal {
                 Some(principal) => list(output, &in_force(&quotas, &principal)),
                 None => list(output, &quotas),
             }
         }
         QuotaCommand::Remove { principal, kinds } => {
-            let client = context.connect()?;
-            remove(context, output, &context.admin(&client), &principal, &kinds)
+            remove(context, output, &context.connect_admin()?, &principal, &kinds)
         }
     }
 }
@@ -173,8 +170,7 @@ fn list(output: &mut Output, quotas: &[Quota]) -> Result<(), Failure> {
     let row = |quota: &Quota| {
         vec![quota.principal.to_string(), quota.kind.to_string(), limit_text(quota)]
     };
-    let rows: Vec<_> = quotas.iter().map(row).collect();
-    output.table(&["PRINCIPAL", "QUOTA", "LIMIT"].map(|title| (title, Column::Text)), rows)
+    output.table(&["PRINCIPAL", "QUOTA", "LIMIT"].map(Column::Text), quotas.iter().map(row))
 }
 
 fn json_of(quotas: &[Quota]) -> Vec<ListedQuota> {

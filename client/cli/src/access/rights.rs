@@ -12,12 +12,10 @@ use corelog::access::{
 use corelog::queue::QueueConfig;
 use corelog::transaction::TRANSACTIONS_TOPIC;
 use corelog_admin::shell::quoted;
+use corelog_protocol::message::GROUPS_TOPIC;
 
 use crate::audit::AUDIT_TOPIC;
 use crate::failure::Failure;
-
-/// The topic in which the brokers keep the state of consumer groups.
-const GROUPS_TOPIC: &str = "__groups";
 
 #[derive(Args, Debug, Default)]
 #[command(next_help_heading = "Rights (each may be repeated; a name that ends with * is a prefix)")]

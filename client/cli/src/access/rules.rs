@@ -128,13 +128,12 @@ pub fn revoke(context: &Context, output: &mut Output, change: &Change) -> Result
 }
 
 fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
+    let admin = context.connect_admin()?;
     apply(context, output, &admin, "added", entries, &entries.additions())?;
     let principals = entries.rules.iter().map(|rule| &rule.principal);
     let principals = principals.chain(entries.memberships.iter().map(|it| &it.member));
     warn_of_missing_users(output, &admin, principals);
-    warn_of_roles_without_rules(context, output, &admin, &entries.memberships);
+    warn_of_roles_without_rules(output, &admin, &entries.memberships);
     Ok(())
 }
 
@@ -156,16 +155,11 @@ pub fn warn_of_missing_users<'a>(
 }
 
 /// A role needs no creation, so a typo in its name would go unnoticed.
-fn warn_of_roles_without_rules(
-    context: &Context,
-    output: &Output,
-    admin: &Admin,
-    memberships: &[Membership],
-) {
+fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Membership]) {
     for role in memberships.iter().map(|membership| &membership.role) {
         if role.role_name().and_then(BuiltInRole::from_name).is_none()
-            && let Ok(stored) = list_entries(context, admin)
-            && !stored.rules.iter().any(|rule| rule.principal == *role)
+            && let Ok(rules) = admin.list_rules()
+            && !rules.iter().any(|rule| rule.principal == *role)
         {
             warn(
                 output.json,
@@ -177,8 +171,7 @@ fn warn_of_roles_without_rules(
 
 /// The broker ignores the removal of a missing entry. An operator must not take that for a revocation, so it is reported.
 fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
+    let admin = context.connect_admin()?;
     let stored = list_entries(context, &admin)?;
     let (rules, missing_rules) = wanted.rules.into_iter().partition(|it| stored.rules.contains(it));
     let (memberships, missing_memberships) =
@@ -237,7 +230,7 @@ struct Role<'a> {
 }
 
 fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
-    let stored = list_entries(context, &context.admin(&context.connect()?))?;
+    let stored = list_entries(context, &context.connect_admin()?)?;
     let mut roles = BTreeMap::from(BuiltInRole::ALL.map(|role| (role.name(), Role::default())));
     for name in stored.rules.iter().filter_map(|rule| rule.principal.role_name()) {
         roles.entry(name).or_default().rules += 1;
@@ -257,10 +250,10 @@ fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
         return output.json(&roles.collect::<Value>());
     }
     let columns = [
-        ("ROLE", Column::Text),
-        ("KIND", Column::Text),
-        ("RULES", Column::Number),
-        ("MEMBERS", Column::Text),
+        Column::Text("ROLE"),
+        Column::Text("KIND"),
+        Column::Number("RULES"),
+        Column::Text("MEMBERS"),
     ];
     let rows = roles.iter().map(|(name, role)| {
         let kind = if is_built_in(name) { "built in" } else { "custom" };
@@ -296,8 +289,8 @@ pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<(), Failure> {
 }
 
 fn rules_text(rules: &[ListedRule]) -> String {
-    let columns = ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"]
-        .map(|title| (title, Column::Text));
+    let columns =
+        ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"].map(Column::Text);
     let rows = rules.iter().map(|rule| {
         let pattern = format!("{}{}", rule.name, if rule.prefixed { "*" } else { "" });
         let name = if rule.kind == ResourceKind::Cluster.name() { "-" } else { &pattern };
@@ -314,8 +307,7 @@ fn explain(
     output: &mut Output,
     question: &AccessQuestion,
 ) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let decision = context.admin(&client).explain_access(question);
+    let decision = context.connect_admin()?.explain_access(question);
     let decision = decision.map_err(|error| context.of_broker(&error))?;
     if !output.json {
         return output.line(&decision.to_string());

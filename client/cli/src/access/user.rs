@@ -89,13 +89,11 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
             Runner { context, output }.report(&list, Subject::Cluster, |users| list_text(users))
         }
         UserCommand::Delete { name } => {
-            let deleted = context.admin(&context.connect()?).delete_user(&name);
+            let deleted = context.connect_admin()?.delete_user(&name);
             let reply = deleted.map_err(|error| failure(context, &name, &error))?;
             let brokers_behind = report_brokers_behind(output.json, &reply);
-            match output.json {
-                true => output.json(&json!({ "user": name, "brokers_behind": brokers_behind })),
-                false => output.line(&format!("deleted user {name}")),
-            }
+            let result = json!({ "user": name, "brokers_behind": brokers_behind });
+            output.result(&result, |_| format!("deleted user {name}"))
         }
     }
 }
@@ -108,8 +106,7 @@ fn set_password(
     options: &FileOptions,
     change: impl FnOnce(&corelog::Admin, &str) -> Result<AccessChangeReply, Error>,
 ) -> Result<(), Failure> {
-    let client = context.connect()?;
-    let admin = context.admin(&client);
+    let admin = context.connect_admin()?;
     // All else that can fail comes before the change, since the password exists nowhere but in the output.
     let password = random_password()?;
     let text = ClientFile::prepare(context, &admin, options, output)?.text(name, &password);
@@ -172,7 +169,6 @@ fn list_text(users: &[User]) -> String {
             old_until.map_or("-".into(), |time| format!("{time:.0}")),
         ]
     });
-    let columns =
-        ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(|title| (title, Column::Text));
+    let columns = ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(Column::Text);
     lines(table_lines(&columns, rows))
 }

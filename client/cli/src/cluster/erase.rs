@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use corelog::cluster::{ClusterStatusReply, Operation, Standing};
+use corelog::cluster::Operation;
 use corelog::{Admin, BrokerId, LaneId};
 use corelog_admin::cluster::previews::erasure;
 use corelog_admin::topic::DeleteTopic;
 use corelog_admin::{Change, Preview};
 use serde_json::json;
 
-use super::progress::Meter;
-use super::{brokers_text, listed};
+use super::{Cluster, brokers_text, listed};
 use crate::arguments::OperationOptions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, warn};
 use crate::operation::{Guarded, Runner, Subject, Yes, print_preview};
-use crate::output::Output;
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -38,8 +36,9 @@ pub fn delete(
 ) -> Result<(), Failure> {
     let topic = &delete.topic;
     let session = context.session()?;
-    let admin = session.admin.clone();
-    let lanes = lanes_of(context, &admin, topic).map_err(|failure| match failure.exit {
+    let admin = &session.admin;
+    let mut cluster = Cluster { context, output, admin };
+    let lanes = lanes_of(context, admin, topic).map_err(|failure| match failure.exit {
         Exit::NotFound => {
             failure.fix("if it is deleted already, erase its bytes with `corelog cluster erase`")
         }
@@ -48,88 +47,70 @@ pub fn delete(
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
     // A user who may delete the topic but not erase it should know that before it is gone.
-    admin.check(&erase).map_err(|error| context.of_broker(&error))?;
+    cluster.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
     let failed = |error| Subject::Topic(topic).failure(context, error);
     if delete.dry_run {
-        return print_preview(output, preview().map_err(failed)?);
+        return print_preview(cluster.output, preview().map_err(failed)?);
     }
     delete.yes.consent().check(preview).map_err(failed)?;
 
     admin.delete_topic(topic).map_err(context.of_topic(topic))?;
-    output.progress().say(format!(
+    cluster.output.progress().say(format!(
         "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase \
          --lanes {}`",
         numbers.join(",")
     ));
-    let after = carry_out(context, output, &admin, &erase, PATIENCE)?;
-    finish(output, &after, &format!("erased topic {topic} from all replicas"))
+    cluster.erase(&erase, PATIENCE, &format!("erased topic {topic} from all replicas"))
 }
 
-/// Erases deleted topics from these lanes, or from all if none is named.
-pub fn erase_lanes(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    mut lanes: Vec<LaneId>,
-    how: &OperationOptions,
-    yes: Yes,
-) -> Result<(), Failure> {
-    lanes.sort();
-    lanes.dedup();
-    let done = match lanes.is_empty() {
-        true => "erased all deleted topics from all replicas".into(),
-        false => format!("erased all deleted topics from {}", listed("lane", &lanes)),
-    };
-    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
-    let preview = erasure(Preview::default(), &status, &lanes);
+impl Cluster<'_> {
+    /// Erases deleted topics from these lanes, or from all if none is named.
+    pub fn erase_lanes(
+        &mut self,
+        mut lanes: Vec<LaneId>,
+        how: &OperationOptions,
+        yes: Yes,
+    ) -> Result<(), Failure> {
+        lanes.sort();
+        lanes.dedup();
+        let done = match lanes.is_empty() {
+            true => "erased all deleted topics from all replicas".into(),
+            false => format!("erased all deleted topics from {}", listed("lane", &lanes)),
+        };
+        let status = self.status()?;
+        let preview = erasure(Preview::default(), &status, &lanes);
 
-    // A new order for lanes that are being erased loses none of their progress.
-    let erase = Operation::Erase { lanes };
-    admin.check(&erase).map_err(|error| context.of_broker(&error))?;
-    if how.dry_run {
-        return print_preview(output, preview);
+        // A new order for lanes that are being erased loses none of their progress.
+        let erase = Operation::Erase { lanes };
+        self.check(&erase)?;
+        if how.dry_run {
+            return print_preview(self.output, preview);
+        }
+        yes.confirm(self.context, preview)?;
+
+        if how.no_wait {
+            return self.operate(&erase, how);
+        }
+        self.erase(&erase, how.patience, &done)
     }
-    yes.confirm(context, preview)?;
 
-    if how.no_wait {
-        return super::operate(context, output, admin, &erase, how);
-    }
-    let after = carry_out(context, output, admin, &erase, how.patience)?;
-    finish(output, &after, &done)
-}
+    /// Orders the erasure, and waits until all replicas are done.
+    fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<(), Failure> {
+        let status = self.carry_out(erase, patience).map_err(|failure| failure.fix(CONTINUE))?;
 
-/// Orders the erasure, and shows its progress until all replicas are done.
-fn carry_out(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    erase: &Operation,
-    patience: Duration,
-) -> Result<ClusterStatusReply, Failure> {
-    let mut meter = Meter::new(output);
-    let on_status =
-        |status: &ClusterStatusReply, standing: &Standing| meter.show(erase, standing, status);
-    admin
-        .carry_out(erase, patience, on_status)
-        .map_err(|error| context.of_broker(&error).fix(CONTINUE))
-}
-
-fn finish(output: &mut Output, status: &ClusterStatusReply, done: &str) -> Result<(), Failure> {
-    let down: Vec<BrokerId> =
-        status.brokers.iter().filter(|it| it.is_alive != Some(true)).map(|it| it.id).collect();
-    if !down.is_empty() {
-        warn(
-            output.json,
-            &format!(
-                "not running: {}. Files of former replicas there are deleted at the next start",
-                brokers_text(&down)
-            ),
-        );
-    }
-    match output.json {
-        true => output.json(&json!({ "done": true, "version": status.version })),
-        false => output.line(done),
+        let down: Vec<BrokerId> =
+            status.brokers.iter().filter(|it| it.is_alive != Some(true)).map(|it| it.id).collect();
+        if !down.is_empty() {
+            warn(
+                self.output.json,
+                &format!(
+                    "not running: {}. Files of former replicas there are deleted at the next start",
+                    brokers_text(&down)
+                ),
+            );
+        }
+        self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
     }
 }

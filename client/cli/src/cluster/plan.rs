@@ -7,19 +7,17 @@ use corelog::cluster::{
     BrokerStatus, ClusterStatusReply, NoPlan, Operation, PlanProgress, Standing, bytes_left,
     plan_balance, plan_disk_drain, plan_move_of_only_copy, plan_removal, plan_replicas,
 };
-use corelog::{Admin, BrokerId, LaneId};
-use corelog_admin::Preview;
+use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews;
 use corelog_admin::units::bytes;
+use corelog_admin::{DryRun, Preview};
 use serde_json::{Value, json};
 
 use super::progress::Meter;
-use super::{brokers_text, effect};
+use super::{Cluster, brokers_text, effect};
 use crate::arguments::{OperationOptions, PlanOptions};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::operation::Yes;
-use crate::output::Output;
 
 /// Brokers report their disks and loads within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(12);
@@ -30,218 +28,174 @@ struct Guard<'a> {
     yes: Yes,
 }
 
-pub fn remove(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    (number, onto): (u32, &[u32]),
-    how: &PlanOptions,
-    yes: Yes,
-) -> Result<(), Failure> {
-    let broker = BrokerId(number);
-    let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
-    let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
-    let done = format!(
-        "broker {broker} is removed permanently: stop it if it is running; its number cannot be \
-         reused; if the cluster is secured, its host still has the cluster key"
-    );
-    let guard = Guard { preview: &|status| previews::removal(status, broker), yes };
-    carry_out(context, output, admin, plan, (&done, how), Some(guard))
-}
-
-pub fn balance(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    how: &PlanOptions,
-) -> Result<(), Failure> {
-    carry_out(
-        context,
-        output,
-        admin,
-        plan_balance,
-        ("replicas and leaders are balanced", how),
-        None,
-    )
-}
-
-pub fn replicas(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    count: u8,
-    how: &PlanOptions,
-    yes: Yes,
-) -> Result<(), Failure> {
-    admin.check(&Operation::SetReplicas { count }).map_err(|error| context.of_broker(&error))?;
-    let done = match count {
-        1 => "every lane has one copy".into(),
-        _ => format!(
-            "every lane has {count} copies; `corelog cluster balance` spreads their leaders"
-        ),
-    };
-    let guard = Guard { preview: &|status| previews::replicas(status, count), yes };
-    carry_out(
-        context,
-        output,
-        admin,
-        |status| plan_replicas(status, count),
-        (&done, how),
-        Some(guard),
-    )
-}
-
-pub fn drain_disk(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    (broker, disk): (BrokerId, u16),
-    how: &PlanOptions,
-) -> Result<(), Failure> {
-    // A mistyped number must not be reported as drained. A disk that is gone is known by its replicas alone.
-    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
-    let mut replicas = status.lanes.iter().filter_map(|lane| lane.replica(broker));
-    let lacks_disk = |known: &BrokerStatus| known.disks.iter().all(|listed| listed.disk != disk);
-    if status.broker(broker).is_some_and(lacks_disk)
-        && replicas.all(|replica| replica.files.disk != disk)
-    {
-        let failure = Failure::new(Exit::NotFound, format!("broker {broker} has no disk {disk}"));
-        return Err(failure.fix("disks are numbered from 0: see `corelog cluster status --all`"));
+impl Cluster<'_> {
+    pub fn remove(
+        &mut self,
+        broker: BrokerId,
+        onto: &[u32],
+        how: &PlanOptions,
+        yes: Yes,
+    ) -> Result<(), Failure> {
+        let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
+        let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
+        let done = format!(
+            "broker {broker} is removed permanently: stop it if it is running; its number cannot be \
+             reused; if the cluster is secured, its host still has the cluster key"
+        );
+        let guard = Guard { preview: &|status| previews::removal(status, broker), yes };
+        self.run_plan(plan, &done, how, Some(guard))
     }
-    let done = format!(
-        "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the \
-         broker. If it is the first one there, which has the metadata, first restart once with it \
-         at the end"
-    );
-    carry_out(
-        context,
-        output,
-        admin,
-        |status| plan_disk_drain(status, broker, disk),
-        (&done, how),
-        None,
-    )
-}
 
-/// Gives a lane other replicas, but as many as before: a forgotten broker must not cost a copy.
-pub fn move_lane(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    (lane, replicas): (LaneId, Vec<BrokerId>),
-    how: &OperationOptions,
-    yes: Yes,
-) -> Result<(), Failure> {
-    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
-    let operation = Operation::Replace { lane, replicas: replicas.clone() };
-    let Some(known) = status.lane(lane) else {
-        return super::operate(context, output, admin, &operation, how);
-    };
-    let count = known.replicas.len();
-    let cancels = known.replicas.len() == 1
-        && known.is_reassigning()
-        && known.preferred() == replicas.first().copied();
-    match replicas[..] {
-        [to] if count <= 2 && !cancels => {
-            if how.no_wait {
-                return Err(Failure::new(
-                    Exit::Input,
-                    format!("lane {lane} has one copy, and moves in several steps"),
-                )
-                .fix("leave out --no-wait"));
-            }
-            let plan = |status: &ClusterStatusReply| plan_move_of_only_copy(status, lane, to);
-            let guard = Guard { preview: &|status| previews::only_copy(status, lane), yes };
-            carry_out(
-                context,
-                output,
-                admin,
-                plan,
-                (&effect(&operation), &(*how).into()),
-                Some(guard),
-            )
-        }
-        _ if replicas.len() == count => super::operate(context, output, admin, &operation, how),
-        _ => Err(Failure::new(
-            Exit::Refused,
-            format!("not done: lane {lane} needs {count} replicas, each on a different broker"),
-        )
-        .fix("change the number of copies with `corelog cluster replicas`")),
+    pub fn balance(&mut self, how: &PlanOptions) -> Result<(), Failure> {
+        self.run_plan(plan_balance, "replicas and leaders are balanced", how, None)
     }
-}
 
-fn carry_out(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
-    (done, how): (&str, &PlanOptions),
-    guard: Option<Guard<'_>>,
-) -> Result<(), Failure> {
-    let failed = |error| context.of_broker(&error);
-    let until = Instant::now() + REPORT_WAIT;
-    let (before, steps) = loop {
-        let status = admin.cluster().map_err(failed)?;
-        match plan(&status) {
-            Ok(steps) => break (status, steps),
-            // These pass within seconds of a start. The other temporary obstacles may last as long as a copy does.
-            Err(NoPlan::SpaceNotKnown { .. } | NoPlan::VotersNotReady)
-                if Instant::now() < until =>
-            {
-                std::thread::sleep(Duration::from_millis(200));
-            }
-            Err(why) => return Err(context.of_broker(&corelog::Error::NoPlan(why))),
-        }
-    };
-
-    let preview = guard.as_ref().map(|guard| (guard.preview)(&before)).unwrap_or_default();
-    if how.dry_run {
-        if output.json {
-            let mut object = json!(preview.dry_run());
-            object["steps"] = steps_json(&steps).into();
-            return output.json(&object);
-        }
-        if steps.is_empty() {
-            return output.line("nothing would change");
-        }
-        let copied = match steps.iter().map(|step| bytes_left(step, &before)).sum() {
-            0 => String::new(),
-            sum => format!(", copying {}", bytes(Some(sum))),
+    pub fn set_replicas(&mut self, count: u8, how: &PlanOptions, yes: Yes) -> Result<(), Failure> {
+        self.check(&Operation::SetReplicas { count })?;
+        let done = match count {
+            1 => "every lane has one copy".into(),
+            _ => format!(
+                "every lane has {count} copies; `corelog cluster balance` spreads their leaders"
+            ),
         };
-        output.line(&format!("planned, in {}{copied}:", count_of(steps.len())))?;
-        for step in &steps {
-            output.line(&format!("  {}", step_text(step, &before)))?;
-        }
-        return output.result(&preview, Preview::to_string);
-    }
-    if let Some(guard) = guard {
-        guard.yes.confirm(context, preview)?;
+        let guard = Guard { preview: &|status| previews::replicas(status, count), yes };
+        self.run_plan(|status| plan_replicas(status, count), &done, how, Some(guard))
     }
 
-    let mut left_said = usize::MAX;
-    let mut out = Meter::new(output);
-    let on_progress = |now: &PlanProgress<'_>| {
-        let Some(step) = now.steps.first() else { return };
-        if now.steps.len() != left_said {
-            left_said = now.steps.len();
-            let left = count_of(left_said);
-            out.say(format!("{} ({left} left)", step_text(step, now.status)));
+    pub fn drain_disk(
+        &mut self,
+        broker: BrokerId,
+        disk: u16,
+        how: &PlanOptions,
+    ) -> Result<(), Failure> {
+        // A mistyped number must not be reported as drained. A disk that is gone is known by its replicas alone.
+        let status = self.status()?;
+        let mut replicas = status.lanes.iter().filter_map(|lane| lane.replica(broker));
+        let lacks_disk =
+            |known: &BrokerStatus| known.disks.iter().all(|listed| listed.disk != disk);
+        if status.broker(broker).is_some_and(lacks_disk)
+            && replicas.all(|replica| replica.files.disk != disk)
+        {
+            let failure =
+                Failure::new(Exit::NotFound, format!("broker {broker} has no disk {disk}"));
+            return Err(
+                failure.fix("disks are numbered from 0: see `corelog cluster status --all`")
+            );
         }
-        if matches!(now.standing, Standing::InProgress { .. }) {
-            out.show_steps(now.steps, now.standing, now.status);
+        let done = format!(
+            "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the \
+             broker. If it is the first one there, which has the metadata, first restart once with it \
+             at the end"
+        );
+        self.run_plan(|status| plan_disk_drain(status, broker, disk), &done, how, None)
+    }
+
+    /// Gives a lane other replicas, but as many as before: a forgotten broker must not cost a copy.
+    pub fn move_lane(
+        &mut self,
+        lane: LaneId,
+        replicas: Vec<BrokerId>,
+        how: &OperationOptions,
+        yes: Yes,
+    ) -> Result<(), Failure> {
+        let status = self.status()?;
+        let operation = Operation::Replace { lane, replicas: replicas.clone() };
+        let Some(known) = status.lane(lane) else {
+            return self.operate(&operation, how);
+        };
+        let count = known.replicas.len();
+        let cancels =
+            count == 1 && known.is_reassigning() && known.preferred() == replicas.first().copied();
+        match replicas[..] {
+            [to] if count <= 2 && !cancels => {
+                if how.no_wait {
+                    return Err(Failure::new(
+                        Exit::Input,
+                        format!("lane {lane} has one copy, and moves in several steps"),
+                    )
+                    .fix("leave out --no-wait"));
+                }
+                let plan = |status: &ClusterStatusReply| plan_move_of_only_copy(status, lane, to);
+                let guard = Guard { preview: &|status| previews::only_copy(status, lane), yes };
+                self.run_plan(plan, &effect(&operation), &(*how).into(), Some(guard))
+            }
+            _ if replicas.len() == count => self.operate(&operation, how),
+            _ => Err(Failure::new(
+                Exit::Refused,
+                format!("not done: lane {lane} needs {count} replicas, each on a different broker"),
+            )
+            .fix("change the number of copies with `corelog cluster replicas`")),
         }
-    };
-    let after = admin.carry_out_plan(plan, how.patience, on_progress).map_err(failed)?;
-    if !steps.is_empty() {
-        // A script may ask for the health next, which must not be that of the last step.
-        std::thread::sleep(corelog_admin::cluster::EVALUATION);
     }
-    if output.json {
-        return output.json(&json!({
-            "done": true, "version": after.version, "steps": steps_json(&steps),
-        }));
+
+    fn run_plan(
+        &mut self,
+        plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
+        done: &str,
+        how: &PlanOptions,
+        guard: Option<Guard<'_>>,
+    ) -> Result<(), Failure> {
+        let failed = |error| self.context.of_broker(&error);
+        let until = Instant::now() + REPORT_WAIT;
+        let (before, steps) = loop {
+            let status = self.status()?;
+            match plan(&status) {
+                Ok(steps) => break (status, steps),
+                // These pass within seconds of a start. The other temporary obstacles may last as long as a copy does.
+                Err(NoPlan::SpaceNotKnown { .. } | NoPlan::VotersNotReady)
+                    if Instant::now() < until =>
+                {
+                    std::thread::sleep(Duration::from_millis(200));
+                }
+                Err(why) => return Err(failed(corelog::Error::NoPlan(why))),
+            }
+        };
+
+        let preview = guard.as_ref().map(|guard| (guard.preview)(&before)).unwrap_or_default();
+        if how.dry_run {
+            if self.output.json {
+                let mut object = json!(DryRun::of(preview));
+                object["steps"] = steps_json(&steps).into();
+                return self.output.json(&object);
+            }
+            if steps.is_empty() {
+                return self.output.line("nothing would change");
+            }
+            let copied = match steps.iter().map(|step| bytes_left(step, &before)).sum() {
+                0 => String::new(),
+                sum => format!(", copying {}", bytes(sum)),
+            };
+            self.output.line(&format!("planned, in {}{copied}:", count_of(steps.len())))?;
+            for step in &steps {
+                self.output.line(&format!("  {}", step_text(step, &before)))?;
+            }
+            return self.output.result(&preview, Preview::to_string);
+        }
+        if let Some(guard) = guard {
+            guard.yes.confirm(self.context, preview)?;
+        }
+
+        let mut left_said = usize::MAX;
+        let mut out = Meter::new(self.output);
+        let on_progress = |now: &PlanProgress<'_>| {
+            let Some(step) = now.steps.first() else { return };
+            if now.steps.len() != left_said {
+                left_said = now.steps.len();
+                let left = count_of(left_said);
+                out.say(format!("{} ({left} left)", step_text(step, now.status)));
+            }
+            if matches!(now.standing, Standing::InProgress { .. }) {
+                out.show_steps(now.steps, now.standing, now.status);
+            }
+        };
+        let after = self.admin.carry_out_plan(plan, how.patience, on_progress).map_err(failed)?;
+        if !steps.is_empty() {
+            // A script may ask for the health next, which must not be that of the last step.
+            std::thread::sleep(corelog_admin::cluster::EVALUATION);
+        }
+        let result = json!({ "done": true, "version": after.version, "steps": steps_json(&steps) });
+        self.output.result(&result, |_| done.into())
     }
-    output.line(done)
 }
 
 fn count_of(steps: usize) -> String {

@@ -62,11 +62,7 @@ impl Meter {
         }
         let line = match left {
             0 => text.clone(),
-            _ => format!(
-                "{text}; {} left, about {}",
-                bytes(Some(left)),
-                self.time_left(left, status)
-            ),
+            _ => format!("{text}; {} left, about {}", bytes(left), self.time_left(left, status)),
         };
         self.out.say(line);
         self.last = (text, now);
@@ -83,12 +79,17 @@ impl Meter {
 
 /// Says what an operation is waiting for.
 fn describe(operation: &Operation, standing: &Standing, status: &ClusterStatusReply) -> String {
-    match (operation, standing) {
-        (_, Standing::Done) => "done".into(),
-        (Operation::Transfer { lane, to }, Standing::InProgress { .. }) => {
+    let lanes = match standing {
+        Standing::InProgress { lanes } => lanes,
+        Standing::Done => return "done".into(),
+        Standing::Canceled => return "the operation was canceled: retrying".into(),
+    };
+
+    match operation {
+        Operation::Transfer { lane, to } => {
             format!("lane {lane}: transferring leadership to broker {to}")
         }
-        (Operation::Replace { lane, .. }, Standing::InProgress { .. }) => {
+        Operation::Replace { lane, .. } => {
             let adding = status
                 .lane(*lane)
                 .iter()
@@ -100,25 +101,25 @@ fn describe(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
                 false => format!("lane {lane}: copying to {}", brokers_text(&adding)),
             }
         }
-        (Operation::Drain { broker }, Standing::InProgress { lanes }) if lanes.is_empty() => {
+        Operation::Drain { broker } if lanes.is_empty() => {
             format!("broker {broker} leads no lanes; transferring the metadata leadership")
         }
-        (Operation::Drain { broker }, Standing::InProgress { lanes }) => {
+        Operation::Drain { broker } => {
             format!("broker {broker} still leads {}", listed("lane", lanes))
         }
-        (Operation::Undrain { broker }, Standing::InProgress { .. }) => {
+        Operation::Undrain { broker } => {
             format!("broker {broker} may lead again")
         }
-        (Operation::Remove { broker }, Standing::InProgress { .. }) => {
+        Operation::Remove { broker } => {
             format!("broker {broker}: removing it from the metadata voters")
         }
-        (Operation::AddLanes { .. }, Standing::InProgress { lanes }) => {
+        Operation::AddLanes { .. } => {
             format!("{}: created, waiting for leaders", listed("lane", lanes))
         }
-        (Operation::MoveReplica { lane, broker, disk }, Standing::InProgress { .. }) => {
+        Operation::MoveReplica { lane, broker, disk } => {
             format!("lane {lane}: copying to disk {disk} of broker {broker}")
         }
-        (Operation::Erase { .. }, Standing::InProgress { lanes }) => {
+        Operation::Erase { .. } => {
             let replicas = lanes
                 .iter()
                 .filter_map(|lane| status.lane(*lane))
@@ -135,12 +136,8 @@ fn describe(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
                 ),
             }
         }
-        (
-            Operation::SetReplicas { .. }
-            | Operation::SetCopyRate { .. }
-            | Operation::Upgrade { .. },
-            Standing::InProgress { .. },
-        ) => "changing the setting".into(),
-        (_, Standing::Canceled) => "the operation was canceled: retrying".into(),
+        Operation::SetReplicas { .. }
+        | Operation::SetCopyRate { .. }
+        | Operation::Upgrade { .. } => "changing the setting".into(),
     }
 }

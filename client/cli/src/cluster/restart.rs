@@ -10,11 +10,11 @@ use corelog::cluster::{BrokerStatus, ClusterStatusReply, Operation};
 use corelog::{Admin, BrokerId, Error};
 use serde_json::json;
 
-use super::brokers_text;
+use super::{Cluster, brokers_text};
 use crate::arguments::PlanOptions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::output::{Output, Progress};
+use crate::output::Progress;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -27,11 +27,10 @@ struct Restart<'a> {
     progress: Progress,
 }
 
-pub fn restart(
-    context: &Context,
-    output: &mut Output,
-    admin: &Admin,
-    (numbers, run): (&[u32], Option<&str>),
+pub(super) fn restart(
+    Cluster { context, output, admin }: Cluster<'_>,
+    numbers: &[u32],
+    run: Option<&str>,
     how: &PlanOptions,
 ) -> Result<(), Failure> {
     if output.json && run.is_none() && !how.dry_run {
@@ -89,7 +88,7 @@ fn are(brokers: &[BrokerId]) -> String {
 fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>, Failure> {
     let mut order: Vec<BrokerId> = Vec::new();
     for id in numbers.iter().copied().map(BrokerId) {
-        if status.brokers.iter().all(|broker| broker.id != id) {
+        if status.broker(id).is_none() {
             let failure = Failure::new(Exit::NotFound, format!("broker {id} does not exist"));
             return Err(failure.fix("see the brokers with `corelog cluster status --all`"));
         }
@@ -165,7 +164,7 @@ impl Restart<'_> {
     fn one(&mut self, broker: BrokerId) -> Result<(), Failure> {
         let failed = |error| self.context.of_broker(&error);
         let before = self.admin.cluster().map_err(failed)?;
-        let place = before.brokers.iter().find(|it| it.id == broker);
+        let place = before.broker(broker);
         let Some((address, was_draining)) = place.map(|it| (it.address, it.is_draining)) else {
             return Err(Failure::new(Exit::NotFound, format!("broker {broker} was removed")));
         };
@@ -234,7 +233,7 @@ impl Restart<'_> {
     /// Uptime that the broker reports.
     fn uptime(&self, broker: BrokerId) -> Option<Duration> {
         let status = self.admin.cluster().ok()?;
-        let place = status.brokers.iter().find(|it| it.id == broker)?;
+        let place = status.broker(broker)?;
         let client = self.context.at(place.address).builder().connect().ok()?;
         let admin = client.admin().timeout(Duration::from_secs(2));
         let uptime = Duration::from_millis(admin.status("uptime").ok()?.uptime_ms);

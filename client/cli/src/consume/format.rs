@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog::{FetchedBatch, FetchedRecord};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::arguments::{Consume, Field, Format};
 use crate::failure::Failure;
@@ -66,35 +66,36 @@ impl<'a> Printer<'a> {
 }
 
 pub fn object(batch: &FetchedBatch, record: &FetchedRecord<'_>) -> Value {
-    let mut object = Map::new();
-    object.insert("topic".into(), json!(*batch.topic));
-    object.insert("partition".into(), json!(batch.partition));
-    object.insert("offset".into(), json!(record.offset.0));
-    object.insert("timestamp_ms".into(), json!(record.timestamp_ms));
-    object.insert("append_time_ms".into(), json!(batch.append_time_ms));
+    let headers = record.headers.map(|header| header_object(header.name, header.value));
+    let mut object = json!({
+        "topic": *batch.topic,
+        "partition": batch.partition,
+        "offset": record.offset.0,
+        "timestamp_ms": record.timestamp_ms,
+        "append_time_ms": batch.append_time_ms,
+        "headers": headers.collect::<Value>(),
+    });
     insert(&mut object, "key", record.key);
     insert(&mut object, "value", record.value);
-    let header = |header: corelog::Header<'_>| {
-        let mut object = Map::new();
-        object.insert("name".into(), json!(header.name));
-        insert(&mut object, "value", header.value);
-        Value::Object(object)
-    };
-    object.insert("headers".into(), record.headers.map(header).collect());
-    Value::Object(object)
+    object
+}
+
+pub fn header_object(name: &str, value: Option<&[u8]>) -> Value {
+    let mut object = json!({ "name": name });
+    insert(&mut object, "value", value);
+    object
 }
 
 /// Inserts bytes as text if they are UTF-8, otherwise as base64 under another name, so that a reader can tell them
 /// apart.
-pub fn insert(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
-    match bytes.map(std::str::from_utf8) {
-        None => object.insert(name.into(), Value::Null),
-        Some(Ok(text)) => object.insert(name.into(), json!(text)),
-        Some(Err(_)) => {
+pub fn insert(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
+    match bytes.map(str::from_utf8).transpose() {
+        Ok(text) => object[name] = json!(text),
+        Err(_) => {
             let text = BASE64_STANDARD.encode(bytes.unwrap_or_default());
-            object.insert(format!("{name}_base64"), json!(text))
+            object[format!("{name}_base64")] = json!(text);
         }
-    };
+    }
 }
 
 /// Formats a timestamp: `2026-01-31T12:00:00.000Z`; before 1970, as milliseconds.
@@ -114,13 +115,13 @@ mod tests {
 
     #[test]
     fn non_utf8_bytes_are_printed_as_base64() {
-        let mut object = Map::new();
+        let mut object = json!({});
         insert(&mut object, "a", Some(b"text"));
         insert(&mut object, "b", Some(&[0xff, 0]));
         insert(&mut object, "c", None);
         insert(&mut object, "d", Some(b""));
         let expected = json!({ "a": "text", "b_base64": "/wA=", "c": null, "d": "" });
-        assert_eq!(Value::Object(object), expected);
+        assert_eq!(object, expected);
     }
 
     #[test]

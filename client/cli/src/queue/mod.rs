@@ -10,11 +10,11 @@ use arguments::{Answer, Receive};
 use corelog::queue::{Ack, Due, Job, PendingState, QueueConfig, QueuePending, QueueStart};
 use corelog::{Admin, Error, ErrorCode, FetchedBatch, FetchedRecord, Position, TopicSettings};
 use corelog_admin::queue::{Canceled, Name, QueueDescription, QueueSettings};
-use corelog_admin::units::duration;
+use corelog_admin::units::millis;
 use corelog_protocol::batch::Delays;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::consume::format::{insert, object};
+use crate::consume::format::{header_object, insert, object};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::operation::{Runner, Subject};
@@ -92,7 +92,7 @@ fn create(
     let failure = of_queue(context, name);
     // A mistake in the arguments must not leave a topic behind.
     config.check().map_err(&failure)?;
-    let admin = context.admin(&context.connect()?);
+    let admin = context.connect_admin()?;
     let is_topic_new = match admin.create_topic_with(&name.topic, TopicSettings::queue(partitions))
     {
         Ok(_) => true,
@@ -125,7 +125,7 @@ fn create(
 }
 
 /// Time for a fetch to be answered. With less, a full queue would look empty.
-const WAIT_MIN: std::time::Duration = std::time::Duration::from_millis(250);
+const WAIT_MIN: Duration = Duration::from_millis(250);
 
 /// Creates a queue that is missing. A worker would do that too, but a cluster that does not answer would look like an empty queue.
 fn ensure_queue(admin: &Admin, config: &QueueConfig) -> Result<(), Error> {
@@ -170,21 +170,18 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
     answers.into_iter().try_for_each(|answer| answer.wait().map_err(&failure))
 }
 
-fn job_json(job: &Job) -> Map<String, Value> {
+fn job_json(job: &Job) -> Value {
     let (receipt, record) = (job.receipt(), job.record());
-    let headers = record.headers.iter().map(|header| {
-        let mut object = Map::from_iter([("name".into(), json!(header.name))]);
-        insert(&mut object, "value", header.value.as_deref());
-        Value::Object(object)
+    let headers =
+        record.headers.iter().map(|header| header_object(&header.name, header.value.as_deref()));
+    let mut object = json!({
+        "receipt": receipt.to_string(),
+        "partition": receipt.partition,
+        "offset": receipt.offset.0,
+        "deliveries": record.deliveries,
+        "timestamp_ms": record.timestamp_ms,
+        "headers": headers.collect::<Value>(),
     });
-    let mut object = Map::from_iter([
-        ("receipt".into(), json!(receipt.to_string())),
-        ("partition".into(), json!(receipt.partition)),
-        ("offset".into(), json!(receipt.offset.0)),
-        ("deliveries".into(), json!(record.deliveries)),
-        ("timestamp_ms".into(), json!(record.timestamp_ms)),
-        ("headers".into(), headers.collect()),
-    ]);
     insert(&mut object, "key", job.key());
     insert(&mut object, "value", job.value());
     object
@@ -303,7 +300,7 @@ fn first_due_ms(batch: &FetchedBatch, record: &FetchedRecord<'_>, queue_delay_ms
 }
 
 fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
-    let time = |ms: u32| duration(Duration::from_millis(ms.into()));
+    let time = |ms: u32| millis(ms.into());
     let lines = [
         ("lease", format!("{}, at most {} per partition", time(it.lease_ms), it.leases_max)),
         (

@@ -101,8 +101,8 @@ impl Column {
             Self::Busy => format!("{} {value:>3}%", bar(value, 5)),
             Self::Stolen | Self::Memory => format!("{value}%"),
             Self::Queue | Self::Records | Self::Commits => count(value),
-            Self::In | Self::Out => bytes(Some(value)),
-            Self::P50 | Self::P99 | Self::Flush => micros(Some(value)),
+            Self::In | Self::Out => bytes(value),
+            Self::P50 | Self::P99 | Self::Flush => micros(value),
             Self::Lanes => format!("{value}/{}", shard.lanes),
         }
     }

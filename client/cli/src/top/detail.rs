@@ -38,10 +38,9 @@ pub fn lines(snapshot: &Snapshot, id: (u32, u16)) -> Option<Vec<Line>> {
 fn summary(figures: &ShardFigures) -> Vec<Line> {
     let ShardFigures { broker, shard, busy_percent, stolen_percent, queue, connections, .. } =
         figures;
-    let [used, budget] =
-        [figures.memory_used_bytes, figures.memory_budget_bytes].map(Some).map(bytes);
+    let [used, budget] = [figures.memory_used_bytes, figures.memory_budget_bytes].map(bytes);
     let CommitTimes { write_p50_us, write_p99_us, flush_p50_us, flush_p99_us } = figures.commits;
-    let pair = |p50, p99| format!("p50 {}, p99 {}", micros(Some(p50)), micros(Some(p99)));
+    let pair = |p50, p99| format!("p50 {}, p99 {}", micros(p50), micros(p99));
     let (write, flush) = (pair(write_p50_us, write_p99_us), pair(flush_p50_us, flush_p99_us));
     let commits = count(figures.per_second.commits);
     vec![
@@ -56,15 +55,15 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
 
 fn stages(shard: &ShardFigures) -> Vec<String> {
     let columns = [
-        ("STAGE", Column::Text),
-        ("MEAN", Column::Number),
-        ("P50", Column::Number),
-        ("P99", Column::Number),
-        ("SHARE", Column::Text),
+        Column::Text("STAGE"),
+        Column::Number("MEAN"),
+        Column::Number("P50"),
+        Column::Number("P99"),
+        Column::Text("SHARE"),
     ];
     let rows = shard.stages.iter().chain([&shard.produce]).map(|it| {
         let [mean, p50, p99] =
-            [it.mean_us, it.p50_us, it.p99_us].map(|us| format!("{:>8}", micros(Some(us))));
+            [it.mean_us, it.p50_us, it.p99_us].map(|us| format!("{:>8}", micros(us)));
         vec![it.stage.into(), mean, p50, p99, bar(percent(it.mean_us, shard.produce.mean_us), 20)]
     });
     table_lines(&columns, rows)
@@ -72,14 +71,14 @@ fn stages(shard: &ShardFigures) -> Vec<String> {
 
 fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> Vec<String> {
     let columns = [
-        ("LANE", Column::Number),
-        ("ROLE", Column::Text),
-        ("EPOCH", Column::Number),
-        ("BEHIND", Column::Number),
-        ("RECORDS/S", Column::Number),
+        Column::Number("LANE"),
+        Column::Text("ROLE"),
+        Column::Number("EPOCH"),
+        Column::Number("BEHIND"),
+        Column::Number("RECORDS/S"),
     ];
     let rows = lanes.filter_map(|lane| {
-        let replica = lane.replicas.iter().find(|replica| replica.broker == broker)?;
+        let replica = lane.replica(broker)?;
         let role = match lane.leader {
             Some(leader) if leader == broker => "leader".into(),
             Some(leader) => format!("follows broker {leader}"),

@@ -100,8 +100,8 @@ impl Readings {
 
     /// Reads one broker until a request fails, or the broker is no longer wanted.
     fn follow(&self, id: BrokerId, member: &Arc<Context>) -> Result<(), Failure> {
-        let client = member.connect()?;
-        let (admin, failed) = (member.admin(&client), |error| member.of_broker(&error));
+        let admin = member.connect_admin()?;
+        let failed = |error| member.of_broker(&error);
         let mut before = admin.status("").map_err(failed)?;
         loop {
             thread::sleep(self.interval);
