@@ -12,6 +12,9 @@ use corelog_protocol::message::{FailedPrecondition, LeaseEnd};
 use crate::Unreachable;
 use crate::cluster::NoPlan;
 
+/// The error for a reply that does not belong to its kind of request.
+pub(crate) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
+
 /// An error of the client, or a refusal by the broker.
 ///
 /// Each error answers the two questions that matter to a caller. Is it certain that nothing happened

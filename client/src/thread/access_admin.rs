@@ -6,11 +6,11 @@ use corelog_protocol::message::{AccessChange, AccessDescribe, AccessDescribeRepl
 use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
 
 use super::AsyncAdmin;
-use super::async_admin::WRONG_KIND;
 use crate::access::{
     ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Mechanism,
     Membership, PasswordInfo, PasswordVerifier, Principal, Quota, QuotaKind, Rule, UserInfo,
 };
+use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal, seed};
 
 /// Pages that one list may take, with all its restarts. The longest list has fewer, even with the smallest frames.

@@ -12,12 +12,11 @@ use corelog_protocol::message::{
 use super::{Completion, Inner};
 use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
+use crate::error::WRONG_KIND;
 use crate::{
     ConfigChange, Error, ErrorCode, Offset, SpaceReply, StatusReply, TopicChanges, TopicConfig,
     TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
-
-pub(super) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 
 /// Manages topics and consumer groups from async code. [`AsyncClient`](crate::AsyncClient) has an example.
 #[derive(Clone, Debug)]

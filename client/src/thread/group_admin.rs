@@ -10,8 +10,9 @@ use corelog_protocol::message::{
     GroupReset, GroupSummary,
 };
 
-use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use super::async_admin::AsyncAdmin;
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, TopicPartition};
+use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Offset, Position};
 
 /// Offset lookups in flight at once. A broker takes 256 waiting requests per connection.

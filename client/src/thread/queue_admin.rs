@@ -10,8 +10,9 @@ use corelog_protocol::message::{
     QueuePending, QueueReply, QueueRequest, QueueSettings, QueueStatus,
 };
 
-use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use super::async_admin::AsyncAdmin;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
+use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Offset, Position, Refusal};
 
 /// The first record of a new queue.

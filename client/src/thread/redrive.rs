@@ -9,9 +9,10 @@ use corelog_protocol::message::{
     QueueSettings,
 };
 
-use super::async_admin::{AsyncAdmin, WRONG_KIND};
+use super::async_admin::AsyncAdmin;
 use super::async_client::AsyncProducer;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
+use crate::error::WRONG_KIND;
 use crate::{
     CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
 };

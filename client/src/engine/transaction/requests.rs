@@ -12,6 +12,7 @@ use corelog_protocol::message::{
 
 use super::{Driver, Identity};
 use crate::engine::{AdminReply, AdminRequest, Monotonic, Wall};
+use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
@@ -19,8 +20,6 @@ pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// First and longest pause between two attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 
 /// A partition whose leader gets a request.
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@ use super::{QueueConfig, Receipt};
 use crate::engine::cluster::context::Retry;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
+use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
 /// A leader answers within 3.4 s, even if it cannot commit.
@@ -24,8 +25,6 @@ const PAUSE_NANOS: u64 = 100 * MILLIS;
 const TURN_NANOS: u64 = 50 * MILLIS;
 /// Longest time between two looks for new partitions.
 const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
-
-const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 
 /// A partition, as a worker sees it.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@ use corelog_protocol::message::{
 
 use crate::engine::AdminReply;
 use crate::engine::transaction::{Requests, Route, check_id};
+use crate::error::WRONG_KIND;
 use crate::thread::AsyncAdmin;
-use crate::thread::async_admin::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
 impl AsyncAdmin {
