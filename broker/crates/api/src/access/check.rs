@@ -52,7 +52,7 @@ impl Check<'_> {
         Ok(self.rights.require_every(operation, kind)?)
     }
 
-    /// For a reply that may name any topic and any group, also within a sentence, where no filter could find the name.
+    /// Requires the right to see every topic and group. Some replies have names within sentences, which no filter finds.
     pub fn all_names(&self) -> Verdict {
         self.cluster(Describe)?;
         self.every(Describe, Topic)?;

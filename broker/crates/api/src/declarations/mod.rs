@@ -105,7 +105,7 @@ trait AdminDeclaration: Declaration {
     }
 }
 
-/// What a request takes from its user's quotas. It waits only for the quotas that it takes from.
+/// The charge of a request against its user's quotas. A request waits only for the quotas that are charged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
     /// Nothing. Heartbeats, commits and acknowledgments are free, so a user in debt keeps its members and its leases.
@@ -147,7 +147,7 @@ pub enum Freshness {
     Any,
     /// The broker has caught up with the metadata since its start.
     CaughtUp,
-    /// As `CaughtUp`. In a cluster, a quorum has also confirmed the view after the request arrived.
+    /// The broker has caught up. In a cluster, a quorum has also confirmed the view after the request arrived.
     Confirmed,
     /// `Confirmed` in a cluster, and `Any` on a single broker, whose controller refuses the changes that it cannot make.
     ConfirmedUnlessAlone,

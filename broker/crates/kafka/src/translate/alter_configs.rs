@@ -199,7 +199,7 @@ fn topic_alteration(
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
 }
 
-/// Checks a change of a topic's config. `dispatch` does that too, but Kafka reports this error before others.
+/// Checks a change of a topic's config. `dispatch` does that too, but Kafka reports this error first.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
     ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
     Ok(())

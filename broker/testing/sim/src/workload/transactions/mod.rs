@@ -44,7 +44,7 @@ const PLAIN: &str = "ledger";
 const KEYED: &str = "accounts";
 const PARTITIONS: u32 = 3;
 const QUEUE: &str = "transfers";
-/// The applications are members of the first group. Each transactional id of Kafka's producers has one of the others to itself.
+/// Consumer groups: the first for the native applications, then one for each transactional id of Kafka's producers.
 pub(super) const GROUPS: [&str; 4] = ["copiers", "id-0", "id-1", "id-2"];
 
 #[derive(Debug, Default)]
@@ -167,7 +167,7 @@ fn draw_records(
     let partition = partition_id(cx, topic, index);
     let count = 1 + cx.below(3);
     let draw = |_| DrawnRecord {
-        // Some keys come again soon, and others never.
+        // The range of keys moves on with the transactions, so the last record of an old key is never replaced.
         key: (cx.below(4) + u64::from(number / 8)).to_le_bytes(),
         value: check.add_record(number, partition, topic == KEYED).value(),
     };
