@@ -110,14 +110,17 @@ fn connections_without_a_preamble_are_limited_and_closed_at_their_deadline() {
         return;
     };
     let address = broker.address();
+    let begin = Instant::now();
     let mut silent: Vec<TcpStream> = (0..4).map(|_| connect(address)).collect();
     // The fifth connection exceeds the limit, and must be closed before the first one reaches its deadline.
-    let begin = Instant::now();
     assert!(is_ended(&mut connect(address)));
     let fifth = begin.elapsed();
     silent.iter_mut().for_each(|stream| assert!(is_ended(stream)));
     assert!(begin.elapsed() >= fifth && begin.elapsed() > Duration::from_millis(500));
-    assert!(broker.counters().total("driver_preambles_refused") >= 5);
+    crate::support::eventually(PATIENCE, || {
+        let refused = broker.counters().total("driver_preambles_refused");
+        (refused >= 5).then_some(()).ok_or(refused)
+    });
     drop(greet(address));
     broker.stop();
 }
@@ -125,9 +128,9 @@ fn connections_without_a_preamble_are_limited_and_closed_at_their_deadline() {
 #[test]
 fn connection_without_hello_is_closed_after_five_seconds() {
     let Some((_directory, broker)) = start(|_| {}) else { return };
+    let begin = Instant::now();
     let mut stream = connect(broker.address());
     stream.write_all(&preamble()).expect("sent");
-    let begin = Instant::now();
     assert!(is_ended(&mut stream));
     let waited = begin.elapsed();
     assert!((4..15).contains(&waited.as_secs()), "{waited:?}");

@@ -17,7 +17,16 @@ use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRe
 use futures_core::Stream;
 
 use crate::support::raw::RawClient;
-use crate::support::{PATIENCE, real_directory, small_config, with_shards};
+use crate::support::{PATIENCE, eventually, real_directory, small_config, with_shards};
+
+/// Waits until the broker's answer has moved the consumer to this offset of `t`.
+#[track_caller]
+fn wait_for_position(consumer: &Consumer, partition: u32, offset: Offset) {
+    eventually(PATIENCE, || {
+        let position = consumer.position("t", partition);
+        (position == Some(offset)).then_some(()).ok_or(position)
+    });
+}
 
 /// A broker with a topic `t`.
 struct Host {
@@ -238,9 +247,12 @@ fn iterator_stream_and_batch_access_can_be_mixed() {
     let batch = block_on(consumer.next_batch()).expect("sound data");
     batch.into_iter().for_each(|record| expect(&record));
     // Reads the remaining records until the consumer is idle.
-    for record in consumer.into_iter().until_idle(Duration::from_millis(700)) {
+    let left = 3000 - consumer.position("t", 0).expect("known").0;
+    let mut records = consumer.into_iter().until_idle(PATIENCE);
+    for record in records.by_ref().take(left as usize) {
         expect(&record.expect("sound data"));
     }
+    assert!(records.until_idle(Duration::from_millis(700)).next().is_none());
     assert_eq!(next, 3000);
 }
 
@@ -297,12 +309,10 @@ fn pause_seek_and_resume_work_inside_a_batch() {
     let first = take(&mut consumer, PATIENCE).expect("there is more");
     // The rest of the paused partition's batch is held back. The other partition is delivered completely.
     consumer.pause("t", first);
-    let mut others = 0;
-    while let Some(partition) = take(&mut consumer, Duration::from_millis(700)) {
-        assert_eq!(partition, 1 - first);
-        others += 1;
+    for _ in 0..1000 {
+        assert_eq!(take(&mut consumer, PATIENCE), Some(1 - first));
     }
-    assert_eq!(others, 1000);
+    assert_eq!(take(&mut consumer, Duration::from_millis(700)), None);
     assert_eq!(consumer.position("t", first), Some(Offset(1)));
     consumer.resume("t", first);
     for _ in 0..999 {
@@ -319,6 +329,7 @@ fn pause_seek_and_resume_work_inside_a_batch() {
         assert_eq!((record.partition(), record.offset()), (1, Offset(expected)));
     }
     consumer.seek("t", 1, Position::End);
+    wait_for_position(&consumer, 1, Offset(1000));
     assert!(consumer.next_record(Duration::from_millis(100)).expect("sound data").is_none());
     send_numbered(&client, 2001..2002, 2);
     let record = consumer.next_record(PATIENCE).expect("sound data").expect("it is there");
@@ -354,6 +365,7 @@ fn seek_by_time_finds_the_first_record_at_or_after_it() {
     assert_eq!(found(Position::AppendTime(6)).found, Offset(0));
     // A time after all records means the end.
     consumer.seek("t", 0, Position::Time(reports[2].append_time_ms + 3_600_000));
+    wait_for_position(&consumer, 0, Offset(3));
     assert!(consumer.next_record(Duration::from_millis(100)).expect("sound data").is_none());
     assert_eq!(consumer.position("t", 0), Some(Offset(3)));
 }
@@ -382,6 +394,7 @@ fn offset_out_of_range_fails_or_resets_as_configured() {
     assert_eq!(record.offset(), Offset(0));
 
     let mut latest = at(OutOfRange::Latest);
+    wait_for_position(&latest, 0, Offset(10));
     assert!(latest.next_record(Duration::from_millis(300)).expect("sound data").is_none());
     send_numbered(&client, 10..11, 1);
     let record = latest.next_record(PATIENCE).expect("sound data").expect("it is there");
@@ -409,6 +422,7 @@ fn fetch_ahead_stays_within_its_budget() {
     let first = consumer.next_record(PATIENCE).expect("sound data").expect("it is there");
     assert_eq!(first.offset(), Offset(0));
     // The client fetches ahead while the application takes nothing, and then stops.
+    eventually(PATIENCE, || (client.counters().records_fetched > 1).then_some(()).ok_or("none"));
     let mut before = 0;
     loop {
         std::thread::sleep(Duration::from_millis(200));
@@ -420,9 +434,10 @@ fn fetch_ahead_stays_within_its_budget() {
     }
     // The budget holds 10 records of 100,000 bytes. One batch may exceed it, and one fetch was in flight.
     assert!((2..=16).contains(&before), "{before} records ahead");
-    let rest = consumer.records().until_idle(Duration::from_millis(700));
+    let rest = consumer.records().until_idle(PATIENCE).take(99);
     let rest: Result<Vec<_>, _> = rest.collect();
     assert_eq!(rest.expect("sound data").len(), 99);
+    assert!(consumer.next_record(Duration::from_millis(700)).expect("sound data").is_none());
 }
 
 #[test]

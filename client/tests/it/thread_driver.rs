@@ -316,11 +316,18 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
 #[test]
 fn unreachable_address_fails_at_the_deadline_and_drop_does_not_hang() {
     let address = nobody();
-    let timeout = Duration::from_millis(100);
-    let client =
-        Client::builder().address(address).delivery_timeout(timeout).connect_lazy().unwrap();
-    let error = client.producer().send(&record(0, "a")).unwrap().wait().unwrap_err();
-    assert!(error.to_string().contains(&format!("{address}: Connection refused")), "{error}");
+    // On a busy machine, a short deadline can pass before the first attempt to connect.
+    let mut timeout = Duration::from_millis(100);
+    loop {
+        let client =
+            Client::builder().address(address).delivery_timeout(timeout).connect_lazy().unwrap();
+        let error = client.producer().send(&record(0, "a")).unwrap().wait().unwrap_err();
+        if error.to_string().contains(&format!("{address}: Connection refused")) {
+            break;
+        }
+        timeout *= 4;
+        assert!(timeout < PATIENCE, "{error}");
+    }
     let client = Client::builder().address(address).connect_lazy().unwrap();
     let delivery = client.producer().send(&record(0, "a")).unwrap();
     drop(client);

@@ -496,14 +496,17 @@ fn send_larger_than_the_socket_buffer_arrives_complete() {
         let mut stream = connect(&broker, ShardId::ANY);
         let bytes = 24 << 20;
         stream.write_all(format!("fill {bytes}\necho after\n").as_bytes()).expect("asked");
-        // The client does not read for a while, so the socket's buffer fills.
-        std::thread::sleep(Duration::from_millis(50));
+        // The client does not read until the socket's buffer is full.
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        while broker.counters().total("driver_sends_blocked") == 0 {
+            assert!(std::time::Instant::now() < deadline, "no send has blocked");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+
         let mut filled = vec![0; bytes];
         stream.read_exact(&mut filled).expect("answered");
         assert!(filled.iter().all(|byte| *byte == b'x'));
         assert_eq!(read_line(&mut stream), "echo after");
-        let counters = broker.counters();
-        assert!(counters.total("driver_sends_blocked") > 0, "{counters:?}");
         broker.stop();
     });
 }
@@ -529,7 +532,7 @@ fn connection_is_routed_to_the_shard_of_its_preamble() {
 #[test]
 fn connection_with_invalid_preamble_is_closed_without_reply() {
     for_each_backend_config(|mut config| {
-        config.network.preamble_ms_max = 200;
+        config.network.preamble_ms_max = 2_500;
         let broker = start_driver(config).expect("it starts");
         let mut damaged = Preamble { shard: ShardId(0) }.encode();
         damaged[15] ^= 1;

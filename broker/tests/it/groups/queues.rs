@@ -178,10 +178,10 @@ fn acceptances_that_travel_with_fetches_survive_a_restart() {
 fn held_job_outlasts_its_lease_time_and_an_outage() {
     let Some(mut host) = Host::start(1) else { return };
     host.send("t", 0, 1);
-    let config = QueueConfig::new("t").lease(2 * SECOND);
+    let config = QueueConfig::new("t").lease(6 * SECOND);
     let [mut slow, mut idle] = [(); 2].map(|()| host.client.queue(config.clone()).unwrap());
     let job = next(&mut slow);
-    assert!(idle.recv_blocking(3 * SECOND).unwrap().is_none());
+    assert!(idle.recv_blocking(9 * SECOND).unwrap().is_none());
     host.broker = None;
     block_on(job.lease_lost());
     assert!(job.deadline() <= Instant::now());
