@@ -174,6 +174,12 @@ impl Refusal {
 }
 
 impl Error {
+    /// The code with which a broker has refused the request. `None` for all other errors.
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        if let Self::Refused(refusal) = self { Some(refusal.code) } else { None }
+    }
+
     /// True if the request was not executed and will not be. False if it may have been, or may still be.
     #[must_use]
     pub fn is_definite(&self) -> bool {

@@ -9,7 +9,7 @@ use corelog::group::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::operation::{is_refusal, non_empty};
+use crate::operation::non_empty;
 use crate::place::Place;
 use crate::transaction::{HeldBack, held_back_warning};
 use crate::units::counted;
@@ -286,7 +286,7 @@ impl Change for ResetGroup {
 /// Begins the preview of a change that needs a group without members.
 fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
     let count = match session.admin.describe_group(group) {
-        Err(error) if is_refusal(&error, ErrorCode::UnknownGroup) => 0,
+        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => 0,
         reply => reply?.members.len() as u64,
     };
     let advice =
@@ -313,11 +313,12 @@ impl Operation for RemoveMember {
         let Self { group, member } = self;
         match session.admin.remove_group_member(group, member) {
             Ok(()) => Ok(Removed::of(group, member)),
-            Err(error) if is_refusal(&error, ErrorCode::UnknownMember) => Err(ErrorKind::NotFound
-                .error(
+            Err(error) if error.code() == Some(ErrorCode::UnknownMember) => {
+                Err(ErrorKind::NotFound.error(
                     format!("group {group} has no member {member}"),
                     format!("list the members with `corelog group describe {group}`"),
-                )),
+                ))
+            }
             Err(error) => Err(error.into()),
         }
     }

@@ -81,11 +81,6 @@ impl ErrorKind {
     }
 }
 
-/// Whether a broker has refused a request with this code.
-pub(crate) fn is_refusal(error: &corelog::Error, code: corelog::ErrorCode) -> bool {
-    matches!(error, corelog::Error::Refused(refusal) if refusal.code == code)
-}
-
 /// Reads a list that means "all" if it is left out. An empty one is refused: a script's filter may have matched nothing.
 pub(crate) fn non_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,

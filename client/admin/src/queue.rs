@@ -8,7 +8,7 @@ use corelog::{CleanupPolicy, ErrorCode, Offset};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::operation::{is_refusal, non_empty};
+use crate::operation::non_empty;
 use crate::place::Time;
 use crate::units::{Bytes, JobPlace, ShortSpan, counted};
 use crate::{
@@ -356,8 +356,7 @@ impl Change for ReleaseJobs {
 /// A wrong name or a missing right fails at the first partition. Any other error may come after some were changed.
 fn failure_of_whole_queue(error: corelog::Error) -> Error {
     let fails_at_once = matches!(error, corelog::Error::UnknownTopic(_))
-        || is_refusal(&error, ErrorCode::UnknownQueue)
-        || is_refusal(&error, ErrorCode::AccessDenied);
+        || matches!(error.code(), Some(ErrorCode::UnknownQueue | ErrorCode::AccessDenied));
     if fails_at_once { Error::Cluster(error) } else { Error::PartlyDone(error) }
 }
 

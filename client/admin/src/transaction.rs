@@ -6,7 +6,6 @@ use corelog::{ErrorCode, Offset, Position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::operation::is_refusal;
 use crate::place::wall_ms;
 use crate::units::{ProducerNumber, counted};
 use crate::{Change, Error, ErrorKind, Operation, Preview, Result, Session, results};
@@ -197,12 +196,12 @@ impl Change for AbortTransaction {
 
 /// Converts the error of a request about a transactional id.
 fn of_id(id: &str) -> impl Fn(corelog::Error) -> Error {
-    move |error| match is_refusal(&error, ErrorCode::UnknownTransactionalId) {
-        true => ErrorKind::NotFound.error(
+    move |error| match error.code() {
+        Some(ErrorCode::UnknownTransactionalId) => ErrorKind::NotFound.error(
             format!("transactional id {id} does not exist"),
             "list the ids with `corelog transaction list --all`",
         ),
-        false => error.into(),
+        _ => error.into(),
     }
 }
 

@@ -10,7 +10,7 @@ use corelog_admin::place::time_of;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, of_topic, warn};
 use crate::output::Output;
 
 /// The topic of the audit log. The brokers write its first partition.
@@ -48,7 +48,7 @@ fn principal(text: &str) -> Result<String, NameError> {
     }
 }
 
-pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()> {
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
     let from = command.since.map_or(Position::Beginning, Position::Time);
     let bounds =
@@ -57,7 +57,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
                 Failure::new(Exit::Input, "this cluster has no key, so it has no audit log")
                     .fix("secure it with `corelogd init`")
             }
-            error => context.of_topic(AUDIT_TOPIC)(error),
+            error => of_topic(AUDIT_TOPIC)(error),
         })?;
     let config = ConsumerConfig { out_of_range: OutOfRange::Earliest, ..ConsumerConfig::default() };
     let mut consumer = client.consumer_with(config);
@@ -83,7 +83,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
             Err(outage) if command.follow && matches!(outage.error, Error::Unreachable(_)) => {
                 warn(output.json, &format!("{outage}; still trying"));
             }
-            Err(error) => return Err(Failure::of_read(&context.broker, &error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
@@ -91,7 +91,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
 
 impl Audit {
     /// Prints a line if it passes the filters. Lines of several brokers are not sorted by time, so each is checked.
-    fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<(), Failure> {
+    fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<()> {
         let Ok(line @ Value::Object(_)) = serde_json::from_slice(json) else {
             warn(output.json, &format!("skipping a record of {AUDIT_TOPIC} that is no audit line"));
             return Ok(());

@@ -21,8 +21,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
-use crate::operation::Subject;
+use crate::failure::{Exit, Failure, Result, of_topic, warn};
 use crate::output::{Column, Output};
 
 /// The connection and the output of one command. `plan` and `erase` add their commands to it.
@@ -32,7 +31,7 @@ struct Cluster<'a> {
     admin: &'a Admin,
 }
 
-pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<()> {
     let session = context.session()?;
     let mut cluster = Cluster { context, output, admin: &session.admin };
     let (operation, how) = match command {
@@ -44,7 +43,7 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::Move { which, disk: Some((broker, disk)), how, .. } => {
             let lane = cluster.lane(&which)?;
             let operation = Operation::MoveReplica { lane, broker: BrokerId(broker), disk };
-            let status = cluster.status()?;
+            let status = cluster.admin.cluster()?;
             if standing(&operation, &status) == Standing::Done {
                 let result = json!({ "done": true, "version": status.version, "moved": [] });
                 return cluster
@@ -75,7 +74,7 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             return cluster.erase_lanes(lanes, &how, yes);
         }
         ClusterCommand::Upgrade { how } => {
-            let status = cluster.status()?;
+            let status = cluster.admin.cluster()?;
             let newest = status.brokers.iter().map(|broker| broker.cluster_version).max();
             let version = newest.unwrap_or(status.cluster_version);
             if how.dry_run && !cluster.output.json && version == status.cluster_version {
@@ -106,55 +105,41 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
 }
 
 impl Cluster<'_> {
-    fn status(&self) -> Result<ClusterStatusReply, Failure> {
-        self.admin.cluster().map_err(|error| self.context.of_broker(&error))
-    }
-
-    fn check(&self, operation: &Operation) -> Result<(), Failure> {
-        self.admin.check(operation).map_err(|error| self.context.of_broker(&error))?;
-        Ok(())
-    }
-
     /// Begins an operation, and shows its progress until it is done.
-    fn carry_out(
-        &self,
-        operation: &Operation,
-        patience: Duration,
-    ) -> Result<ClusterStatusReply, Failure> {
+    fn carry_out(&self, operation: &Operation, patience: Duration) -> Result<ClusterStatusReply> {
         let mut meter = progress::Meter::new(self.output);
         let after = self.admin.carry_out(operation, patience, |status, standing| {
             meter.show(operation, standing, status)
         });
-        after.map_err(|error| self.context.of_broker(&error))
+        Ok(after?)
     }
 
-    fn copy_rate(&mut self) -> Result<(), Failure> {
-        let bytes_per_second = self.status()?.copy_bytes_per_second;
+    fn copy_rate(&mut self) -> Result<()> {
+        let bytes_per_second = self.admin.cluster()?.copy_bytes_per_second;
         let result = json!({ "bytes_per_second": bytes_per_second });
         self.output.result(&result, |_| effect(&Operation::SetCopyRate { bytes_per_second }))
     }
 
     /// The lane given by number, or the lane of the given partition.
-    fn lane(&self, which: &LaneSelector) -> Result<LaneId, Failure> {
+    fn lane(&self, which: &LaneSelector) -> Result<LaneId> {
         let Some((topic, number)) = &which.partition else {
             return Ok(LaneId(which.lane.unwrap_or_default()));
         };
-        let info = self.admin.describe_topic(topic).map_err(self.context.of_topic(topic))?;
+        let info = self.admin.describe_topic(topic).map_err(of_topic(topic))?;
         let unknown = Error::UnknownPartition { topic: topic.as_str().into(), partition: *number };
-        let place =
-            info.places.get(*number as usize).ok_or_else(|| self.context.of_broker(&unknown))?;
+        let place = info.places.get(*number as usize).ok_or(unknown)?;
         Ok(place.lane)
     }
 
-    fn operate(&mut self, operation: &Operation, how: &OperationOptions) -> Result<(), Failure> {
-        let before = self.status()?;
+    fn operate(&mut self, operation: &Operation, how: &OperationOptions) -> Result<()> {
+        let before = self.admin.cluster()?;
         let moves = planned_transfers(operation, &before);
         if how.dry_run {
-            self.check(operation)?;
+            self.admin.check(operation)?;
             return print_plan(self.output, operation, &moves, "would change", "dry-run");
         }
         if how.no_wait {
-            self.admin.operate(operation).map_err(|error| self.context.of_broker(&error))?;
+            self.admin.operate(operation)?;
             return print_plan(self.output, operation, &moves, "begun", "begun");
         }
         let after = self.carry_out(operation, how.patience)?;
@@ -235,7 +220,7 @@ fn print_plan(
     moves: &[PlannedTransfer],
     prefix: &str,
     key: &str,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if output.json {
         return output.json(&json!({ key: true, "moves": moves_json(moves, None) }));
     }
@@ -271,18 +256,12 @@ fn brokers_text(brokers: &[BrokerId]) -> String {
     listed("broker", brokers)
 }
 
-fn status(
-    context: &Context,
-    output: &mut Output,
-    session: &Session,
-    all: bool,
-) -> Result<(), Failure> {
-    let failed = |error| Subject::Cluster.failure(context, error);
-    let survey = survey(session, &context.broker).map_err(failed)?;
+fn status(context: &Context, output: &mut Output, session: &Session, all: bool) -> Result<()> {
+    let survey = survey(session, &context.broker)?;
     let Survey { health, silent, .. } = &survey;
     health::warn_if_insecure(context, output, health);
 
-    let status = if all || output.json { survey.layout(session).map_err(failed)? } else { None };
+    let status = if all || output.json { survey.layout(session)? } else { None };
     session.take_warnings().iter().for_each(|text| warn(output.json, text));
     let printed = if output.json {
         output.json(&ClusterStatus::of(&survey, status.as_ref()))
@@ -294,7 +273,7 @@ fn status(
     health::outcome(health).and(printed).and(output.flush())
 }
 
-fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
+fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> {
     output.line("")?;
     let leader = match status.metadata_leader {
         Some(leader) => format!("led by broker {leader}"),
@@ -351,7 +330,7 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<(), 
     print_lanes(output, status)
 }
 
-fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<(), Failure> {
+fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<()> {
     output.line(
         "LOAD is the work of leading, in bytes: incoming bytes once per follower, outgoing bytes, \
          and 4 KiB per request; averaged over about 30 s; ? if unknown",

@@ -15,7 +15,7 @@ use span::Spans;
 
 use crate::arguments::Consume;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::output::Output;
 
 /// Interval at which the end time is checked while there are no records.
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PARTITION_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
-pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<()> {
     if let Some(group) = &command.group {
         return member::run(context, output, command, group);
     }
@@ -55,7 +55,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
             }
             polled => polled,
         };
-        let Some(batch) = polled.map_err(|error| Failure::of_read(&context.broker, &error))? else {
+        let Some(batch) = polled? else {
             output.flush()?;
             spans.check_end_time(context, &client, command)?;
             drop_done(&mut consumer, command, &mut spans);
@@ -134,13 +134,9 @@ fn read(consumer: &mut Consumer, command: &Consume, places: impl Iterator<Item =
 }
 
 /// Partitions to read, checked against the topic.
-fn selected_partitions(
-    context: &Context,
-    client: &Client,
-    command: &Consume,
-) -> Result<Vec<u32>, Failure> {
+fn selected_partitions(context: &Context, client: &Client, command: &Consume) -> Result<Vec<u32>> {
     let topic = &command.topic;
-    let info = context.admin(client).describe_topic(topic).map_err(context.of_topic(topic))?;
+    let info = context.admin(client).describe_topic(topic).map_err(of_topic(topic))?;
     let all = info.settings.partitions;
     if command.partitions.is_empty() {
         return Ok((0..all).collect());
@@ -152,7 +148,7 @@ fn selected_partitions(
         None => Ok(partitions),
         Some(&partition) => {
             let named = topic.as_str().into();
-            Err(context.of_topic(topic)(Error::UnknownPartition { topic: named, partition }))
+            Err(of_topic(topic)(Error::UnknownPartition { topic: named, partition }))
         }
     }
 }

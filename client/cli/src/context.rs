@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog::cluster::{BrokerStatus, ClusterStatusReply};
-use corelog::{Admin, Builder, Client, ClientCertificate, Compression, Error, Profile, Tls};
+use corelog::{Admin, Builder, Client, ClientCertificate, Compression, Profile, Tls};
 use corelog_admin::Session;
 use corelog_keys::{ClusterKey, Identity, KeyHolder};
 
-use crate::failure::{Exit, Failure, PROFILE_FIX, warn};
+use crate::failure::{ADDRESS_FIX, Exit, Failure, PROFILE_FIX, Result, warn};
 
 #[derive(Clone)]
 pub struct Context {
@@ -23,20 +23,20 @@ pub struct Context {
 
 impl Context {
     /// Connects to the cluster. Fails at once if no address accepts connections.
-    pub fn connect(&self) -> Result<Client, Failure> {
+    pub fn connect(&self) -> Result<Client> {
         self.connect_with(|builder| builder)
     }
 
     /// Like `connect`, with further settings of the client.
-    pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client, Failure> {
+    pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client> {
         let builder = self.builder();
         // Only a timeout that the user has set replaces the client's own, which is shorter than the default here.
         let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
         set(builder).connect().map_err(|error| match error.kind() {
-            ErrorKind::InvalidInput => Failure::new(Exit::Input, error.to_string())
+            ErrorKind::InvalidInput => Failure::new(Exit::Input, error)
                 .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several"),
-            ErrorKind::InvalidData => Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX),
-            _ => Failure::unreachable(error.to_string()),
+            ErrorKind::InvalidData => Failure::new(Exit::Input, error).fix(PROFILE_FIX),
+            _ => Failure::new(Exit::Unreachable, error).fix(ADDRESS_FIX),
         })
     }
 
@@ -46,7 +46,7 @@ impl Context {
     }
 
     /// Connects for operations.
-    pub fn session(&self) -> Result<Session, Failure> {
+    pub fn session(&self) -> Result<Session> {
         // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
         let client = self.connect_with(|builder| builder.compression(Compression::Zstd))?;
         Ok(Session::new(client, self.credentials(), self.timeout))
@@ -70,22 +70,12 @@ impl Context {
     }
 
     /// Connects for a command that sends only admin requests.
-    pub fn connect_admin(&self) -> Result<Admin, Failure> {
+    pub fn connect_admin(&self) -> Result<Admin> {
         Ok(self.admin(&self.connect()?))
     }
 
     pub fn admin(&self, client: &Client) -> Admin {
         client.admin().timeout(self.timeout)
-    }
-
-    /// Converts the error of a request about a topic.
-    pub fn of_topic<'a>(&'a self, topic: &'a str) -> impl Fn(Error) -> Failure + 'a {
-        move |error| Failure::of_topic(&self.broker, topic, &error)
-    }
-
-    /// Converts the error of a request about the broker.
-    pub fn of_broker(&self, error: &Error) -> Failure {
-        Failure::of_request(&self.broker, "", error)
     }
 }
 
@@ -94,10 +84,9 @@ pub fn load_profile(
     path: Option<&Path>,
     cluster_key: Option<&Path>,
     json: bool,
-) -> Result<Option<Profile>, Failure> {
+) -> Result<Option<Profile>> {
     let loaded = path.map(Profile::load).transpose();
-    let profile =
-        loaded.map_err(|error| Failure::new(Exit::Input, error.to_string()).fix(PROFILE_FIX))?;
+    let profile = loaded.map_err(|error| Failure::new(Exit::Input, error).fix(PROFILE_FIX))?;
     if let Some(warning) =
         profile.as_ref().zip(path).and_then(|(profile, path)| profile.exposure(path))
     {
@@ -106,7 +95,7 @@ pub fn load_profile(
     let Some(cluster_key) = cluster_key else { return Ok(profile) };
     let issued = ClusterKey::load(cluster_key).and_then(|key| key.issue(KeyHolder::Superuser));
     let Identity { certificate_pem, key_pem, authorities_pem, server_name } =
-        issued.map_err(|error| Failure::new(Exit::Input, error.to_string()))?;
+        issued.map_err(|error| Failure::new(Exit::Input, error))?;
     let certificate = Some(ClientCertificate { certificate_pem, key_pem, is_of_cluster_key: true });
     let tls = Some(Tls { authorities_pem, server_name, certificate });
     Ok(Some(Profile { tls, login: None, ..profile.unwrap_or_default() }))

@@ -1,11 +1,13 @@
 //! Errors of commands, each with an exit code, and with advice if there is any.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use corelog::access::{Denial, Operation, ResourceKind};
 use corelog::cluster::{FailedPrecondition, NoPlan};
 use corelog::{ConsumeError, Error, ErrorCode, Refusal};
+use corelog_admin::ErrorKind;
 
 use crate::access::denial_fix;
 
@@ -15,6 +17,13 @@ pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missin
 /// The next step without a usable profile.
 pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or \
     `corelog user add` has written for this cluster, or use --cluster-key";
+
+/// The next step if no address accepts connections.
+pub const ADDRESS_FIX: &str =
+    "start a broker with `corelogd`, or set its address with --broker or CORELOG_BROKER";
+
+const RETRY_FIX: &str = "try again in a moment";
+const STATUS_FIX: &str = "see what is wrong with `corelog cluster status`";
 
 const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotation of the key, \
     update the profile with `corelogd rotate-key KEY --profiles-only --profile FILE`";
@@ -57,6 +66,8 @@ impl From<Exit> for ExitCode {
     }
 }
 
+pub type Result<T, E = Failure> = std::result::Result<T, E>;
+
 /// Error that ends a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
@@ -67,23 +78,27 @@ pub struct Failure {
     pub fix: Option<String>,
     /// The reader has closed the output, which is not an error.
     pub is_quiet: bool,
+    /// The message needs the configured address of the cluster, which `main` adds.
+    pub lacks_address: bool,
     /// The missing right, if the broker has denied a request.
     pub denial: Option<Box<Denial>>,
 }
 
 impl Failure {
-    pub fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Self { exit, what: what.into(), fix: None, is_quiet: false, denial: None }
+    pub fn new(exit: Exit, what: impl Display) -> Self {
+        Self {
+            exit,
+            what: what.to_string(),
+            fix: None,
+            is_quiet: false,
+            lacks_address: false,
+            denial: None,
+        }
     }
 
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.fix = Some(fix.into());
         self
-    }
-
-    fn denied(denial: &Denial) -> Self {
-        let failure = Self::new(Exit::Refused, format!("access denied: {denial}"));
-        Self { denial: Some(Box::new(denial.clone())), ..failure.fix(denial_fix(denial)) }
     }
 
     /// For a command that describes a topic or group before it uses it. Suggests the right that allows both steps.
@@ -99,180 +114,34 @@ impl Failure {
         }
     }
 
-    pub fn unreachable(what: String) -> Self {
-        Self::new(Exit::Unreachable, what).fix(
-            "start a broker with `corelogd`, or set its address with --broker or CORELOG_BROKER",
-        )
+    /// Names the subject of the failed request in front of the message.
+    pub fn about(self, subject: impl Display) -> Self {
+        Self { what: format!("{subject}: {}", self.what), ..self }
     }
 
-    /// Converts the error of a request about a topic.
-    pub fn of_topic(broker: &str, topic: &str, error: &Error) -> Self {
-        let mut failure = Self::of_request(broker, topic, error);
-        if failure.exit == Exit::Unknown {
-            failure.fix =
-                Some(format!("see the current state with `corelog topic describe {topic}`"));
-        }
-        failure
-    }
-
-    /// Converts the error of a request. `topic` is empty if the request is not about a topic.
-    pub fn of_request(broker: &str, topic: &str, error: &Error) -> Self {
-        let what = |text: &str| match topic {
-            "" => text.to_owned(),
-            topic => format!("topic {topic}: {text}"),
-        };
+    /// Converts the error of an operation. `of_cluster` converts those that the cluster has caused.
+    pub fn of_operation(error: corelog_admin::Error, of_cluster: impl Fn(Error) -> Self) -> Self {
         match error {
-            Error::UnknownTopic(topic) => {
-                Self::new(Exit::NotFound, format!("topic {topic} does not exist")).fix(format!(
-                    "create it with `corelog topic create {topic}`, or list the topics with `corelog topic list`"
-                ))
+            corelog_admin::Error::Cluster(error) => of_cluster(error),
+            corelog_admin::Error::PartlyDone(error) => {
+                let mut failure = of_cluster(error);
+                failure.what += "; earlier partitions may be done";
+                failure
             }
-            Error::UnknownPartition { topic, partition } => {
-                Self::new(Exit::NotFound, format!("topic {topic} has no partition {partition}"))
-                    .fix(format!("see its partitions with `corelog topic describe {topic}`"))
+            corelog_admin::Error::Unconfirmed(ref preview) => {
+                Self::new(Exit::Input, format!("{error}. The preview was:\n{preview}"))
+                    .fix("use --yes to do this without confirmation")
             }
-            Error::FailedPrecondition(FailedPrecondition::UnknownBroker { .. } | FailedPrecondition::UnknownLane { .. })
-            | Error::NoPlan(NoPlan::UnknownBroker { .. }) => {
-                Self::new(Exit::NotFound, what(&error.to_string()))
-                    .fix("see brokers and lanes with `corelog cluster status --all`")
-            }
-            Error::FailedPrecondition(reason) => {
-                let failure = Self::new(Exit::Refused, what(&format!("not done: {reason}")));
-                match reason.is_temporary() {
-                    true => failure.fix("try again in a moment"),
-                    false => failure,
-                }
-            }
-            Error::NoPlan(why) => {
-                let failure = Self::new(Exit::Refused, what(&format!("not done: {why}")));
-                match why {
-                    NoPlan::NoPlace { .. } => {
-                        failure.fix("start another broker with `join = true`, or undrain one")
-                    }
-                    NoPlan::ControllerUnreachable => failure.fix("see what is wrong with `corelog cluster status`"),
-                    NoPlan::TooFewBrokers { .. } => failure.fix("add brokers with `corelogd \
-                        add-brokers`, or start or undrain those that exist"),
-                    NoPlan::OnlyCopy { .. } => failure.fix("start that broker"),
-                    NoPlan::NoRoom { .. } => failure.fix("add a disk to that broker's `data`, or free space there"),
-                    _ if why.is_temporary() => failure.fix("try again in a moment"),
-                    _ => failure,
-                }
-            }
-            Error::Unfinished { .. } => Self::new(Exit::Unknown, what(&error.to_string()))
-                .fix("see `corelog cluster status --all` and the brokers' logs, then run the \
-                    command again to continue"),
-            Error::QuorumLost { sent, .. } => {
-                let exit = if *sent { Exit::Unknown } else { Exit::Unreachable };
-                Self::new(exit, what(&error.to_string())).fix(QUORUM_FIX)
-            }
-            Error::Unreachable(tried) if tried.attempts.iter().any(|it| it.advertised_by.is_some()) => {
-                Self::new(Exit::Unreachable, what(&tried.to_string()))
-                    .fix("see which brokers run with `corelog cluster status`")
-            }
-            Error::Unreachable(tried) if tried.attempts.is_empty() => {
-                Self::new(Exit::Unreachable, what(&format!("{tried} through {broker}")))
-            }
-            Error::Unreachable(tried) => Self::unreachable(tried.to_string()),
-            Error::DeadlineExceeded { sent: false } => {
-                Self::new(Exit::Unreachable, what(&error.to_string()))
-                    .fix("allow more time with --timeout")
-            }
-            Error::Tls { .. } => Self::new(Exit::Refused, error.to_string()).fix(AUTHORITY_FIX),
-            Error::Login { .. } => Self::new(Exit::Refused, error.to_string()).fix(PROFILE_FIX),
-            Error::Refused(refusal) if matches!(refusal.code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) => {
-                let what = format!("cannot log in at {broker}: {} ({})", refusal.message, refusal.code);
-                let is_wrong = refusal.code == ErrorCode::AuthFailed;
-                Self::new(Exit::Refused, what).fix(if is_wrong { CREDENTIALS_FIX } else { PROFILE_FIX })
-            }
-            Error::Refused(refusal) => Self::of_refusal(topic, refusal, what),
-            Error::OffsetOutOfRange { .. }
-            | Error::RangeCorrupt { .. }
-            | Error::Unpack { .. }
-            | Error::CorruptEntry { .. }
-            | Error::NotDense { .. } => Self::new(Exit::Unreadable, what(&error.to_string())),
-            Error::InvalidArgument(_) | Error::InvalidRecord(_) => {
-                Self::new(Exit::Input, what(&error.to_string()))
-            }
-            error if error.is_definite() => Self::new(Exit::Refused, what(&error.to_string())),
-            error => Self::new(Exit::Unknown, what(&error.to_string())),
-        }
-    }
-
-    /// Converts a refusal by the broker. `what` adds the topic to a message.
-    fn of_refusal(topic: &str, refusal: &Refusal, what: impl Fn(&str) -> String) -> Self {
-        match refusal.code {
-            ErrorCode::TopicExists => {
-                Self::new(Exit::Exists, format!("topic {topic} exists already")).fix(format!(
-                    "change it with `corelog topic alter {topic}`, or create with --if-missing"
-                ))
-            }
-            ErrorCode::AccessDenied => match &refusal.denial {
-                Some(denial) => Self::denied(denial),
-                None => {
-                    Self::new(Exit::Refused, what(&format!("access denied: {}", refusal.message)))
-                        .fix("an admin can show the user's rules with `corelog acl list USER`")
-                }
-            },
-            ErrorCode::UnknownTopic => Self::new(Exit::NotFound, what(&refusal.message)),
-            code => {
-                let text = match &*refusal.message {
-                    "" => code.to_string(),
-                    message => format!("{message} ({code})"),
+            corelog_admin::Error::Failed { kind, message, fix } => {
+                let exit = match kind {
+                    ErrorKind::Input => Exit::Input,
+                    ErrorKind::NotFound => Exit::NotFound,
+                    ErrorKind::Refused => Exit::Refused,
+                    ErrorKind::OutOfRange => Exit::Unreadable,
+                    ErrorKind::Unreachable => Exit::Unreachable,
                 };
-                let exit = if code.is_definite() { Exit::Refused } else { Exit::Unknown };
-                let failure = Self::new(exit, what(&text));
-                match code {
-                    ErrorCode::InvalidTopic => failure
-                        .fix("use 1 to 249 letters, digits, dots, hyphens and underscores"),
-                    ErrorCode::KeysWouldMove => failure
-                        .fix("copy the records into a new topic, or add --force if no old record matters"),
-                    ErrorCode::KeyRequired => failure.fix("give keys with --key-separator or --key"),
-                    ErrorCode::StorageFull => {
-                        failure.fix("free disk space on the broker; it resumes by itself")
-                    }
-                    ErrorCode::Unsupported => {
-                        failure.fix("the broker has another version: use the `corelog` command of that version")
-                    }
-                    ErrorCode::SecurityDisabled => failure.fix("give the cluster a key with `corelogd init`"),
-                    ErrorCode::LastAdmin => failure.fix("first add another with `corelog user add NAME --role admin`"),
-                    ErrorCode::QuotaExceeded => failure.fix("slow down, or ask an operator: see `corelog quota list`"),
-                    ErrorCode::NoQuorum => failure.fix(QUORUM_FIX),
-                    // The client has tried again until the timeout.
-                    ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {
-                        failure.fix("see what is wrong with `corelog cluster status`")
-                    }
-                    code if code.may_retry() => failure.fix("try again in a moment"),
-                    _ => failure,
-                }
+                Self::new(exit, message).fix(fix)
             }
-        }
-    }
-
-    /// Converts an error that stopped reading a partition.
-    pub fn of_read(broker: &str, error: &ConsumeError) -> Self {
-        let ConsumeError { topic, partition, error } = error;
-        let named = |text: String| format!("topic {topic}, partition {partition}: {text}");
-        match error {
-            Error::OffsetOutOfRange { offset, committed_end, .. } if offset > committed_end => {
-                Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "that is beyond the current end; to wait for new records: --partition \
-                     {partition} --from end --follow"
-                ))
-            }
-            Error::OffsetOutOfRange { log_start, .. } => {
-                Self::new(Exit::Unreadable, named(error.to_string())).fix(format!(
-                    "the record has expired or was deleted; the oldest record: --partition \
-                     {partition} --from offset:{log_start}"
-                ))
-            }
-            Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. } => {
-                Self::new(Exit::Unreadable, named(error.to_string()))
-                    .fix(format!("to skip it: --partition {partition} --from offset:{end}"))
-            }
-            Error::CorruptEntry { .. } | Error::NotDense { .. } => {
-                Self::new(Exit::Unreadable, named(error.to_string()))
-            }
-            error => Self::of_topic(broker, topic, error),
         }
     }
 
@@ -289,6 +158,190 @@ impl Failure {
             let fix = self.fix.as_ref().map(|fix| format!("  fix: {fix}\n")).unwrap_or_default();
             write!(stderr, "corelog: {}\n{fix}", self.what)
         };
+    }
+}
+
+impl From<corelog_admin::Error> for Failure {
+    fn from(error: corelog_admin::Error) -> Self {
+        Self::of_operation(error, Self::from)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let exit = exit_of(&error);
+        let mut failure = Self::new(exit, &error);
+        failure.fix = fix_of(&error).map(String::from);
+
+        // Some errors need other words than the client's, or a next step that names their subject.
+        match error {
+            Error::UnknownTopic(topic) => {
+                return Self::new(exit, format!("topic {topic} does not exist")).fix(format!(
+                    "create it with `corelog topic create {topic}`, or list the topics with `corelog topic list`"
+                ));
+            }
+            Error::UnknownPartition { topic, partition } => {
+                return Self::new(exit, format!("topic {topic} has no partition {partition}"))
+                    .fix(format!("see its partitions with `corelog topic describe {topic}`"));
+            }
+            Error::FailedPrecondition(reason) => failure.what = format!("not done: {reason}"),
+            Error::NoPlan(reason) => failure.what = format!("not done: {reason}"),
+            Error::Unreachable(tried) => {
+                failure.what = tried.to_string();
+                failure.lacks_address = tried.attempts.is_empty();
+            }
+            Error::Refused(Refusal { code, message, denial, .. }) => {
+                failure.lacks_address =
+                    matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired);
+                failure.what = match code {
+                    _ if failure.lacks_address => format!("cannot log in: {message} ({code})"),
+                    ErrorCode::AccessDenied => format!("access denied: {message}"),
+                    _ if message.is_empty() => code.to_string(),
+                    _ => format!("{message} ({code})"),
+                };
+                if let Some(denial) = denial {
+                    failure = Self::new(exit, format!("access denied: {denial}"))
+                        .fix(denial_fix(&denial));
+                    failure.denial = Some(denial);
+                }
+            }
+            _ => {}
+        }
+        failure
+    }
+}
+
+fn exit_of(error: &Error) -> Exit {
+    match error {
+        Error::UnknownTopic(_)
+        | Error::UnknownPartition { .. }
+        | Error::FailedPrecondition(
+            FailedPrecondition::UnknownBroker { .. } | FailedPrecondition::UnknownLane { .. },
+        )
+        | Error::NoPlan(NoPlan::UnknownBroker { .. }) => Exit::NotFound,
+        _ if error.code() == Some(ErrorCode::UnknownTopic) => Exit::NotFound,
+        _ if !error.is_definite() => Exit::Unknown,
+        Error::QuorumLost { .. } | Error::Unreachable(_) | Error::DeadlineExceeded { .. } => {
+            Exit::Unreachable
+        }
+        Error::OffsetOutOfRange { .. }
+        | Error::RangeCorrupt { .. }
+        | Error::Unpack { .. }
+        | Error::CorruptEntry { .. }
+        | Error::NotDense { .. } => Exit::Unreadable,
+        Error::InvalidArgument(_) | Error::InvalidRecord(_) => Exit::Input,
+        _ => Exit::Refused,
+    }
+}
+
+/// The next step after an error, if it does not depend on the command.
+fn fix_of(error: &Error) -> Option<&'static str> {
+    Some(match error {
+        Error::FailedPrecondition(_) | Error::NoPlan(_) if exit_of(error) == Exit::NotFound => {
+            "see brokers and lanes with `corelog cluster status --all`"
+        }
+        Error::FailedPrecondition(reason) if reason.is_temporary() => RETRY_FIX,
+        Error::NoPlan(reason) => match reason {
+            NoPlan::NoPlace { .. } => "start another broker with `join = true`, or undrain one",
+            NoPlan::ControllerUnreachable => STATUS_FIX,
+            NoPlan::TooFewBrokers { .. } => {
+                "add brokers with `corelogd add-brokers`, or start or undrain those that exist"
+            }
+            NoPlan::OnlyCopy { .. } => "start that broker",
+            NoPlan::NoRoom { .. } => "add a disk to that broker's `data`, or free space there",
+            _ if reason.is_temporary() => RETRY_FIX,
+            _ => return None,
+        },
+        Error::Unfinished { .. } => {
+            "see `corelog cluster status --all` and the brokers' logs, then run the command again to continue"
+        }
+        Error::QuorumLost { .. } => QUORUM_FIX,
+        Error::Unreachable(tried)
+            if tried.attempts.iter().any(|attempt| attempt.advertised_by.is_some()) =>
+        {
+            "see which brokers run with `corelog cluster status`"
+        }
+        Error::Unreachable(tried) if !tried.attempts.is_empty() => ADDRESS_FIX,
+        Error::DeadlineExceeded { sent: false } => "allow more time with --timeout",
+        Error::Tls { .. } => AUTHORITY_FIX,
+        Error::Login { .. } => PROFILE_FIX,
+        _ => match error.code()? {
+            ErrorCode::AuthFailed => CREDENTIALS_FIX,
+            ErrorCode::AuthRequired => PROFILE_FIX,
+            ErrorCode::AccessDenied => {
+                "an admin can show the user's rules with `corelog acl list USER`"
+            }
+            ErrorCode::InvalidTopic => {
+                "use 1 to 249 letters, digits, dots, hyphens and underscores"
+            }
+            ErrorCode::KeysWouldMove => {
+                "copy the records into a new topic, or add --force if no old record matters"
+            }
+            ErrorCode::KeyRequired => "give keys with --key-separator or --key",
+            ErrorCode::StorageFull => "free disk space on the broker; it resumes by itself",
+            ErrorCode::Unsupported => {
+                "the broker has another version: use the `corelog` command of that version"
+            }
+            ErrorCode::SecurityDisabled => "give the cluster a key with `corelogd init`",
+            ErrorCode::LastAdmin => "first add another with `corelog user add NAME --role admin`",
+            ErrorCode::QuotaExceeded => "slow down, or ask an operator: see `corelog quota list`",
+            ErrorCode::NoQuorum => QUORUM_FIX,
+            // The client has tried again until the timeout.
+            ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {
+                STATUS_FIX
+            }
+            code if code.may_retry() => RETRY_FIX,
+            _ => return None,
+        },
+    })
+}
+
+/// Converts the error of a request about a topic.
+pub fn of_topic(topic: &str) -> impl Fn(Error) -> Failure {
+    move |error| {
+        if error.code() == Some(ErrorCode::TopicExists) {
+            return Failure::new(Exit::Exists, format!("topic {topic} exists already")).fix(
+                format!(
+                    "change it with `corelog topic alter {topic}`, or create with --if-missing"
+                ),
+            );
+        }
+
+        let names_topic = matches!(error, Error::UnknownTopic(_) | Error::UnknownPartition { .. });
+        let mut failure = Failure::from(error);
+        if failure.exit == Exit::Unknown {
+            failure =
+                failure.fix(format!("see the current state with `corelog topic describe {topic}`"));
+        }
+        if names_topic || failure.denial.is_some() {
+            failure
+        } else {
+            failure.about(format!("topic {topic}"))
+        }
+    }
+}
+
+impl From<ConsumeError> for Failure {
+    fn from(ConsumeError { topic, partition, error }: ConsumeError) -> Self {
+        let failure =
+            Self::new(Exit::Unreadable, format!("topic {topic}, partition {partition}: {error}"));
+        match error {
+            Error::OffsetOutOfRange { offset, committed_end, .. } if offset > committed_end => {
+                failure.fix(format!(
+                    "that is beyond the current end; to wait for new records: --partition \
+                     {partition} --from end --follow"
+                ))
+            }
+            Error::OffsetOutOfRange { log_start, .. } => failure.fix(format!(
+                "the record has expired or was deleted; the oldest record: --partition \
+                 {partition} --from offset:{log_start}"
+            )),
+            Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. } => {
+                failure.fix(format!("to skip it: --partition {partition} --from offset:{end}"))
+            }
+            Error::CorruptEntry { .. } | Error::NotDense { .. } => failure,
+            error => of_topic(&topic)(error),
+        }
     }
 }
 

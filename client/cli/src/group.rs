@@ -11,9 +11,8 @@ use corelog_admin::group::{
 };
 use serde_json::{Value, json};
 
-use crate::context::Context;
-use crate::failure::{Exit, Failure};
-use crate::operation::{Guarded, Runner, Subject};
+use crate::failure::{Exit, Failure, Result};
+use crate::operation::{Guarded, Runner};
 use crate::output::{Output, cell, lines, table_of};
 
 /// Groups that `corelog status` shows.
@@ -31,31 +30,26 @@ pub enum GroupCommand {
     Delete(Guarded<DeleteGroup>),
 }
 
-pub fn run(runner: Runner<'_>, command: &GroupCommand) -> Result<(), Failure> {
+pub fn run(runner: Runner<'_>, command: &GroupCommand) -> Result<()> {
     match command {
         GroupCommand::List(list) => runner
-            .report(list, Subject::Cluster, |groups| table_of("group state members kind", groups)),
+            .report(list, Failure::from, |groups| table_of("group state members kind", groups)),
         GroupCommand::Describe(describe) => {
-            runner.report(describe, Subject::Group(&describe.group), description_text)
+            runner.report(describe, of_group(&describe.group), description_text)
         }
-        GroupCommand::Lag(lag) => runner.report(lag, Subject::Group(&lag.group), |partitions| {
+        GroupCommand::Lag(lag) => runner.report(lag, of_group(&lag.group), |partitions| {
             table_of("topic partition committed end lag lag_seconds lost owner text", partitions)
         }),
-        GroupCommand::Reset(reset) => {
-            runner.change(reset, Subject::Group(&reset.group), |offsets| {
-                table_of("partition from to", offsets)
-            })
-        }
+        GroupCommand::Reset(reset) => runner.change(reset, of_group(&reset.group), |offsets| {
+            table_of("partition from to", offsets)
+        }),
         GroupCommand::RemoveMember(remove) => {
-            runner.change(remove, Subject::Group(&remove.group), |_| {
+            runner.change(remove, of_group(&remove.group), |_| {
                 format!("removed member {} from group {}", remove.member, remove.group)
             })
         }
-        GroupCommand::Delete(delete) => {
-            runner.change(delete, Subject::Group(&delete.group), |_| {
-                format!("deleted group {}", delete.group)
-            })
-        }
+        GroupCommand::Delete(delete) => runner
+            .change(delete, of_group(&delete.group), |_| format!("deleted group {}", delete.group)),
     }
 }
 
@@ -124,7 +118,7 @@ pub fn overview(admin: &Admin) -> Value {
     })
 }
 
-pub fn print_overview(output: &mut Output, overview: &Value) -> Result<(), Failure> {
+pub fn print_overview(output: &mut Output, overview: &Value) -> Result<()> {
     let Some(first) = overview["first"].as_array() else {
         return output.line(&format!("groups cannot be listed: {}", cell(&overview["error"])));
     };
@@ -139,21 +133,18 @@ pub fn print_overview(output: &mut Output, overview: &Value) -> Result<(), Failu
 }
 
 /// Converts the error of a request about a group.
-pub fn of_group(context: &Context, group: &str) -> impl Fn(Error) -> Failure {
-    move |error| match &error {
-        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownGroup => {
+pub fn of_group(group: &str) -> impl Fn(Error) -> Failure {
+    move |error| match error.code() {
+        Some(ErrorCode::UnknownGroup) => {
             Failure::new(Exit::NotFound, format!("group {group} does not exist"))
                 .fix("list the groups with `corelog group list`")
         }
-        Error::Refused(refusal) if refusal.code == ErrorCode::GroupNotEmpty => {
+        Some(ErrorCode::GroupNotEmpty) => {
             Failure::new(Exit::Refused, format!("group {group} has members")).fix(format!(
                 "stop them first; `corelog group describe {group}` lists them, and \
                  `corelog group remove-member` removes one that hangs"
             ))
         }
-        _ => {
-            let failure = context.of_broker(&error);
-            Failure { what: format!("group {group}: {}", failure.what), ..failure }
-        }
+        _ => Failure::from(error).about(format!("group {group}")),
     }
 }

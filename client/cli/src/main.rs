@@ -32,8 +32,8 @@ use arguments::{Arguments, Command};
 use clap::{CommandFactory, Parser};
 use context::Context;
 use corelog::access::Operation;
-use failure::{Exit, Failure};
-use operation::{Runner, Subject};
+use failure::{Exit, Failure, Result};
+use operation::Runner;
 use output::Output;
 
 fn main() -> ExitCode {
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: Arguments) -> Result<(), Failure> {
+fn run(arguments: Arguments) -> Result<()> {
     let Arguments { broker, profile, cluster_key, json, timeout, command } = arguments;
     let profile = context::load_profile(profile.as_deref(), cluster_key.as_deref(), json)?;
     let context = Context {
@@ -73,32 +73,37 @@ fn run(arguments: Arguments) -> Result<(), Failure> {
     if !matches!(command, Command::Top(_)) {
         diagnosis::start(context.builder(), json);
     }
-    let mut output = Output::new(json);
-    let runner = Runner { context: &context, output: &mut output };
+    dispatch(&context, &mut Output::new(json), command).map_err(|failure| {
+        if failure.lacks_address { failure.about(&context.broker) } else { failure }
+    })
+}
+
+fn dispatch(context: &Context, output: &mut Output, command: Command) -> Result<()> {
+    let runner = Runner { context, output };
     match command {
         Command::Topic { command } => topic::run(runner, &command)?,
-        Command::Produce(command) => produce::run(&context, &mut output, &command)
+        Command::Produce(command) => produce::run(context, output, &command)
             .map_err(|failure| failure.needing(Operation::Write))?,
-        Command::Consume(command) => consume::run(&context, &mut output, &command)
+        Command::Consume(command) => consume::run(context, output, &command)
             .map_err(|failure| failure.needing(Operation::Read))?,
         Command::Group { command } => group::run(runner, &command)?,
-        Command::Queue { command } => queue::run(&context, &mut output, command)?,
+        Command::Queue { command } => queue::run(context, output, command)?,
         Command::Transaction { command } => transaction::run(runner, &command)?,
-        Command::Status(command) => status::run(&context, &mut output, &command)?,
-        Command::Top(command) => top::run(&context, &mut output, &command)?,
+        Command::Status(command) => status::run(context, output, &command)?,
+        Command::Top(command) => top::run(context, output, &command)?,
         Command::Clients(command) => {
-            runner.report(&command, Subject::Cluster, |all| clients::text(all))?
+            runner.report(&command, Failure::from, |all| clients::text(all))?
         }
-        Command::WhySlow(command) => why_slow::run(&context, &mut output, &command)?,
-        Command::Cleaner { action } => space::cleaner(&context, &mut output, action)?,
-        Command::Cluster { command } => cluster::run(&context, &mut output, command)?,
-        Command::User { command } => access::user(&context, &mut output, command)?,
-        Command::Grant(change) => access::grant(&context, &mut output, &change)?,
-        Command::Revoke(change) => access::revoke(&context, &mut output, &change)?,
-        Command::Role { command } => access::role(&context, &mut output, &command)?,
+        Command::WhySlow(command) => why_slow::run(context, output, &command)?,
+        Command::Cleaner { action } => space::cleaner(context, output, action)?,
+        Command::Cluster { command } => cluster::run(context, output, command)?,
+        Command::User { command } => access::user(context, output, command)?,
+        Command::Grant(change) => access::grant(context, output, &change)?,
+        Command::Revoke(change) => access::revoke(context, output, &change)?,
+        Command::Role { command } => access::role(context, output, &command)?,
         Command::Acl { command } => access::acl(runner, command)?,
-        Command::Quota { command } => access::quota(&context, &mut output, command)?,
-        Command::Audit(command) => audit::run(&context, &mut output, &command)?,
+        Command::Quota { command } => access::quota(context, output, command)?,
+        Command::Audit(command) => audit::run(context, output, &command)?,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "corelog", &mut script);

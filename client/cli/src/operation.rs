@@ -3,10 +3,10 @@
 use std::ops::Deref;
 
 use clap::Args;
-use corelog_admin::{Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Session};
+use corelog_admin::{Change, Consent, DryRun, Error, Operation, Preview, Session};
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Failure, Result, warn};
 use crate::output::{Output, lines, table_of};
 
 // A change with the options that all changes have. A doc comment here would replace the change's help text.
@@ -40,56 +40,9 @@ impl Yes {
     pub fn consent(self) -> Consent {
         if self.yes { Consent::Given } else { Consent::AskAtTerminal }
     }
-
-    /// Applies the rule for destruction to a command that shows its own progress.
-    pub fn confirm(self, context: &Context, preview: Preview) -> Result<(), Failure> {
-        self.consent()
-            .check(|| Ok(preview))
-            .map_err(|error| Subject::Cluster.failure(context, error))
-    }
 }
 
-/// The thing that a command is about. Its errors name it.
-#[derive(Clone, Copy)]
-pub enum Subject<'a> {
-    Cluster,
-    Topic(&'a str),
-    Group(&'a str),
-    Queue(&'a corelog_admin::queue::Name),
-}
-
-impl Subject<'_> {
-    pub fn failure(self, context: &Context, error: Error) -> Failure {
-        match error {
-            Error::Cluster(error) => match self {
-                Self::Cluster => context.of_broker(&error),
-                Self::Topic(topic) => context.of_topic(topic)(error),
-                Self::Group(group) => crate::group::of_group(context, group)(error),
-                Self::Queue(name) => crate::queue::of_queue(context, name)(error),
-            },
-            Error::PartlyDone(error) => {
-                let mut failure = self.failure(context, error.into());
-                failure.what += "; earlier partitions may be done";
-                failure
-            }
-            Error::Unconfirmed(ref preview) => {
-                Failure::new(Exit::Input, format!("{error}. The preview was:\n{preview}"))
-                    .fix("use --yes to do this without confirmation")
-            }
-            Error::Failed { kind, message, fix } => {
-                let exit = match kind {
-                    ErrorKind::Input => Exit::Input,
-                    ErrorKind::NotFound => Exit::NotFound,
-                    ErrorKind::Refused => Exit::Refused,
-                    ErrorKind::OutOfRange => Exit::Unreadable,
-                    ErrorKind::Unreachable => Exit::Unreachable,
-                };
-                Failure::new(exit, message).fix(fix)
-            }
-        }
-    }
-}
-
+/// In its methods, `of_cluster` converts an error of the cluster, and names the command's subject in it.
 pub struct Runner<'a> {
     pub context: &'a Context,
     pub output: &'a mut Output,
@@ -99,41 +52,41 @@ impl Runner<'_> {
     pub fn report<R: Operation>(
         self,
         report: &R,
-        subject: Subject<'_>,
+        of_cluster: impl Fn(corelog::Error) -> Failure,
         text: impl FnOnce(&R::Output) -> String,
-    ) -> Result<(), Failure> {
-        let result = self.in_session(subject, |session| report.run(session))?;
+    ) -> Result<()> {
+        let result = self.in_session(of_cluster, |session| report.run(session))?;
         self.print(report, &result, text)
     }
 
     pub fn change<C: Change>(
         self,
         change: &Guarded<C>,
-        subject: Subject<'_>,
+        of_cluster: impl Fn(corelog::Error) -> Failure,
         text: impl FnOnce(&C::Output) -> String,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         if change.dry_run {
             let preview =
-                self.in_session(subject, |session| Change::dry_run(&change.change, session))?;
+                self.in_session(of_cluster, |session| Change::dry_run(&change.change, session))?;
             return print_preview(self.output, preview);
         }
         let result =
-            self.in_session(subject, |session| change.carry_out(session, change.yes.consent()))?;
+            self.in_session(of_cluster, |session| change.carry_out(session, change.yes.consent()))?;
         self.print(&change.change, &result, text)
     }
 
     /// Connects, does the work, and prints its warnings.
     fn in_session<T>(
         &self,
-        subject: Subject<'_>,
+        of_cluster: impl Fn(corelog::Error) -> Failure,
         work: impl FnOnce(&Session) -> Result<T, Error>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T> {
         let session = self.context.session()?;
         let result = work(&session);
         for warning in session.take_warnings() {
             warn(self.output.json, &warning);
         }
-        result.map_err(|error| subject.failure(self.context, error))
+        result.map_err(|error| Failure::of_operation(error, of_cluster))
     }
 
     fn print<O: Operation>(
@@ -141,16 +94,14 @@ impl Runner<'_> {
         operation: &O,
         result: &O::Output,
         text: impl FnOnce(&O::Output) -> String,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         self.output.result(result, text)?;
         self.output.flush()?;
-        operation
-            .check_complete(result)
-            .map_err(|error| Subject::Cluster.failure(self.context, error))
+        Ok(operation.check_complete(result)?)
     }
 }
 
-pub fn print_preview(output: &mut Output, preview: Preview) -> Result<(), Failure> {
+pub fn print_preview(output: &mut Output, preview: Preview) -> Result<()> {
     output.progress().say("dry run: nothing is changed".into());
     output.result(&DryRun::of(preview), |dry_run| {
         let preview = &dry_run.preview;

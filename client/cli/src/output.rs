@@ -10,7 +10,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, warn};
+use crate::failure::{Result, warn};
 
 pub struct Output {
     pub json: bool,
@@ -49,16 +49,16 @@ impl Output {
         }
     }
 
-    pub fn line(&mut self, text: &str) -> Result<(), Failure> {
+    pub fn line(&mut self, text: &str) -> Result<()> {
         Ok(writeln!(self.stdout, "{text}")?)
     }
 
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.stdout.write_all(bytes)?)
     }
 
     /// Writes a value as one line of JSON.
-    pub fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+    pub fn json(&mut self, value: &impl Serialize) -> Result<()> {
         serde_json::to_writer(&mut self.stdout, value).map_err(io::Error::from)?;
         Ok(self.stdout.write_all(b"\n")?)
     }
@@ -68,7 +68,7 @@ impl Output {
         &mut self,
         value: &T,
         text: impl FnOnce(&T) -> String,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         if self.json {
             return self.json(value);
         }
@@ -79,7 +79,7 @@ impl Output {
         &mut self,
         columns: &[Column<'_>],
         rows: impl IntoIterator<Item = Vec<String>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         table_lines(columns, rows).iter().try_for_each(|line| self.line(line))
     }
 
@@ -87,7 +87,7 @@ impl Output {
         Progress { is_quiet: self.json, last_line: String::new() }
     }
 
-    pub fn flush(&mut self) -> Result<(), Failure> {
+    pub fn flush(&mut self) -> Result<()> {
         Ok(self.stdout.flush()?)
     }
 }

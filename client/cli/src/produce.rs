@@ -20,18 +20,18 @@ use serde_json::{Value, json};
 
 use crate::arguments::{Format, Produce};
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::output::{Column, Output};
 
-pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<()> {
     let input = Input::open(command)?;
     let client = context.connect_with(|builder| settings(context, command, builder))?;
     // Checks the topic first. Otherwise each record would fail with "no such topic" at its own deadline.
     let info = context.admin(&client).describe_topic(&command.topic);
-    let partitions = info.map_err(context.of_topic(&command.topic))?.settings.partitions;
+    let partitions = info.map_err(of_topic(&command.topic))?.settings.partitions;
     if let Some(partition) = command.partition.filter(|&partition| partition >= partitions) {
         let topic = command.topic.as_str().into();
-        return Err(context.of_topic(&command.topic)(Error::UnknownPartition { topic, partition }));
+        return Err(of_topic(&command.topic)(Error::UnknownPartition { topic, partition }));
     }
     let results = Arc::new(SendResults::default());
     let reports = Arc::clone(&results);
@@ -62,7 +62,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<
     written = written.and_then(|()| print_summary(command, output, &state));
     written = written.and_then(|()| output.flush());
     if let Some((line, error)) = &state.first_failure {
-        return Err(not_stored(context, command, &state, *line, error));
+        return Err(not_stored(command, &state, *line, error));
     }
     state.stopped.take().map_or(written, Err)
 }
@@ -89,7 +89,7 @@ fn send_lines(
     mut input: Input,
     results: &SendResults,
     send: impl Fn(&Record<'_>, u64) -> Result<(), Error>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let headers: Vec<Header<'_>> = command
         .headers
         .iter()
@@ -133,14 +133,8 @@ fn send_lines(
     Ok(())
 }
 
-fn not_stored(
-    context: &Context,
-    command: &Produce,
-    state: &State,
-    line: u64,
-    error: &Error,
-) -> Failure {
-    let mut failure = Failure::of_topic(&context.broker, &command.topic, error);
+fn not_stored(command: &Produce, state: &State, line: u64, error: &Error) -> Failure {
+    let mut failure = of_topic(&command.topic)(error.clone());
     let (exit, outcome) = match state.outcome_unknown {
         false => (Exit::NotStored, "not stored"),
         true => (Exit::Unknown, "possibly not stored"),
@@ -160,7 +154,7 @@ fn print_acks(
     command: &Produce,
     output: &mut Output,
     acks: Vec<(u64, u32, Option<u64>)>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if !command.acks || acks.is_empty() {
         return Ok(());
     }
@@ -175,7 +169,7 @@ fn print_acks(
     output.flush()
 }
 
-fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Result<(), Failure> {
+fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Result<()> {
     let topic = &command.topic;
     if output.json {
         let place = |(partition, place): (&u32, &Place)| {

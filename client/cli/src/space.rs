@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::CleanerAction;
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::operation::Subject;
+use crate::failure::{Failure, Result};
 use crate::output::{Column, Output};
 
 /// The answers of the brokers, and a failure for each broker that did not answer.
@@ -17,16 +16,15 @@ type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
 pub fn ask_each<T>(
     context: &Context,
     ask: impl Fn(&Admin) -> Result<T, Error>,
-) -> Result<Answers<T>, Failure> {
-    let failed = |error| Subject::Cluster.failure(context, error);
+) -> Result<Answers<T>> {
     let mut answers = Vec::new();
     let mut failures = Vec::new();
-    for (broker, answer) in context.session()?.ask_each(ask).map_err(failed)? {
-        match answer.map_err(failed) {
+    for (broker, answer) in context.session()?.ask_each(ask)? {
+        match answer {
             Ok(answer) => answers.push((broker, answer)),
-            Err(failure) => {
-                let what = format!("broker {broker}: {}", failure.what);
-                failures.push(Failure { what, fix: None, ..failure });
+            Err(error) => {
+                let failure = Failure::from(error).about(format!("broker {broker}"));
+                failures.push(Failure { fix: None, ..failure });
             }
         }
     }
@@ -42,11 +40,7 @@ const PROGRESS: [(&str, &str); 5] = [
     ("records_compacted", "RECORDS COMPACTED"),
 ];
 
-pub fn cleaner(
-    context: &Context,
-    output: &mut Output,
-    action: CleanerAction,
-) -> Result<(), Failure> {
+pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) -> Result<()> {
     let (answers, failures) = ask_each(context, |admin| {
         let space = match action {
             CleanerAction::Status => admin.space()?,
@@ -130,7 +124,7 @@ pub fn space_json(reply: &SpaceReply) -> Value {
     json!({ "cleaner": cleaner_state(reply), "directories": directories(reply).map(directory).collect::<Value>() })
 }
 
-pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<(), Failure> {
+pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<()> {
     output
         .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(reply)))?;
     let mut columns =

@@ -9,21 +9,21 @@ use serde_json::{Map, Value, json};
 
 use crate::arguments::Status;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::{Column, Output};
 use crate::space::{print_space, space_json};
 use crate::topic::brokers_text;
 
-pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<()> {
     let admin = context.connect_admin()?;
     let prefix = command.counters.as_deref().unwrap_or_default();
-    let status = admin.status(prefix).map_err(|error| context.of_broker(&error))?;
+    let status = admin.status(prefix)?;
     if status.names.is_empty() {
         let what = format!("no counter name starts with {prefix}");
         return Err(Failure::new(Exit::NotFound, what)
             .fix("see all counters with `corelog status --counters`"));
     }
-    let space = admin.space().map_err(|error| context.of_broker(&error))?;
+    let space = admin.space()?;
 
     // Without a quorum no broker lists topics, and the counters must not wait for that.
     let brokers = brokers(&admin.clone().timeout(context.timeout.min(Duration::from_secs(2))));
@@ -77,7 +77,7 @@ fn object(context: &Context, status: &StatusReply) -> Value {
     json!({ "broker": context.broker, "uptime_ms": status.uptime_ms, "io_backend": status.io_backend(), "shards": shards })
 }
 
-fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(), Failure> {
+fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<()> {
     let names: Vec<String> =
         status.shards.iter().map(|shard| format!("SHARD {}", shard.shard.0)).collect();
     let mut columns = vec![Column::Text("COUNTER")];
@@ -94,7 +94,7 @@ fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(
     output.table(&columns, rows)
 }
 
-fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Result<(), Failure> {
+fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Result<()> {
     // Rounded to seconds.
     let uptime = Duration::from_secs(status.uptime_ms / 1_000);
     output.line(&format!(

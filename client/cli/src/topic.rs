@@ -9,8 +9,8 @@ use corelog_admin::units::{age, bytes, count, counted, millis};
 use serde_json::json;
 
 use crate::cluster::erase;
-use crate::failure::Failure;
-use crate::operation::{Guarded, Runner, Subject};
+use crate::failure::{Failure, Result, of_topic};
+use crate::operation::{Guarded, Runner};
 use crate::output::{Column, cell, lines, table_lines};
 
 #[derive(Subcommand, Debug)]
@@ -29,21 +29,19 @@ pub enum TopicCommand {
     },
 }
 
-pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<(), Failure> {
+pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
     match command {
         TopicCommand::Create(create) => {
-            runner.change(create, Subject::Topic(&create.topic), created_text)
+            runner.change(create, of_topic(&create.topic), created_text)
         }
-        TopicCommand::List(list) => {
-            runner.report(list, Subject::Cluster, |topics| list_text(topics))
-        }
+        TopicCommand::List(list) => runner.report(list, Failure::from, |topics| list_text(topics)),
         TopicCommand::Describe(describe) => {
-            runner.report(describe, Subject::Topic(&describe.topic), description_text)
+            runner.report(describe, of_topic(&describe.topic), description_text)
         }
-        TopicCommand::Alter(alter) => runner.change(alter, Subject::Topic(&alter.topic), |topic| {
+        TopicCommand::Alter(alter) => runner.change(alter, of_topic(&alter.topic), |topic| {
             format!("topic {} now has {}", topic.name, settings_text(topic))
         }),
-        TopicCommand::Trim(trim) => runner.change(trim, Subject::Topic(&trim.topic), |all| {
+        TopicCommand::Trim(trim) => runner.change(trim, of_topic(&trim.topic), |all| {
             lines(all.iter().map(|Trimmed { partition, log_start }| {
                 format!(
                     "topic {}, partition {partition} now starts at offset {log_start}",
@@ -53,7 +51,7 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<(), Failure> {
         }),
         TopicCommand::Delete { delete, erase: true } => erase::delete(runner, delete),
         TopicCommand::Delete { delete, .. } => {
-            runner.change(delete, Subject::Topic(&delete.topic), |_| {
+            runner.change(delete, of_topic(&delete.topic), |_| {
                 format!("deleted topic {}", delete.topic)
             })
         }

@@ -5,8 +5,8 @@ use corelog_admin::transaction::{
     AbortTransaction, Aborted, DescribeTransaction, ListProducers, ListTransactions,
 };
 
-use crate::failure::Failure;
-use crate::operation::{Guarded, Runner, Subject};
+use crate::failure::{Failure, Result, of_topic};
+use crate::operation::{Guarded, Runner};
 use crate::output::table_of;
 
 const STATUS_FIELDS: &str = "id state open_seconds timeout_ms lanes producer epoch";
@@ -19,10 +19,10 @@ pub enum TransactionCommand {
     Producers(ListProducers),
 }
 
-pub fn run(runner: Runner<'_>, command: &TransactionCommand) -> Result<(), Failure> {
+pub fn run(runner: Runner<'_>, command: &TransactionCommand) -> Result<()> {
     let mut progress = runner.output.progress();
     match command {
-        TransactionCommand::List(list) => runner.report(list, Subject::Cluster, |all| {
+        TransactionCommand::List(list) => runner.report(list, Failure::from, |all| {
             if all.is_empty() {
                 let text =
                     if list.all { "no transactional id exists" } else { "no transaction is open" };
@@ -31,11 +31,11 @@ pub fn run(runner: Runner<'_>, command: &TransactionCommand) -> Result<(), Failu
             table_of(STATUS_FIELDS, all)
         }),
         TransactionCommand::Describe(describe) => {
-            runner.report(describe, Subject::Cluster, |status| table_of(STATUS_FIELDS, &[status]))
+            runner.report(describe, Failure::from, |status| table_of(STATUS_FIELDS, &[status]))
         }
-        TransactionCommand::Abort(abort) => runner.change(abort, Subject::Cluster, aborted_text),
+        TransactionCommand::Abort(abort) => runner.change(abort, Failure::from, aborted_text),
         TransactionCommand::Producers(list) => {
-            runner.report(list, Subject::Topic(&list.topic), |producers| {
+            runner.report(list, of_topic(&list.topic), |producers| {
                 table_of("producer epoch last_sequence idle_seconds open_from_offset", producers)
             })
         }

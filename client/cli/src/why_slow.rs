@@ -13,7 +13,7 @@ use corelog_admin::units::{duration, span};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, warn};
 use crate::output::{Column, Output, table_lines};
 use crate::space::ask_each;
 use crate::status::micros;
@@ -36,7 +36,7 @@ pub struct WhySlow {
     requests: usize,
 }
 
-pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<()> {
     let mut requests = collect(context, output, command.last)?;
     let slowest_us = requests.first().map(|(_, request)| u64::from(request.total_us));
     let over_us = match command.over {
@@ -91,7 +91,7 @@ fn collect(
     context: &Context,
     output: &Output,
     last: Duration,
-) -> Result<Vec<(BrokerId, SlowRequest)>, Failure> {
+) -> Result<Vec<(BrokerId, SlowRequest)>> {
     let (mut answers, mut failures) = ask_each(context, |admin| admin.slow_requests(last))?;
     for (broker, _) in answers.extract_if(.., |(_, reply)| !reply.is_recording) {
         let failure = Failure::new(Exit::Refused, format!("broker {broker} records no requests"));

@@ -17,7 +17,6 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 pub use settings::{AlterTopic, CreateTopic, Created};
 
-use crate::operation::is_refusal;
 use crate::{Error, ErrorKind, Operation, Result, Session, results};
 
 /// Time for a leader to report its offsets. An election takes less.
@@ -114,7 +113,7 @@ impl Operation for ListTopics {
         let mut is_complete = answers.is_ok();
         match &answers {
             // An ordinary user may list its topics, but may not see the cluster. That is no fault.
-            Err(Error::Cluster(error)) if !is_refusal(error, ErrorCode::AccessDenied) => {
+            Err(Error::Cluster(error)) if error.code() != Some(ErrorCode::AccessDenied) => {
                 session.warn(format!("the sizes are incomplete: {error}"));
             }
             _ => {}

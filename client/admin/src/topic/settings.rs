@@ -11,7 +11,6 @@ use serde::Deserialize;
 
 use super::Topic;
 use super::removal::count_records;
-use crate::operation::is_refusal;
 use crate::place::wall_ms;
 use crate::units::{Age, Bytes, Pair, Policy, Span, age, bytes, millis};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, results};
@@ -136,7 +135,7 @@ impl Operation for CreateTopic {
         let configs: Vec<_> =
             configs.chain(self.beside.as_deref().map(corelog::transaction::beside)).collect();
         match session.admin.create_topic_with_configs(&self.topic, self.settings()?, &configs) {
-            Err(error) if self.if_missing && is_refusal(&error, ErrorCode::TopicExists) => {
+            Err(error) if self.if_missing && error.code() == Some(ErrorCode::TopicExists) => {
                 Ok(Created::of(&session.admin.describe_topic(&self.topic)?, true))
             }
             created => Ok(Created::of(&created?, false)),

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::Output;
 
 #[derive(Args, Debug)]
@@ -71,7 +71,7 @@ impl ClientFile {
         admin: &Admin,
         options: &FileOptions,
         output: &Output,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         if options.ca_file.is_some() && options.format != Format::Librdkafka {
             return Err(Failure::new(Exit::Input, "--ca-file is only for --format librdkafka"));
         }
@@ -92,7 +92,7 @@ impl ClientFile {
                 Ok(Self::Corelog(Profile { addresses, kafka_addresses, tls, login: None }))
             }
             Format::Librdkafka => {
-                let servers = kafka_servers(context, admin, kafka_addresses)?;
+                let servers = kafka_servers(admin, kafka_addresses)?;
                 let trust = match (kafka_trust(context, tls.as_ref(), options)?, &tls) {
                     (Trust::Authority(pem), Some(tls)) => Trust::Authority(write_ca_file(
                         &pem,
@@ -105,7 +105,7 @@ impl ClientFile {
                 Ok(Self::Librdkafka { servers, trust })
             }
             Format::Java => Ok(Self::Java {
-                servers: kafka_servers(context, admin, kafka_addresses)?,
+                servers: kafka_servers(admin, kafka_addresses)?,
                 trust: kafka_trust(context, tls.as_ref(), options)?,
             }),
         }
@@ -157,11 +157,7 @@ impl ClientFile {
 }
 
 /// Chooses the authority for a Kafka client. Such a client gets the operator's own certificate, if the brokers have one.
-fn kafka_trust(
-    context: &Context,
-    tls: Option<&Tls>,
-    options: &FileOptions,
-) -> Result<Trust, Failure> {
+fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> Result<Trust> {
     match (tls, options.authority.as_deref()) {
         (None, None) => Ok(Trust::NoTls),
         (None, Some(_)) => Err(Failure::new(Exit::Input, "--authority needs a profile with TLS")),
@@ -181,7 +177,7 @@ fn kafka_trust(
 }
 
 /// The content goes into a client's file, so a private key is refused.
-fn read_authority(path: &Path) -> Result<String, Failure> {
+fn read_authority(path: &Path) -> Result<String> {
     let problem = match std::fs::read_to_string(path) {
         Ok(pem) if pem.contains("PRIVATE KEY") => "has a private key".to_owned(),
         Ok(pem) if pem.contains("-----BEGIN CERTIFICATE-----") => return Ok(pem),
@@ -232,13 +228,9 @@ fn shows_foreign_certificate(context: &Context, tls: &Tls) -> bool {
 }
 
 /// Returns the bootstrap servers for Kafka's clients: those of the profile, or else those that the brokers advertise.
-fn kafka_servers(
-    context: &Context,
-    admin: &Admin,
-    mut addresses: Vec<String>,
-) -> Result<String, Failure> {
+fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
     if addresses.is_empty() {
-        let brokers = admin.cluster().map_err(|error| context.of_broker(&error))?.brokers;
+        let brokers = admin.cluster()?.brokers;
         addresses = brokers.iter().filter_map(|broker| first_port(&broker.kafka)).collect();
     }
     if addresses.is_empty() {
@@ -257,12 +249,7 @@ fn first_port(advertised: &str) -> Option<String> {
 /// Writes the authorities to a file, and returns its absolute path.
 ///
 /// They cannot be part of the settings: kcat reads lines of at most 511 bytes, and has no escape for a newline.
-fn write_ca_file(
-    pem: &str,
-    tls: &Tls,
-    wanted: Option<&Path>,
-    output: &Output,
-) -> Result<String, Failure> {
+fn write_ca_file(pem: &str, tls: &Tls, wanted: Option<&Path>, output: &Output) -> Result<String> {
     // The server name differs between clusters, so the file of another cluster is not overwritten.
     let default = format!("{}.pem", tls.server_name.replace('/', "_"));
     let path = wanted.unwrap_or(Path::new(&default));

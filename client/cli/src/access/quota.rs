@@ -12,7 +12,7 @@ use serde_json::json;
 use super::report_brokers_behind;
 use super::rules::warn_of_missing_users;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::{Column, Output};
 
 #[derive(Subcommand, Debug)]
@@ -89,26 +89,25 @@ fn kind_parser() -> impl TypedValueParser<Value = QuotaKind> {
         .try_map(move |name| kind_of(name).ok_or("no quota has this name"))
 }
 
-pub fn run(context: &Context, output: &mut Output, command: QuotaCommand) -> Result<(), Failure> {
-    let failed = |error| context.of_broker(&error);
+pub fn run(context: &Context, output: &mut Output, command: QuotaCommand) -> Result<()> {
     match command {
         QuotaCommand::Set { principal, limits } => {
             let quotas = limits.quotas_of(&principal);
             quotas.iter().try_for_each(Quota::check)?;
             let admin = context.connect_admin()?;
-            let reply = admin.set_quotas(&quotas).map_err(failed)?;
+            let reply = admin.set_quotas(&quotas)?;
             warn_of_missing_users(output, &admin, [&principal]);
             report(output, "set", &quotas, &reply)
         }
         QuotaCommand::List { principal } => {
-            let quotas = context.connect_admin()?.list_quotas().map_err(failed)?;
+            let quotas = context.connect_admin()?.list_quotas()?;
             match principal {
                 Some(principal) => list(output, &in_force(&quotas, &principal)),
                 None => list(output, &quotas),
             }
         }
         QuotaCommand::Remove { principal, kinds } => {
-            remove(context, output, &context.connect_admin()?, &principal, &kinds)
+            remove(output, &context.connect_admin()?, &principal, &kinds)
         }
     }
 }
@@ -124,14 +123,12 @@ fn in_force(quotas: &[Quota], principal: &Principal) -> Vec<Quota> {
 
 /// The broker ignores the removal of a missing quota. The operator may have mistyped the name, so that is an error here.
 fn remove(
-    context: &Context,
     output: &mut Output,
     admin: &Admin,
     principal: &Principal,
     kinds: &[QuotaKind],
-) -> Result<(), Failure> {
-    let failed = |error| context.of_broker(&error);
-    let mut found = admin.list_quotas().map_err(failed)?;
+) -> Result<()> {
+    let mut found = admin.list_quotas()?;
     found.retain(|quota| {
         quota.principal == *principal && (kinds.is_empty() || kinds.contains(&quota.kind))
     });
@@ -143,7 +140,7 @@ fn remove(
         .fix("see `corelog quota list`; the defaults belong to '*'"));
     }
     let kinds: Vec<_> = found.iter().map(|quota| quota.kind).collect();
-    let reply = admin.remove_quotas(principal, &kinds).map_err(failed)?;
+    let reply = admin.remove_quotas(principal, &kinds)?;
     report(output, "removed", &found, &reply)
 }
 
@@ -152,7 +149,7 @@ fn report(
     verb: &str,
     quotas: &[Quota],
     reply: &AccessChangeReply,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let brokers_behind = report_brokers_behind(output.json, reply);
     if output.json {
         return output
@@ -163,7 +160,7 @@ fn report(
     })
 }
 
-fn list(output: &mut Output, quotas: &[Quota]) -> Result<(), Failure> {
+fn list(output: &mut Output, quotas: &[Quota]) -> Result<()> {
     if output.json {
         return output.json(&json_of(quotas));
     }

@@ -15,7 +15,7 @@ use corelog_admin::shell::quoted;
 use corelog_protocol::message::GROUPS_TOPIC;
 
 use crate::audit::AUDIT_TOPIC;
-use crate::failure::Failure;
+use crate::failure::Result;
 
 #[derive(Args, Debug, Default)]
 #[command(next_help_heading = "Rights (each may be repeated; a name that ends with * is a prefix)")]
@@ -48,7 +48,7 @@ pub struct Rights {
 
 impl Rights {
     /// Returns the rules for a principal, sorted and without duplicates.
-    pub fn rules(&self, principal: &Principal) -> Result<Vec<Rule>, Failure> {
+    pub fn rules(&self, principal: &Principal) -> Result<Vec<Rule>> {
         let mut allowed = self.allow.clone();
         allowed.extend(self.produce.iter().map(|topic| Right::new(Write, Topic, topic)));
         allowed.extend(self.consume.iter().map(|topic| Right::new(Read, Topic, topic)));
@@ -71,7 +71,7 @@ impl Rights {
         Ok(rules)
     }
 
-    pub fn memberships(&self, member: &Principal) -> Result<Vec<Membership>, Failure> {
+    pub fn memberships(&self, member: &Principal) -> Result<Vec<Membership>> {
         self.role.iter().map(|role| Ok(Membership::new(role, member.clone())?)).collect()
     }
 }

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::report_brokers_behind;
 use super::rights::{Right, Rights};
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
-use crate::operation::{Runner, Subject};
+use crate::failure::{Exit, Failure, Result, warn};
+use crate::operation::Runner;
 use crate::output::{Column, Output, lines, table_lines};
 
 #[derive(Args, Debug)]
@@ -72,7 +72,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    pub fn of(principal: &Principal, rights: &Rights) -> Result<Self, Failure> {
+    pub fn of(principal: &Principal, rights: &Rights) -> Result<Self> {
         Ok(Self { rules: rights.rules(principal)?, memberships: rights.memberships(principal)? })
     }
 
@@ -101,7 +101,7 @@ impl Entries {
 }
 
 impl Change {
-    fn entries(&self) -> Result<Entries, Failure> {
+    fn entries(&self) -> Result<Entries> {
         let entries = Entries::of(&self.principal, &self.rights)?;
         if entries.is_empty() {
             return Err(Failure::new(Exit::Input, "the command names no right")
@@ -112,24 +112,24 @@ impl Change {
 }
 
 impl Members {
-    fn entries(&self) -> Result<Entries, Failure> {
+    fn entries(&self) -> Result<Entries> {
         let memberships =
             self.members.iter().map(|member| Membership::new(&self.role, member.clone()));
         Ok(Entries { rules: Vec::new(), memberships: memberships.collect::<Result<_, _>>()? })
     }
 }
 
-pub fn grant(context: &Context, output: &mut Output, change: &Change) -> Result<(), Failure> {
+pub fn grant(context: &Context, output: &mut Output, change: &Change) -> Result<()> {
     add(context, output, &change.entries()?)
 }
 
-pub fn revoke(context: &Context, output: &mut Output, change: &Change) -> Result<(), Failure> {
+pub fn revoke(context: &Context, output: &mut Output, change: &Change) -> Result<()> {
     remove(context, output, change.entries()?)
 }
 
-fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<(), Failure> {
+fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<()> {
     let admin = context.connect_admin()?;
-    apply(context, output, &admin, "added", entries, &entries.additions())?;
+    apply(output, &admin, "added", entries, &entries.additions())?;
     let principals = entries.rules.iter().map(|rule| &rule.principal);
     let principals = principals.chain(entries.memberships.iter().map(|it| &it.member));
     warn_of_missing_users(output, &admin, principals);
@@ -170,9 +170,9 @@ fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Me
 }
 
 /// The broker ignores the removal of a missing entry. An operator must not take that for a revocation, so it is reported.
-fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<(), Failure> {
+fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<()> {
     let admin = context.connect_admin()?;
-    let stored = list_entries(context, &admin)?;
+    let stored = list_entries(&admin)?;
     let (rules, missing_rules) = wanted.rules.into_iter().partition(|it| stored.rules.contains(it));
     let (memberships, missing_memberships) =
         wanted.memberships.into_iter().partition(|it| stored.memberships.contains(it));
@@ -184,18 +184,17 @@ fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<(),
     }
     missing.iter().for_each(|line| warn(output.json, &format!("not found: {line}")));
     let edits = found.edits(AccessEdit::RemoveRule, AccessEdit::RemoveMember);
-    apply(context, output, &admin, "removed", &found, &edits)
+    apply(output, &admin, "removed", &found, &edits)
 }
 
 fn apply(
-    context: &Context,
     output: &mut Output,
     admin: &Admin,
     verb: &str,
     entries: &Entries,
     edits: &[AccessEdit],
-) -> Result<(), Failure> {
-    let reply = admin.change_access(edits).map_err(|error| context.of_broker(&error))?;
+) -> Result<()> {
+    let reply = admin.change_access(edits)?;
     let brokers_behind = report_brokers_behind(output.json, &reply);
     if output.json {
         let membership =
@@ -209,13 +208,12 @@ fn apply(
     entries.lines().iter().try_for_each(|line| output.line(&format!("{verb}: {line}")))
 }
 
-fn list_entries(context: &Context, admin: &Admin) -> Result<Entries, Failure> {
-    let failed = |error| context.of_broker(&error);
-    let rules = admin.list_rules().map_err(failed)?;
-    Ok(Entries { rules, memberships: admin.list_role_members().map_err(failed)? })
+fn list_entries(admin: &Admin) -> Result<Entries> {
+    let rules = admin.list_rules()?;
+    Ok(Entries { rules, memberships: admin.list_role_members()? })
 }
 
-pub fn role(context: &Context, output: &mut Output, command: &RoleCommand) -> Result<(), Failure> {
+pub fn role(context: &Context, output: &mut Output, command: &RoleCommand) -> Result<()> {
     match command {
         RoleCommand::List => list_roles(context, output),
         RoleCommand::Add(members) => add(context, output, &members.entries()?),
@@ -229,8 +227,8 @@ struct Role<'a> {
     members: Vec<&'a str>,
 }
 
-fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
-    let stored = list_entries(context, &context.connect_admin()?)?;
+fn list_roles(context: &Context, output: &mut Output) -> Result<()> {
+    let stored = list_entries(&context.connect_admin()?)?;
     let mut roles = BTreeMap::from(BuiltInRole::ALL.map(|role| (role.name(), Role::default())));
     for name in stored.rules.iter().filter_map(|rule| rule.principal.role_name()) {
         roles.entry(name).or_default().rules += 1;
@@ -262,9 +260,9 @@ fn list_roles(context: &Context, output: &mut Output) -> Result<(), Failure> {
     output.table(&columns, rows)
 }
 
-pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<(), Failure> {
+pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<()> {
     match command {
-        AclCommand::List(list) => runner.report(&list, Subject::Cluster, |rules| rules_text(rules)),
+        AclCommand::List(list) => runner.report(&list, Failure::from, |rules| rules_text(rules)),
         AclCommand::Explain { principal, right, host } => {
             if !principal.is_identity() {
                 return Err(Failure::new(Exit::Input, format!("no client logs in as {principal}"))
@@ -302,13 +300,8 @@ fn rules_text(rules: &[ListedRule]) -> String {
     lines(table_lines(&columns, rows))
 }
 
-fn explain(
-    context: &Context,
-    output: &mut Output,
-    question: &AccessQuestion,
-) -> Result<(), Failure> {
-    let decision = context.connect_admin()?.explain_access(question);
-    let decision = decision.map_err(|error| context.of_broker(&error))?;
+fn explain(context: &Context, output: &mut Output, question: &AccessQuestion) -> Result<()> {
+    let decision = context.connect_admin()?.explain_access(question)?;
     if !output.json {
         return output.line(&decision.to_string());
     }

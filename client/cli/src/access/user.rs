@@ -17,8 +17,8 @@ use super::report_brokers_behind;
 use super::rights::Rights;
 use super::rules::Entries;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
-use crate::operation::{Runner, Subject};
+use crate::failure::{Exit, Failure, Result};
+use crate::operation::Runner;
 use crate::output::{Column, Output, lines, table_lines};
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
@@ -59,7 +59,7 @@ pub enum UserCommand {
     },
 }
 
-pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Result<()> {
     match command {
         UserCommand::Add { name, file, rights } => {
             let entries = Entries::of(&Principal::user(&name)?, &rights)?;
@@ -86,11 +86,11 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
             Ok(())
         }
         UserCommand::List(list) => {
-            Runner { context, output }.report(&list, Subject::Cluster, |users| list_text(users))
+            Runner { context, output }.report(&list, Failure::from, |users| list_text(users))
         }
         UserCommand::Delete { name } => {
             let deleted = context.connect_admin()?.delete_user(&name);
-            let reply = deleted.map_err(|error| failure(context, &name, &error))?;
+            let reply = deleted.map_err(|error| failure(&name, error))?;
             let brokers_behind = report_brokers_behind(output.json, &reply);
             let result = json!({ "user": name, "brokers_behind": brokers_behind });
             output.result(&result, |_| format!("deleted user {name}"))
@@ -105,7 +105,7 @@ fn set_password(
     name: &str,
     options: &FileOptions,
     change: impl FnOnce(&corelog::Admin, &str) -> Result<AccessChangeReply, Error>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let admin = context.connect_admin()?;
     // All else that can fail comes before the change, since the password exists nowhere but in the output.
     let password = random_password()?;
@@ -116,7 +116,7 @@ fn set_password(
         "if `corelog user list` shows the user, get a password with `corelog user rotate {name}`"
     );
     let reply = change(&admin, password.expose_secret()).map_err(|error| {
-        let failure = failure(context, name, &error);
+        let failure = failure(name, error);
         if failure.exit == Exit::Unknown { failure.fix(&get_another) } else { failure }
     })?;
     let brokers_behind = report_brokers_behind(output.json, &reply);
@@ -132,7 +132,7 @@ fn set_password(
 }
 
 /// The password has only letters, digits, `-` and `_`, so that no format needs to escape it.
-fn random_password() -> Result<SecretString, Failure> {
+fn random_password() -> Result<SecretString> {
     let mut bytes = [0; PASSWORD_RANDOM_BYTES];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).map_err(
         |error| {
@@ -142,19 +142,19 @@ fn random_password() -> Result<SecretString, Failure> {
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes).into())
 }
 
-fn failure(context: &Context, name: &str, error: &Error) -> Failure {
-    match error {
-        Error::Refused(refusal) if refusal.code == ErrorCode::UserExists => {
+fn failure(name: &str, error: Error) -> Failure {
+    match error.code() {
+        Some(ErrorCode::UserExists) => {
             Failure::new(Exit::Exists, format!("user {name} exists already")).fix(format!(
                 "add rights with `corelog grant {name}`, or get a file with a new password: \
                  `corelog user rotate {name}` ends the old one, unless you add --keep"
             ))
         }
-        Error::Refused(refusal) if refusal.code == ErrorCode::UnknownUser => {
+        Some(ErrorCode::UnknownUser) => {
             Failure::new(Exit::NotFound, format!("user {name} does not exist"))
                 .fix("list the users with `corelog user list`")
         }
-        error => context.of_broker(error),
+        _ => error.into(),
     }
 }
 

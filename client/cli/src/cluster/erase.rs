@@ -11,9 +11,8 @@ use serde_json::json;
 
 use super::{Cluster, brokers_text, listed};
 use crate::arguments::OperationOptions;
-use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
-use crate::operation::{Guarded, Runner, Subject, Yes, print_preview};
+use crate::failure::{Exit, Failure, Result, of_topic, warn};
+use crate::operation::{Guarded, Runner, Yes, print_preview};
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -21,8 +20,8 @@ const CONTINUE: &str = "the erasure goes on by itself once all replicas run and 
     paused; `corelog cluster status --all` shows it";
 
 /// The lanes of a topic, ascending.
-fn lanes_of(context: &Context, admin: &Admin, topic: &str) -> Result<Vec<LaneId>, Failure> {
-    let info = admin.describe_topic(topic).map_err(context.of_topic(topic))?;
+fn lanes_of(admin: &Admin, topic: &str) -> Result<Vec<LaneId>> {
+    let info = admin.describe_topic(topic).map_err(of_topic(topic))?;
     let mut lanes: Vec<LaneId> = info.places.iter().map(|place| place.lane).collect();
     lanes.sort();
     lanes.dedup();
@@ -30,15 +29,12 @@ fn lanes_of(context: &Context, admin: &Admin, topic: &str) -> Result<Vec<LaneId>
 }
 
 /// Deletes a topic, and erases its lanes.
-pub fn delete(
-    Runner { context, output }: Runner<'_>,
-    delete: &Guarded<DeleteTopic>,
-) -> Result<(), Failure> {
+pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTopic>) -> Result<()> {
     let topic = &delete.topic;
     let session = context.session()?;
     let admin = &session.admin;
     let mut cluster = Cluster { context, output, admin };
-    let lanes = lanes_of(context, admin, topic).map_err(|failure| match failure.exit {
+    let lanes = lanes_of(admin, topic).map_err(|failure| match failure.exit {
         Exit::NotFound => {
             failure.fix("if it is deleted already, erase its bytes with `corelog cluster erase`")
         }
@@ -47,16 +43,16 @@ pub fn delete(
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
     // A user who may delete the topic but not erase it should know that before it is gone.
-    cluster.check(&erase)?;
+    cluster.admin.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
-    let failed = |error| Subject::Topic(topic).failure(context, error);
+    let failure = |error| Failure::of_operation(error, of_topic(topic));
     if delete.dry_run {
-        return print_preview(cluster.output, preview().map_err(failed)?);
+        return print_preview(cluster.output, preview().map_err(failure)?);
     }
-    delete.yes.consent().check(preview).map_err(failed)?;
+    delete.yes.consent().check(preview).map_err(failure)?;
 
-    admin.delete_topic(topic).map_err(context.of_topic(topic))?;
+    admin.delete_topic(topic).map_err(of_topic(topic))?;
     cluster.output.progress().say(format!(
         "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase \
          --lanes {}`",
@@ -72,23 +68,23 @@ impl Cluster<'_> {
         mut lanes: Vec<LaneId>,
         how: &OperationOptions,
         yes: Yes,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         lanes.sort();
         lanes.dedup();
         let done = match lanes.is_empty() {
             true => "erased all deleted topics from all replicas".into(),
             false => format!("erased all deleted topics from {}", listed("lane", &lanes)),
         };
-        let status = self.status()?;
+        let status = self.admin.cluster()?;
         let preview = erasure(Preview::default(), &status, &lanes);
 
         // A new order for lanes that are being erased loses none of their progress.
         let erase = Operation::Erase { lanes };
-        self.check(&erase)?;
+        self.admin.check(&erase)?;
         if how.dry_run {
             return print_preview(self.output, preview);
         }
-        yes.confirm(self.context, preview)?;
+        yes.consent().check(|| Ok(preview))?;
 
         if how.no_wait {
             return self.operate(&erase, how);
@@ -97,7 +93,7 @@ impl Cluster<'_> {
     }
 
     /// Orders the erasure, and waits until all replicas are done.
-    fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<(), Failure> {
+    fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<()> {
         let status = self.carry_out(erase, patience).map_err(|failure| failure.fix(CONTINUE))?;
 
         let down: Vec<BrokerId> =

@@ -6,15 +6,11 @@ use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, warn};
 use crate::output::Output;
 
 /// `silent`: the brokers that have not answered.
-pub fn print(
-    output: &mut Output,
-    health: &HealthReply,
-    silent: &[BrokerId],
-) -> Result<(), Failure> {
+pub fn print(output: &mut Output, health: &HealthReply, silent: &[BrokerId]) -> Result<()> {
     let unasked = match silent {
         [] => String::new(),
         _ => format!("; no answer from {}", super::listed("broker", silent)),
@@ -62,7 +58,7 @@ fn first_beyond_loopback<'a>(addresses: impl Iterator<Item = &'a str>) -> Option
 }
 
 /// The exit code, without a message: the output has said everything.
-pub fn outcome(health: &HealthReply) -> Result<(), Failure> {
+pub fn outcome(health: &HealthReply) -> Result<()> {
     match health.severity() {
         None => Ok(()),
         Some(Severity::Degraded) => Err(Failure::new(Exit::Degraded, "")),

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::progress::Meter;
 use super::{Cluster, brokers_text, effect};
 use crate::arguments::{OperationOptions, PlanOptions};
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 use crate::operation::Yes;
 
 /// Brokers report their disks and loads within this time.
@@ -35,7 +35,7 @@ impl Cluster<'_> {
         onto: &[u32],
         how: &PlanOptions,
         yes: Yes,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
         let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
         let done = format!(
@@ -46,12 +46,12 @@ impl Cluster<'_> {
         self.run_plan(plan, &done, how, Some(guard))
     }
 
-    pub fn balance(&mut self, how: &PlanOptions) -> Result<(), Failure> {
+    pub fn balance(&mut self, how: &PlanOptions) -> Result<()> {
         self.run_plan(plan_balance, "replicas and leaders are balanced", how, None)
     }
 
-    pub fn set_replicas(&mut self, count: u8, how: &PlanOptions, yes: Yes) -> Result<(), Failure> {
-        self.check(&Operation::SetReplicas { count })?;
+    pub fn set_replicas(&mut self, count: u8, how: &PlanOptions, yes: Yes) -> Result<()> {
+        self.admin.check(&Operation::SetReplicas { count })?;
         let done = match count {
             1 => "every lane has one copy".into(),
             _ => format!(
@@ -62,14 +62,9 @@ impl Cluster<'_> {
         self.run_plan(|status| plan_replicas(status, count), &done, how, Some(guard))
     }
 
-    pub fn drain_disk(
-        &mut self,
-        broker: BrokerId,
-        disk: u16,
-        how: &PlanOptions,
-    ) -> Result<(), Failure> {
+    pub fn drain_disk(&mut self, broker: BrokerId, disk: u16, how: &PlanOptions) -> Result<()> {
         // A mistyped number must not be reported as drained. A disk that is gone is known by its replicas alone.
-        let status = self.status()?;
+        let status = self.admin.cluster()?;
         let mut replicas = status.lanes.iter().filter_map(|lane| lane.replica(broker));
         let lacks_disk =
             |known: &BrokerStatus| known.disks.iter().all(|listed| listed.disk != disk);
@@ -97,8 +92,8 @@ impl Cluster<'_> {
         replicas: Vec<BrokerId>,
         how: &OperationOptions,
         yes: Yes,
-    ) -> Result<(), Failure> {
-        let status = self.status()?;
+    ) -> Result<()> {
+        let status = self.admin.cluster()?;
         let operation = Operation::Replace { lane, replicas: replicas.clone() };
         let Some(known) = status.lane(lane) else {
             return self.operate(&operation, how);
@@ -134,11 +129,10 @@ impl Cluster<'_> {
         done: &str,
         how: &PlanOptions,
         guard: Option<Guard<'_>>,
-    ) -> Result<(), Failure> {
-        let failed = |error| self.context.of_broker(&error);
+    ) -> Result<()> {
         let until = Instant::now() + REPORT_WAIT;
         let (before, steps) = loop {
-            let status = self.status()?;
+            let status = self.admin.cluster()?;
             match plan(&status) {
                 Ok(steps) => break (status, steps),
                 // These pass within seconds of a start. The other temporary obstacles may last as long as a copy does.
@@ -147,7 +141,7 @@ impl Cluster<'_> {
                 {
                     std::thread::sleep(Duration::from_millis(200));
                 }
-                Err(why) => return Err(failed(corelog::Error::NoPlan(why))),
+                Err(why) => return Err(corelog::Error::NoPlan(why).into()),
             }
         };
 
@@ -172,7 +166,7 @@ impl Cluster<'_> {
             return self.output.result(&preview, Preview::to_string);
         }
         if let Some(guard) = guard {
-            guard.yes.confirm(self.context, preview)?;
+            guard.yes.consent().check(|| Ok(preview))?;
         }
 
         let mut left_said = usize::MAX;
@@ -188,7 +182,7 @@ impl Cluster<'_> {
                 out.show_steps(now.steps, now.standing, now.status);
             }
         };
-        let after = self.admin.carry_out_plan(plan, how.patience, on_progress).map_err(failed)?;
+        let after = self.admin.carry_out_plan(plan, how.patience, on_progress)?;
         if !steps.is_empty() {
             // A script may ask for the health next, which must not be that of the last step.
             std::thread::sleep(corelog_admin::cluster::EVALUATION);

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{Cluster, brokers_text};
 use crate::arguments::PlanOptions;
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::Progress;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -32,7 +32,7 @@ pub(super) fn restart(
     numbers: &[u32],
     run: Option<&str>,
     how: &PlanOptions,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if output.json && run.is_none() && !how.dry_run {
         let failure = Failure::new(
             Exit::Input,
@@ -40,14 +40,14 @@ pub(super) fn restart(
         );
         return Err(failure.fix("set the restart command with --run"));
     }
-    let status = admin.cluster().map_err(|error| context.of_broker(&error))?;
+    let status = admin.cluster()?;
     let order = order(&status, numbers)?;
     let ids: Vec<u32> = order.iter().map(|id| id.0).collect();
     // Checks all brokers first, so that a failed precondition of the last one is known before the first restart.
     for broker in &order {
         match admin.check(&Operation::Drain { broker: *broker }) {
             Err(Error::FailedPrecondition(reason)) if reason.is_temporary() => {}
-            checked => checked.map_err(|error| context.of_broker(&error))?,
+            checked => checked?,
         }
     }
     if how.dry_run {
@@ -85,7 +85,7 @@ fn are(brokers: &[BrokerId]) -> String {
 }
 
 /// The given brokers, or all. The metadata leader is last, so that its leadership moves only once.
-fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>, Failure> {
+fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>> {
     let mut order: Vec<BrokerId> = Vec::new();
     for id in numbers.iter().copied().map(BrokerId) {
         if status.broker(id).is_none() {
@@ -139,17 +139,13 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
 impl Restart<'_> {
     /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` begins the error
     /// message if that takes too long.
-    fn wait_until_healthy(
-        &mut self,
-        restarting: Option<BrokerId>,
-        what: &str,
-    ) -> Result<(), Failure> {
+    fn wait_until_healthy(&mut self, restarting: Option<BrokerId>, what: &str) -> Result<()> {
         let until = Instant::now() + self.patience;
         loop {
             let why = match self.admin.cluster() {
                 Ok(status) => unhealthy_reason(&status, restarting),
                 Err(error) if error.may_retry() => Some(error.to_string()),
-                Err(error) => return Err(self.context.of_broker(&error)),
+                Err(error) => return Err(error.into()),
             };
             let Some(why) = why else { return Ok(()) };
             if Instant::now() >= until {
@@ -161,16 +157,15 @@ impl Restart<'_> {
         }
     }
 
-    fn one(&mut self, broker: BrokerId) -> Result<(), Failure> {
-        let failed = |error| self.context.of_broker(&error);
-        let before = self.admin.cluster().map_err(failed)?;
+    fn one(&mut self, broker: BrokerId) -> Result<()> {
+        let before = self.admin.cluster()?;
         let place = before.broker(broker);
         let Some((address, was_draining)) = place.map(|it| (it.address, it.is_draining)) else {
             return Err(Failure::new(Exit::NotFound, format!("broker {broker} was removed")));
         };
         self.progress.say(format!("broker {broker}: draining"));
         let drained = self.admin.carry_out(&Operation::Drain { broker }, self.patience, |_, _| {});
-        let restarted = drained.map_err(failed).and_then(|_| {
+        let restarted = drained.map_err(Failure::from).and_then(|_| {
             // The cluster may have changed in the meantime.
             self.wait_until_healthy(Some(broker), &format!("broker {broker} is not restarted"))?;
             self.restart_and_wait(broker, address)
@@ -184,7 +179,7 @@ impl Restart<'_> {
             Ok(_) => restarted,
             Err(error) => {
                 // The reason for the failed restart is more useful.
-                let failure = restarted.err().unwrap_or_else(|| failed(error));
+                let failure = restarted.err().unwrap_or_else(|| error.into());
                 let fix = format!(
                     "broker {broker} may still be drained; `corelog cluster undrain {broker}` lets it lead again"
                 );
@@ -194,7 +189,7 @@ impl Restart<'_> {
     }
 
     /// Restarts a drained broker, and returns when it is back.
-    fn restart_and_wait(&mut self, broker: BrokerId, address: SocketAddr) -> Result<(), Failure> {
+    fn restart_and_wait(&mut self, broker: BrokerId, address: SocketAddr) -> Result<()> {
         let begun = Instant::now();
         match self.run {
             None => self.progress.say(format!("broker {broker} at {address}: restart it now")),

@@ -8,7 +8,7 @@ use corelog::{FetchedBatch, FetchedRecord};
 use serde_json::{Value, json};
 
 use crate::arguments::{Consume, Field, Format};
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::Output;
 
 pub struct Printer<'a> {
@@ -36,7 +36,7 @@ impl<'a> Printer<'a> {
         output: &mut Output,
         batch: &FetchedBatch,
         record: &FetchedRecord<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         if self.is_json {
             output.bytes(object(batch, record).to_string().as_bytes())?;
             return output.bytes(self.delimiter);

@@ -15,21 +15,16 @@ use super::POLL_INTERVAL;
 use super::format::Printer;
 use crate::arguments::Consume;
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, warn};
 use crate::group::of_group;
 use crate::output::Output;
 
 /// A member that has no partition after this time says why.
 const ASSIGNMENT_WAIT: Duration = Duration::from_secs(5);
 
-pub fn run(
-    context: &Context,
-    output: &mut Output,
-    command: &Consume,
-    group: &str,
-) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &str) -> Result<()> {
     let client = context.connect_with(|builder| builder.delivery_timeout(context.timeout))?;
-    let (admin, failure) = (context.admin(&client), of_group(context, group));
+    let (admin, failure) = (context.admin(&client), of_group(group));
     let offsets = |to| admin.plan_reset(group, &command.topic, to).map_err(&failure);
     let ends = offsets(ResetTo::Position(Position::End))?;
     let ends = readable_ends(&admin, command, ends, output.json).map_err(&failure)?;
@@ -91,8 +86,7 @@ pub fn run(
                 partition: Some(TopicPartition { topic, partition }), error, ..
             }) => {
                 let fix = "set the group's offset with `corelog group reset`";
-                let failure =
-                    Failure::of_read(&context.broker, &ConsumeError { topic, partition, error });
+                let failure = Failure::from(ConsumeError { topic, partition, error });
                 return Err(match failure.exit {
                     Exit::Unreadable => failure.fix(fix),
                     _ => failure,

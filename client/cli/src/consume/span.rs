@@ -8,7 +8,7 @@ use corelog_admin::transaction::HeldBack;
 
 use crate::arguments::Consume;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Result, of_topic};
 
 pub struct Spans {
     spans: BTreeMap<u32, Span>,
@@ -35,7 +35,7 @@ impl Spans {
         client: &Client,
         command: &Consume,
         partitions: &[u32],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         let until_ms = match command.until {
             Some(Place::Time(ms)) if command.follow && ms > wall_ms() => Some(ms),
             _ => None,
@@ -56,7 +56,7 @@ impl Spans {
         command: &Consume,
         from: Place,
         partition: u32,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let span = span(context, client, command, from, partition, self.until_ms.is_some())?;
         if let Some(stable_end) = span.held_back_at {
             self.held_back.push(HeldBack { topic: command.topic.clone(), partition, stable_end });
@@ -110,12 +110,12 @@ impl Spans {
         context: &Context,
         client: &Client,
         command: &Consume,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let Some(until) = self.until_ms.filter(|&until| wall_ms() >= until) else { return Ok(()) };
         for (&partition, span) in &mut self.spans {
             let found =
                 context.admin(client).offsets(&command.topic, partition, Position::Time(until));
-            span.end = Some(found.map_err(context.of_topic(&command.topic))?.found.0);
+            span.end = Some(found.map_err(of_topic(&command.topic))?.found.0);
         }
         self.until_ms = None;
         self.remove_finished();
@@ -146,11 +146,11 @@ fn span(
     from: Place,
     partition: u32,
     ends_later: bool,
-) -> Result<Span, Failure> {
+) -> Result<Span> {
     let topic = command.topic.as_str();
     let find = |place: Place| {
         let found = context.admin(client).offsets(topic, partition, place.position());
-        found.map_err(context.of_topic(topic))
+        found.map_err(of_topic(topic))
     };
     let starts_at_end = matches!(from, Place::End);
     let from = find(from)?;
@@ -164,7 +164,7 @@ fn span(
             committed_end: from.committed_end,
         };
         let error = ConsumeError { topic: topic.into(), partition, error };
-        return Err(Failure::of_read(&context.broker, &error));
+        return Err(error.into());
     }
     let wanted_end = match command.until {
         _ if ends_later => None,

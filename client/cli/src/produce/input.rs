@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use corelog_admin::units::Text;
 
 use crate::arguments::{Format, Produce};
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 
 /// Maximum bytes of a line: the hard limit of a frame, so a longer line cannot be a record.
 const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -28,7 +28,7 @@ pub struct Input {
 }
 
 impl Input {
-    pub fn open(command: &Produce) -> Result<Self, Failure> {
+    pub fn open(command: &Produce) -> Result<Self> {
         check_options(command)?;
         let delimiter = match &command.delimiter {
             Some(Text(delimiter)) => delimiter.clone(),
@@ -74,7 +74,7 @@ impl Input {
     }
 
     /// Reads the next line, without its delimiter. Returns false at the end.
-    pub fn read_line(&mut self, line: &mut Vec<u8>, number: u64) -> Result<bool, Failure> {
+    pub fn read_line(&mut self, line: &mut Vec<u8>, number: u64) -> Result<bool> {
         line.clear();
         let mut bounded =
             (&mut self.reader).take(self.line_bytes_max + self.delimiter.len() as u64 + 1);
@@ -94,7 +94,7 @@ impl Input {
 }
 
 /// Refuses options that the format would ignore.
-fn check_options(command: &Produce) -> Result<(), Failure> {
+fn check_options(command: &Produce) -> Result<()> {
     let has_text_options =
         command.key.is_some() || command.key_separator.is_some() || command.null_value.is_some();
     let wrong = match command.format {
@@ -130,7 +130,7 @@ pub fn split<'a>(
     line: &'a [u8],
     separator: Option<&Text>,
     number: u64,
-) -> Result<(Option<&'a [u8]>, &'a [u8]), Failure> {
+) -> Result<(Option<&'a [u8]>, &'a [u8])> {
     let Some(Text(separator)) = separator else { return Ok((None, line)) };
     let at = line.windows(separator.len()).position(|window| window == separator);
     let Some(at) = at else {

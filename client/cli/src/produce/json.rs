@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value};
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, Result};
 
 type Object = Map<String, Value>;
 
@@ -25,7 +25,7 @@ pub struct JsonRecord {
 
 impl JsonRecord {
     /// Parses the line with this number. The partition is required if `keeps_partition`, and dropped otherwise.
-    pub fn parse(line: &[u8], number: u64, keeps_partition: bool) -> Result<Self, Failure> {
+    pub fn parse(line: &[u8], number: u64, keeps_partition: bool) -> Result<Self> {
         Self::read(line, keeps_partition).map_err(|why| {
             Failure::new(Exit::Input, format!("line {number} is not a record: {why}"))
                 .fix(r#"write one object per line, as in {"key":"k","value":"v"}; any earlier lines were sent"#)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog::{Error, Report};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// Maximum number of reports that are not printed yet, plus records in flight. Beyond it, sending waits for the
 /// printing thread.
@@ -124,7 +124,7 @@ impl SendResults {
     }
 
     /// Ends the reading, with the error that stopped it, if any.
-    pub fn end(&self, outcome: Result<(), Failure>) {
+    pub fn end(&self, outcome: Result<()>) {
         let mut state = self.lock();
         state.is_read = true;
         state.stopped = outcome.err();

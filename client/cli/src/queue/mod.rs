@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 
 use crate::consume::format::{header_object, insert, object};
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
-use crate::operation::{Runner, Subject};
+use crate::failure::{Exit, Failure, Result, of_topic};
+use crate::operation::Runner;
 use crate::output::{Output, lines, table_of};
 
-pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Result<()> {
     let runner = Runner { context, output };
     let canceled_text = |result: &Canceled| format!("canceled: {}", result.canceled);
     match command {
@@ -34,11 +34,8 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
             };
             create(context, output, &name, &config, partitions, start)
         }
-        QueueCommand::Alter(alter) => {
-            runner.change(&alter, Subject::Queue(&alter.name), |settings| {
-                settings_text(&alter.name, settings)
-            })
-        }
+        QueueCommand::Alter(alter) => runner
+            .change(&alter, of_queue(&alter.name), |settings| settings_text(&alter.name, settings)),
         QueueCommand::Send { mut produce, delay, not_before } => {
             let dues = delay.map(Due::After).into_iter().chain(not_before.map(Due::AtMs));
             produce.headers.extend(dues.map(Due::header).map(|(name, value)| (name.into(), value)));
@@ -48,35 +45,31 @@ pub fn run(context: &Context, output: &mut Output, command: QueueCommand) -> Res
         QueueCommand::Receive(command) => receive(context, output, &command),
         QueueCommand::Ack(command) => answer(context, output, command),
         QueueCommand::List(list) => {
-            runner.report(&list, Subject::Topic(&list.topic), |queues| table_of("queue", queues))
+            runner.report(&list, of_topic(&list.topic), |queues| table_of("queue", queues))
         }
         QueueCommand::Describe(describe) => {
-            runner.report(&describe, Subject::Queue(&describe.name), |queue| {
+            runner.report(&describe, of_queue(&describe.name), |queue| {
                 description_text(&describe.name, queue)
             })
         }
         QueueCommand::Peek { name, count } => peek(context, output, &name, count),
         QueueCommand::Release(release) => {
-            runner.change(&release, Subject::Queue(&release.name), |result| {
+            runner.change(&release, of_queue(&release.name), |result| {
                 format!("released: {}", result.released)
             })
         }
         QueueCommand::Cancel(cancel) => {
-            runner.change(&cancel, Subject::Queue(&cancel.name), canceled_text)
+            runner.change(&cancel, of_queue(&cancel.name), canceled_text)
         }
-        QueueCommand::Purge(purge) => {
-            runner.change(&purge, Subject::Queue(&purge.name), canceled_text)
-        }
+        QueueCommand::Purge(purge) => runner.change(&purge, of_queue(&purge.name), canceled_text),
         QueueCommand::Redrive(redrive) => {
-            runner.change(&redrive, Subject::Queue(&redrive.name), |result| {
+            runner.change(&redrive, of_queue(&redrive.name), |result| {
                 format!("dead letters sent back: {}", result.redriven)
             })
         }
-        QueueCommand::Delete(delete) => {
-            runner.change(&delete, Subject::Queue(&delete.name), |_| {
-                format!("deleted queue {} of topic {}", delete.name.queue, delete.name.topic)
-            })
-        }
+        QueueCommand::Delete(delete) => runner.change(&delete, of_queue(&delete.name), |_| {
+            format!("deleted queue {} of topic {}", delete.name.queue, delete.name.topic)
+        }),
     }
 }
 
@@ -88,18 +81,18 @@ fn create(
     config: &QueueConfig,
     partitions: u32,
     start: QueueStart,
-) -> Result<(), Failure> {
-    let failure = of_queue(context, name);
+) -> Result<()> {
+    let failure = of_queue(name);
     // A mistake in the arguments must not leave a topic behind.
     config.check().map_err(&failure)?;
     let admin = context.connect_admin()?;
     let is_topic_new = match admin.create_topic_with(&name.topic, TopicSettings::queue(partitions))
     {
         Ok(_) => true,
-        Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => false,
+        Err(error) if error.code() == Some(ErrorCode::TopicExists) => false,
         // A worker may create a queue without the right to create its topic.
-        Err(Error::Refused(refusal))
-            if refusal.code == ErrorCode::AccessDenied
+        Err(error)
+            if error.code() == Some(ErrorCode::AccessDenied)
                 && admin.describe_topic(&name.topic).is_ok() =>
         {
             false
@@ -136,9 +129,9 @@ fn ensure_queue(admin: &Admin, config: &QueueConfig) -> Result<(), Error> {
     Ok(())
 }
 
-fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<(), Failure> {
+fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<()> {
     let (client, config, failure) =
-        (context.connect()?, command.name.config(), of_queue(context, &command.name));
+        (context.connect()?, command.name.config(), of_queue(&command.name));
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let (mut worker, mut left) = (client.queue(config).map_err(&failure)?, command.count);
     let mut answers = Vec::new();
@@ -187,7 +180,7 @@ fn job_json(job: &Job) -> Value {
     object
 }
 
-fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<(), Failure> {
+fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<()> {
     let Answer { name, receipts, release, reject, renew } = command;
     let (ack, done) = match (release, reject, renew) {
         (Some(delay), ..) => (Ack::Release(delay), "released"),
@@ -195,7 +188,7 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<(),
         (.., Some(length)) => (Ack::Renew(length), "renewed"),
         _ => (Ack::Accept, "accepted"),
     };
-    let (count, failure) = (receipts.len(), of_queue(context, &name));
+    let (count, failure) = (receipts.len(), of_queue(&name));
     let worker = context.connect()?.queue(name.config()).map_err(&failure)?;
     let answers: Vec<_> = receipts.into_iter().map(|it| worker.ack([it], &ack)).collect();
     worker.close().wait().map_err(&failure)?;
@@ -243,8 +236,8 @@ fn description_text(name: &Name, queue: &QueueDescription) -> String {
     lines(text)
 }
 
-fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Result<(), Failure> {
-    let (client, failure, mut rows) = (context.connect()?, of_queue(context, name), Vec::new());
+fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Result<()> {
+    let (client, failure, mut rows) = (context.connect()?, of_queue(name), Vec::new());
     let all =
         context.admin(&client).describe_queue(&name.topic, &name.queue, count).map_err(&failure)?;
     for (partition, status) in (0..).zip(all) {
@@ -254,9 +247,7 @@ fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Resu
         while let Some(first) = wanted.first() {
             let mut consumer = client.consumer();
             consumer.assign(&name.topic, partition, Position::Offset(first.offset));
-            let batch = consumer
-                .poll(context.timeout)
-                .map_err(|error| Failure::of_read(&context.broker, &error))?;
+            let batch = consumer.poll(context.timeout)?;
             let batch = batch.ok_or_else(|| failure(Error::DeadlineExceeded { sent: false }))?;
             for record in batch.records() {
                 if let Ok(at) = wanted.binary_search_by_key(&record.offset, |it| it.offset) {
@@ -322,10 +313,9 @@ fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
 }
 
 /// Converts the error of a request about a queue.
-pub fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
+pub fn of_queue(Name { topic, queue }: &Name) -> impl Fn(Error) -> Failure {
     move |error| {
-        let mut failure = context.of_broker(&error);
-        failure.what = format!("queue {queue} of topic {topic}: {}", failure.what);
+        let failure = Failure::from(error.clone()).about(format!("queue {queue} of topic {topic}"));
         match &error {
             Error::Refused(refusal) if refusal.code == ErrorCode::UnknownQueue => {
                 Failure::new(Exit::NotFound, format!("topic {topic} has no queue {queue}"))
@@ -334,7 +324,7 @@ pub fn of_queue(context: &Context, Name { topic, queue }: &Name) -> impl Fn(Erro
             Error::UnknownTopic(_) => failure.fix(format!(
                 "create it with `corelog queue create {topic}`, or list the topics with `corelog topic list`"
             )),
-            Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error.to_string())
+            Error::LeaseEnded { .. } => Failure::new(Exit::Refused, error)
                 .fix(format!("see the job's state with `corelog queue peek {topic} --queue {queue}`")),
             _ => failure,
         }

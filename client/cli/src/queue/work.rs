@@ -16,7 +16,7 @@ use super::arguments::Work;
 use super::{ensure_queue, of_queue};
 use crate::consume::member::catch_interrupt;
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, warn};
 
 /// The exit code with which a program rejects its job: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;
@@ -34,8 +34,8 @@ enum End {
     LeaseEnded,
 }
 
-pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<(), Failure> {
-    let (client, failure) = (context.connect()?, of_queue(context, &work.name));
+pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
+    let (client, failure) = (context.connect()?, of_queue(&work.name));
     let config = QueueConfig { processing_max: work.processing_max, ..work.name.config() };
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let shutdown = catch_interrupt()

@@ -23,7 +23,7 @@ use terminal::Terminal;
 use view::View;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, warn};
+use crate::failure::{Exit, Failure, Result, warn};
 use crate::output::Output;
 
 /// Time between two looks for new readings.
@@ -47,7 +47,7 @@ pub struct Top {
     once: bool,
 }
 
-pub fn run(context: &Context, output: &mut Output, command: &Top) -> Result<(), Failure> {
+pub fn run(context: &Context, output: &mut Output, command: &Top) -> Result<()> {
     let readings = Readings::start(context, command.interval.max(INTERVAL_MIN))?;
     if command.once || output.json || !output.is_terminal() {
         return print_once(output, &readings, command.sort);
@@ -80,7 +80,7 @@ fn interact(readings: &Readings, mut view: View) -> io::Result<()> {
     Ok(())
 }
 
-fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Result<(), Failure> {
+fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Result<()> {
     while readings.latest().is_pending() {
         std::thread::sleep(TICK);
     }

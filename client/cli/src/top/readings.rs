@@ -11,7 +11,7 @@ use corelog::{BrokerId, SlowRequest};
 use corelog_admin::figures::ShardFigures;
 
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::Result;
 
 /// A broker counts as silent after this time, unless `--timeout` is given.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -43,10 +43,9 @@ pub struct Readings {
 
 impl Readings {
     /// Fails if the cluster's brokers cannot be listed.
-    pub fn start(context: &Context, interval: Duration) -> Result<Self, Failure> {
+    pub fn start(context: &Context, interval: Duration) -> Result<Self> {
         let client = context.connect()?;
-        let cluster =
-            context.admin(&client).cluster().map_err(|error| context.of_broker(&error))?;
+        let cluster = context.admin(&client).cluster()?;
         let timeout = context.delivery_timeout.unwrap_or(PATIENCE);
         let context = Context { timeout, ..context.clone() };
         let readings = Self { latest: Arc::default(), interval };
@@ -99,15 +98,14 @@ impl Readings {
     }
 
     /// Reads one broker until a request fails, or the broker is no longer wanted.
-    fn follow(&self, id: BrokerId, member: &Arc<Context>) -> Result<(), Failure> {
+    fn follow(&self, id: BrokerId, member: &Arc<Context>) -> Result<()> {
         let admin = member.connect_admin()?;
-        let failed = |error| member.of_broker(&error);
-        let mut before = admin.status("").map_err(failed)?;
+        let mut before = admin.status("")?;
         loop {
             thread::sleep(self.interval);
-            let after = admin.status("").map_err(failed)?;
+            let after = admin.status("")?;
             let shards = ShardFigures::between(id, &before, &after);
-            let slowest = admin.slow_requests(SLOWEST_WITHIN).map_err(failed)?.requests;
+            let slowest = admin.slow_requests(SLOWEST_WITHIN)?.requests;
             if !self.publish(id, member, Reading::Answered { shards, slowest }) {
                 return Ok(());
             }

@@ -9,7 +9,7 @@ use super::offsets::{GroupOffsets, Membership};
 use super::outcome::Commit;
 use super::parts::{Keyless, Parts};
 use super::producer::{Decision, Verdict};
-use super::requests::{Requests, Route, code_of, run_all};
+use super::requests::{Requests, Route, run_all};
 use super::{Driver, HeldJob, Identity, Outcome, TransactionalProducer};
 use crate::engine::{ClaimEnd, ConsumerId};
 use crate::{Error, ErrorCode, Record};
@@ -176,7 +176,7 @@ async fn write_lane<D: Driver>(
             }
             let Err(failure) = requests.change(&route, &message, sent_before).await else { break };
             // A heartbeat has raised the member's epoch meanwhile. That alone has cost the member no partition.
-            let is_stale = code_of(&failure.error) == Some(ErrorCode::StaleMemberEpoch);
+            let is_stale = failure.error.code() == Some(ErrorCode::StaleMemberEpoch);
             if !is_stale || !requests.pause(attempts).await {
                 return Err(failure.error);
             }

@@ -9,7 +9,7 @@ use corelog_protocol::message::{
     is_transactional_id,
 };
 
-use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, code_of, delivery_timeout};
+use super::requests::{ATTEMPT_MAX, Failure, Requests, Route, delivery_timeout};
 use super::{Driver, Identity, Transaction};
 use crate::{Error, ErrorCode, Refusal};
 
@@ -218,14 +218,14 @@ impl<D: Driver> Coordinator<D> {
         let mut next = ended.map_err(|failure| failure.error);
         // The id has expired, or the epoch has ended with a commit whose answer was lost. Unless the id has another producer,
         // this request returns the next epoch.
-        let code = next.as_ref().err().and_then(code_of);
+        let code = next.as_ref().err().and_then(Error::code);
         if matches!(
             code,
             Some(ErrorCode::UnknownTransactionalId | ErrorCode::InvalidTransactionState)
         ) {
             next = self.init(requests, identity).await;
         }
-        next.map(State::Ready).or_else(|error| match code_of(&error) {
+        next.map(State::Ready).or_else(|error| match error.code() {
             Some(ErrorCode::ProducerFenced) => Ok(State::Fenced),
             _ => Err(error),
         })
@@ -262,7 +262,7 @@ impl<D: Driver> Decision<D> {
 impl Verdict {
     /// Judges a failed commit, also that of an atomic write. Returns the error if a repetition may still learn the outcome.
     pub fn of_failure(Failure { error, is_in_doubt }: Failure) -> Result<Self, Error> {
-        match code_of(&error) {
+        match error.code() {
             _ if !is_in_doubt => Ok(Self::Aborted(error)),
             Some(ErrorCode::TransactionAborted) => Ok(Self::Aborted(error)),
             Some(ErrorCode::DuplicateForgotten) => Ok(Self::Indeterminate(error)),

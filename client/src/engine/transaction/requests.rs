@@ -124,7 +124,7 @@ impl<D: Driver> Requests<D> {
                 is_in_doubt = !error.is_definite();
             }
 
-            let is_forgotten = code_of(&error) == Some(ErrorCode::DuplicateForgotten);
+            let is_forgotten = error.code() == Some(ErrorCode::DuplicateForgotten);
             if !error.is_temporary() || is_forgotten || !self.pause(attempts).await {
                 return Err(Failure { error, is_in_doubt });
             }
@@ -174,10 +174,6 @@ impl<D: Driver> Requests<D> {
 pub(super) fn delivery_timeout(driver: &impl Driver) -> Duration {
     let nanos = driver.with_engine(|engine, _, _| engine.producer_config().delivery_nanos_max);
     Duration::from_nanos(nanos)
-}
-
-pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
-    if let Error::Refused(refusal) = error { Some(refusal.code) } else { None }
 }
 
 /// Runs futures concurrently, until all have succeeded or one has failed.
