@@ -5,22 +5,13 @@ use std::time::Duration;
 use corelog_admin::clients::Connection;
 use corelog_admin::units::{bytes, duration};
 
-use crate::output::{Column, lines, table_lines};
+use crate::output::{lines, table_lines};
 
 pub fn text(all: &[Connection]) -> String {
     if all.is_empty() {
         return "no connection matches the filter".into();
     }
-    let columns = [
-        Column::Text("ADDRESS"),
-        Column::Text("SHARD"),
-        Column::Text("USER"),
-        Column::Text("PROTOCOL"),
-        Column::Text("NAME"),
-        Column::Number("AGE"),
-        Column::Number("RECEIVED"),
-        Column::Number("SENT"),
-    ];
+    let columns = ["ADDRESS", "SHARD", "USER", "PROTOCOL", "NAME", ">AGE", ">RECEIVED", ">SENT"];
     lines(table_lines(&columns, all.iter().map(row)))
 }
 

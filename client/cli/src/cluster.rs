@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, of_topic, warn};
-use crate::output::{Column, Output};
+use crate::output::Output;
 
 /// The connection and the output of one command. `plan` and `erase` add their commands to it.
 struct Cluster<'a> {
@@ -296,16 +296,16 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
         output.line(&format!("voters: {}{replicated}", brokers_text(&status.voters)))?;
     }
     let mut columns = vec![
-        Column::Number("BROKER"),
-        Column::Text("ADDRESS"),
-        Column::Text("KAFKA"),
-        Column::Text("RACK"),
-        Column::Number("SHARDS"),
-        Column::Number("VERSION"),
-        Column::Text("FREE BY DISK"),
-        Column::Text("STATE"),
-        Column::Number("LEADS"),
-        Column::Number("REPLICAS"),
+        ">BROKER",
+        "ADDRESS",
+        "KAFKA",
+        "RACK",
+        ">SHARDS",
+        ">VERSION",
+        "FREE BY DISK",
+        "STATE",
+        ">LEADS",
+        ">REPLICAS",
     ];
     columns.extend(LOAD_COLUMNS);
     let or_dash = |text: &str| if text.is_empty() { "-".into() } else { text.to_owned() };
@@ -339,15 +339,9 @@ fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<()> {
         "the number of entries that a replica is behind is in parentheses; ? if unknown; \
             2/1 is disk 1 of broker 2",
     )?;
-    let mut columns = vec![
-        Column::Number("LANE"),
-        Column::Number("EPOCH"),
-        Column::Number("LEADER"),
-        Column::Number("SIZE"),
-        Column::Text("STATE"),
-    ];
+    let mut columns = vec![">LANE", ">EPOCH", ">LEADER", ">SIZE", "STATE"];
     columns.extend(LOAD_COLUMNS);
-    columns.push(Column::Text("REPLICAS, PREFERRED LEADER FIRST"));
+    columns.push("REPLICAS, PREFERRED LEADER FIRST");
     let rows = status.lanes.iter().map(|lane| {
         let mut row = vec![
             lane.lane.to_string(),
@@ -364,12 +358,7 @@ fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<()> {
 }
 
 /// Headings for the columns of [`load_cells`].
-const LOAD_COLUMNS: [Column<'_>; 4] = [
-    Column::Number("LOAD"),
-    Column::Number("IN"),
-    Column::Number("RECORDS/S"),
-    Column::Number("OUT"),
-];
+const LOAD_COLUMNS: [&str; 4] = [">LOAD", ">IN", ">RECORDS/S", ">OUT"];
 
 fn load_cells(load: Option<LaneLoad>) -> [String; 4] {
     match load {

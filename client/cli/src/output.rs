@@ -23,13 +23,6 @@ pub struct Progress {
     last_line: String,
 }
 
-/// A column of a table, with its heading. Numbers are aligned to the right.
-#[derive(Clone, Copy)]
-pub enum Column<'a> {
-    Text(&'a str),
-    Number(&'a str),
-}
-
 impl Output {
     pub fn new(json: bool) -> Self {
         Self { json, stdout: BufWriter::with_capacity(64 << 10, io::stdout()) }
@@ -77,7 +70,7 @@ impl Output {
 
     pub fn table(
         &mut self,
-        columns: &[Column<'_>],
+        columns: &[impl AsRef<str>],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<()> {
         table_lines(columns, rows).iter().try_for_each(|line| self.line(line))
@@ -103,19 +96,21 @@ impl Progress {
 }
 
 /// Formats a table: the headings, then one line per row.
+///
+/// As in `format!`, a `>` aligns to the right: `["TOPIC", ">PARTITIONS"]`.
 pub fn table_lines(
-    columns: &[Column<'_>],
+    columns: &[impl AsRef<str>],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> Vec<String> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
-    table.set_header(columns.iter().map(|(Column::Text(title) | Column::Number(title))| *title));
+    table.set_header(columns.iter().map(|heading| heading.as_ref().trim_start_matches('>')));
     for row in rows {
         table.add_row(row);
     }
-    for (column, kind) in table.column_iter_mut().zip(columns) {
+    for (column, heading) in table.column_iter_mut().zip(columns) {
         column.set_padding((0, 2));
-        if let Column::Number(_) = kind {
+        if heading.as_ref().starts_with('>') {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
@@ -128,16 +123,12 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
         return String::new();
     }
     let rows: Vec<Value> = rows.iter().map(|row| json!(row)).collect();
-    let titles = fields.to_uppercase();
-    let column = |(field, title)| {
-        if rows.iter().any(|row| row[field].is_number()) {
-            Column::Number(title)
-        } else {
-            Column::Text(title)
-        }
+    let heading = |field: &str| {
+        let has_numbers = rows.iter().any(|row| row[field].is_number());
+        format!("{}{}", if has_numbers { ">" } else { "" }, field.to_uppercase())
     };
 
-    let columns: Vec<_> = fields.split(' ').zip(titles.split(' ')).map(column).collect();
+    let columns: Vec<_> = fields.split(' ').map(heading).collect();
     let cells = rows.iter().map(|row| fields.split(' ').map(|field| cell(&row[field])).collect());
     lines(table_lines(&columns, cells))
 }

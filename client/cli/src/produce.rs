@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::arguments::{Format, Produce};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, of_topic};
-use crate::output::{Column, Output};
+use crate::output::Output;
 
 pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<()> {
     let input = Input::open(command)?;
@@ -192,7 +192,7 @@ fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Resul
     if state.places.is_empty() {
         return Ok(());
     }
-    let columns = [Column::Number("PARTITION"), Column::Number("RECORDS"), Column::Text("OFFSETS")];
+    let columns = [">PARTITION", ">RECORDS", "OFFSETS"];
     let rows = state.places.iter().map(|(partition, place)| {
         let offsets = match place.offsets {
             Some((first, last)) if first == last => first.to_string(),

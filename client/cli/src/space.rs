@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::arguments::CleanerAction;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{Column, Output};
+use crate::output::Output;
 
 /// The answers of the brokers, and a failure for each broker that did not answer.
 type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
@@ -33,11 +33,11 @@ pub fn ask_each<T>(
 
 /// Figures of the cleaner's progress: key in JSON, and column.
 const PROGRESS: [(&str, &str); 5] = [
-    ("dead_bytes", "DEAD"),
-    ("cleanable_bytes", "FILES TO CLEAN"),
-    ("rewritten_bytes", "REWRITTEN"),
-    ("reclaimed_bytes", "RECLAIMED"),
-    ("records_compacted", "RECORDS COMPACTED"),
+    ("dead_bytes", ">DEAD"),
+    ("cleanable_bytes", ">FILES TO CLEAN"),
+    ("rewritten_bytes", ">REWRITTEN"),
+    ("reclaimed_bytes", ">RECLAIMED"),
+    ("records_compacted", ">RECORDS COMPACTED"),
 ];
 
 pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) -> Result<()> {
@@ -69,8 +69,8 @@ pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) ->
         });
         output.json(&objects.collect::<Value>())?;
     } else {
-        let mut columns = vec![Column::Number("BROKER"), Column::Text("CLEANER")];
-        columns.extend(PROGRESS.map(|(_, name)| Column::Number(name)));
+        let mut columns = vec![">BROKER", "CLEANER"];
+        columns.extend(PROGRESS.map(|(_, name)| name));
         let rows = answers.into_iter().map(|(broker, (state, [sizes @ .., records]))| {
             let sizes = sizes.map(bytes);
             [&[broker.to_string(), state.to_owned()][..], &sizes, &[count(records)]].concat()
@@ -127,9 +127,7 @@ pub fn space_json(reply: &SpaceReply) -> Value {
 pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<()> {
     output
         .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(reply)))?;
-    let mut columns =
-        ["DISK", "LIVE", "DEAD", "RESERVED", "OTHER", "FREE"].map(Column::Number).to_vec();
-    columns.extend([Column::Text("FULL"), Column::Text("PATH")]);
+    let columns = [">DISK", ">LIVE", ">DEAD", ">RESERVED", ">OTHER", ">FREE", "FULL", "PATH"];
     let rows = directories(reply).map(|Directory { number, path, space, other }| {
         let sizes = [space.live, space.dead, space.reserved, other, space.free].map(bytes);
         [&[number.to_string()][..], &sizes, &[forecast(space), path.to_owned()]].concat()

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::arguments::Status;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
-use crate::output::{Column, Output};
+use crate::output::Output;
 use crate::space::{print_space, space_json};
 use crate::topic::brokers_text;
 
@@ -78,10 +78,8 @@ fn object(context: &Context, status: &StatusReply) -> Value {
 }
 
 fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<()> {
-    let names: Vec<String> =
-        status.shards.iter().map(|shard| format!("SHARD {}", shard.shard.0)).collect();
-    let mut columns = vec![Column::Text("COUNTER")];
-    columns.extend(names.iter().map(|name| Column::Number(name)));
+    let mut columns = vec!["COUNTER".to_owned()];
+    columns.extend(status.shards.iter().map(|shard| format!(">SHARD {}", shard.shard.0)));
     // The buckets of the histograms would double the list.
     let is_shown = |name: &str| !prefix.is_empty() || !name.contains("_le_");
     let rows =
@@ -109,16 +107,16 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
     ))?;
     output.line("commit times of the last one to two minutes")?;
     let columns = [
-        Column::Number("SHARD"),
-        Column::Number("LANES"),
-        Column::Number("PARTITIONS"),
-        Column::Number("MEMORY"),
-        Column::Number("OF"),
-        Column::Number("WRITE P50"),
-        Column::Number("P99"),
-        Column::Number("FLUSH P50"),
-        Column::Number("P99"),
-        Column::Number("FORWARDED"),
+        ">SHARD",
+        ">LANES",
+        ">PARTITIONS",
+        ">MEMORY",
+        ">OF",
+        ">WRITE P50",
+        ">P99",
+        ">FLUSH P50",
+        ">P99",
+        ">FORWARDED",
     ];
     let rows = status.shards.iter().map(|shard| {
         let value = |name: &str| {

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::cluster::erase;
 use crate::failure::{Failure, Result, of_topic};
 use crate::operation::{Guarded, Runner};
-use crate::output::{Column, cell, lines, table_lines};
+use crate::output::{cell, lines, table_lines};
 
 #[derive(Subcommand, Debug)]
 pub enum TopicCommand {
@@ -69,12 +69,7 @@ fn list_text(topics: &[ListedTopic]) -> String {
     if topics.is_empty() {
         return "no topics yet: create one with `corelog topic create NAME`".into();
     }
-    let columns = [
-        Column::Text("TOPIC"),
-        Column::Number("PARTITIONS"),
-        Column::Number("REPLICAS"),
-        Column::Number("ON DISK"),
-    ];
+    let columns = ["TOPIC", ">PARTITIONS", ">REPLICAS", ">ON DISK"];
     let rows = topics.iter().map(|topic| {
         let is_unknown = topic.disk_bytes == 0 && !topic.disk_bytes_complete;
         let size = if is_unknown { "-".into() } else { bytes(topic.disk_bytes) };
@@ -86,18 +81,14 @@ fn list_text(topics: &[ListedTopic]) -> String {
 fn description_text(TopicDescription { topic, brokers, places }: &TopicDescription) -> String {
     let is_cluster = !brokers.is_empty();
     let mut text = vec![format!("topic {}: {}", topic.name, settings_text(topic))];
-    let mut columns = vec![Column::Number("PARTITION")];
+    let mut columns = vec![">PARTITION"];
     if is_cluster {
         text.push(brokers_text(brokers));
-        columns.extend([
-            Column::Number("LEADER"),
-            Column::Text("REPLICAS"),
-            Column::Number("EPOCH"),
-        ]);
+        columns.extend([">LEADER", "REPLICAS", ">EPOCH"]);
     }
     // After compaction, some offsets have no record.
-    let unit = if topic.policy == "delete" { "RECORDS" } else { "OFFSETS" };
-    columns.extend(["SHARD", "LANE", "START", "END", unit].map(Column::Number));
+    let unit = if topic.policy == "delete" { ">RECORDS" } else { ">OFFSETS" };
+    columns.extend([">SHARD", ">LANE", ">START", ">END", unit]);
 
     let rows = places.iter().map(|place| {
         let mut row = vec![place.partition.to_string()];

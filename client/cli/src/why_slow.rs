@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, warn};
-use crate::output::{Column, Output, table_lines};
+use crate::output::{Output, table_lines};
 use crate::space::ask_each;
 use crate::status::micros;
 
@@ -117,14 +117,7 @@ fn collect(
 pub fn request_table<'a>(
     requests: impl Iterator<Item = (BrokerId, &'a SlowRequest)>,
 ) -> Vec<String> {
-    let columns = [
-        Column::Number("AGO"),
-        Column::Text("SHARD"),
-        Column::Text("PARTITION"),
-        Column::Number("TOOK"),
-        Column::Text("LONGEST STAGE"),
-        Column::Text("CAUSE"),
-    ];
+    let columns = [">AGO", "SHARD", "PARTITION", ">TOOK", "LONGEST STAGE", "CAUSE"];
     let row = |(broker, request): (BrokerId, &SlowRequest)| {
         let longest = longest_stage(request);
         let cause = causes_of(request).first().map_or("-", |(cause, _)| cause.advice().name);

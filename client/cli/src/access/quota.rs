@@ -13,7 +13,7 @@ use super::report_brokers_behind;
 use super::rules::warn_of_missing_users;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
-use crate::output::{Column, Output};
+use crate::output::Output;
 
 #[derive(Subcommand, Debug)]
 pub enum QuotaCommand {
@@ -167,7 +167,7 @@ fn list(output: &mut Output, quotas: &[Quota]) -> Result<()> {
     let row = |quota: &Quota| {
         vec![quota.principal.to_string(), quota.kind.to_string(), limit_text(quota)]
     };
-    output.table(&["PRINCIPAL", "QUOTA", "LIMIT"].map(Column::Text), quotas.iter().map(row))
+    output.table(&["PRINCIPAL", "QUOTA", "LIMIT"], quotas.iter().map(row))
 }
 
 fn json_of(quotas: &[Quota]) -> Vec<ListedQuota> {

@@ -17,7 +17,7 @@ use super::rights::{Right, Rights};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, warn};
 use crate::operation::Runner;
-use crate::output::{Column, Output, lines, table_lines};
+use crate::output::{Output, lines, table_lines};
 
 #[derive(Args, Debug)]
 pub struct Change {
@@ -247,12 +247,7 @@ fn list_roles(context: &Context, output: &mut Output) -> Result<()> {
         });
         return output.json(&roles.collect::<Value>());
     }
-    let columns = [
-        Column::Text("ROLE"),
-        Column::Text("KIND"),
-        Column::Number("RULES"),
-        Column::Text("MEMBERS"),
-    ];
+    let columns = ["ROLE", "KIND", ">RULES", "MEMBERS"];
     let rows = roles.iter().map(|(name, role)| {
         let kind = if is_built_in(name) { "built in" } else { "custom" };
         vec![(*name).to_owned(), kind.to_owned(), role.rules.to_string(), role.members.join(", ")]
@@ -287,8 +282,7 @@ pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<()> {
 }
 
 fn rules_text(rules: &[ListedRule]) -> String {
-    let columns =
-        ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"].map(Column::Text);
+    let columns = ["PRINCIPAL", "PERMISSION", "OPERATION", "KIND", "NAME", "HOST"];
     let rows = rules.iter().map(|rule| {
         let pattern = format!("{}{}", rule.name, if rule.prefixed { "*" } else { "" });
         let name = if rule.kind == ResourceKind::Cluster.name() { "-" } else { &pattern };

@@ -19,7 +19,7 @@ use super::rules::Entries;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::operation::Runner;
-use crate::output::{Column, Output, lines, table_lines};
+use crate::output::{Output, lines, table_lines};
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
 
@@ -169,6 +169,6 @@ fn list_text(users: &[User]) -> String {
             old_until.map_or("-".into(), |time| format!("{time:.0}")),
         ]
     });
-    let columns = ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"].map(Column::Text);
+    let columns = ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"];
     lines(table_lines(&columns, rows))
 }

@@ -8,7 +8,7 @@ use corelog_admin::units::{bytes, count};
 use super::columns::bar;
 use super::readings::{Reading, Snapshot};
 use super::terminal::{Line, Style};
-use crate::output::{Column, table_lines};
+use crate::output::table_lines;
 use crate::status::micros;
 use crate::why_slow::request_table;
 
@@ -54,13 +54,7 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
 }
 
 fn stages(shard: &ShardFigures) -> Vec<String> {
-    let columns = [
-        Column::Text("STAGE"),
-        Column::Number("MEAN"),
-        Column::Number("P50"),
-        Column::Number("P99"),
-        Column::Text("SHARE"),
-    ];
+    let columns = ["STAGE", ">MEAN", ">P50", ">P99", "SHARE"];
     let rows = shard.stages.iter().chain([&shard.produce]).map(|it| {
         let [mean, p50, p99] =
             [it.mean_us, it.p50_us, it.p99_us].map(|us| format!("{:>8}", micros(us)));
@@ -70,13 +64,7 @@ fn stages(shard: &ShardFigures) -> Vec<String> {
 }
 
 fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> Vec<String> {
-    let columns = [
-        Column::Number("LANE"),
-        Column::Text("ROLE"),
-        Column::Number("EPOCH"),
-        Column::Number("BEHIND"),
-        Column::Number("RECORDS/S"),
-    ];
+    let columns = [">LANE", "ROLE", ">EPOCH", ">BEHIND", ">RECORDS/S"];
     let rows = lanes.filter_map(|lane| {
         let replica = lane.replica(broker)?;
         let role = match lane.leader {
