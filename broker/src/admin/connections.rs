@@ -13,11 +13,11 @@ use super::viewer::Viewer;
 results! {
     struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>) {
         #[serde(flatten)]
-        page: Page<Connection> = page,
+        page: Page<Connection>,
         /// Idler connections that only a filter finds.
-        omitted: usize = omitted,
+        omitted: usize,
         /// The brokers that have not answered.
-        unreachable: Vec<u32> = unreachable,
+        unreachable: Vec<u32>,
     }
 }
 

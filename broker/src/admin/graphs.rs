@@ -84,7 +84,7 @@ results! {
             causes.iter().filter(|ranked| ranked.share >= SHARE_MIN).cloned().collect(),
         requests: Vec<ExplainedRequest> =
             all.iter().map(|(broker, request)| ExplainedRequest::of(*broker, request)).collect(),
-        changes: Vec<HealthChange> = changes,
+        changes: Vec<HealthChange>,
     }
 }
 

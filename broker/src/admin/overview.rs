@@ -30,9 +30,9 @@ results! {
     }
 
     struct HealthChange(time_ms: i64, state: &'static str, summary: &str) {
-        time_ms: i64 = time_ms,
+        time_ms: i64,
         /// The severity of a new finding, or `ended`.
-        state: &'static str = state,
+        state: &'static str,
         summary: String = summary.into(),
     }
 
@@ -44,7 +44,7 @@ results! {
         brokers: usize = results.evaluator.brokers.len(),
         reachable: usize = results.evaluator.brokers.len() - silent.len(),
         rates: Rates = Rates::of(traffic),
-        topics: usize = topics,
+        topics: usize,
     }
 
     struct DiskRow(disk: &Disk) {
@@ -57,17 +57,17 @@ results! {
     struct LaneRow(lane: &LaneStatus, state: &'static str, shard: Option<u16>, partitions: u64) {
         #[serde(flatten)]
         lane: Lane = Lane::of(lane),
-        state: &'static str = state,
+        state: &'static str,
         /// The leader's shard.
-        shard: Option<u16> = shard,
-        partitions: u64 = partitions,
+        shard: Option<u16>,
+        partitions: u64,
         bytes: Option<u64> = lane.bytes(),
     }
 
     struct LanesView(page: Page<LaneRow>, has_quorum: bool) {
         #[serde(flatten)]
-        page: Page<LaneRow> = page,
-        has_quorum: bool = has_quorum,
+        page: Page<LaneRow>,
+        has_quorum: bool,
     }
 }
 

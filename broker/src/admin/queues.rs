@@ -39,13 +39,13 @@ results! {
 
     struct QueuesView(page: Page<QueueSum>, unknown: Vec<String>) {
         #[serde(flatten)]
-        page: Page<QueueSum> = page,
+        page: Page<QueueSum>,
         /// The topics that gave no answer in time.
-        unknown: Vec<String> = unknown,
+        unknown: Vec<String>,
     }
 
     struct QueueView(sum: QueueSum, partitions: &[QueueStatus], actions: Actions) {
-        sum: QueueSum = sum,
+        sum: QueueSum,
         settings: QueueSettings = QueueDescription::of(partitions).settings,
         jobs: Vec<JobRow> = (0..)
             .zip(partitions)
@@ -53,11 +53,11 @@ results! {
             .take(JOBS_MAX as usize)
             .collect(),
         /// The changes that the user may make.
-        actions: Actions = actions,
+        actions: Actions,
     }
 
     struct JobRow(partition: u32, job: &QueuePending) {
-        partition: u32 = partition,
+        partition: u32,
         offset: u64 = job.offset.0,
         deliveries: u32 = job.deliveries,
         /// The rest of its lease or pause.

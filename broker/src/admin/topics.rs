@@ -48,36 +48,36 @@ results! {
 
     struct TopicsView(page: Page<TopicRow>, has_quorum: bool, actions: Actions) {
         #[serde(flatten)]
-        page: Page<TopicRow> = page,
-        has_quorum: bool = has_quorum,
+        page: Page<TopicRow>,
+        has_quorum: bool,
         /// The changes that the user may make.
-        actions: Actions = actions,
+        actions: Actions,
     }
 
     struct TopicView(topic: &Topic, row: TopicRow, has_quorum: bool, actions: Actions) {
         #[serde(flatten)]
-        row: TopicRow = row,
+        row: TopicRow,
         /// The defaults of the main configs, and of those that are set.
         config_defaults: BTreeMap<&'static str, &'static str> = ConfigKey::all()
             .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some())
             .map(|key| (key.name(), key.default_value()))
             .collect(),
-        has_quorum: bool = has_quorum,
+        has_quorum: bool,
         /// The changes that the user may make.
-        actions: Actions = actions,
+        actions: Actions,
     }
 
     struct PartitionRow(partition: Partition, live_bytes: Option<u64>) {
         #[serde(flatten)]
-        partition: Partition = partition,
+        partition: Partition,
         /// Size of the replica on this broker.
-        live_bytes: Option<u64> = live_bytes,
+        live_bytes: Option<u64>,
     }
 
     struct PartitionsView(page: Page<PartitionRow>, has_quorum: bool) {
         #[serde(flatten)]
-        page: Page<PartitionRow> = page,
-        has_quorum: bool = has_quorum,
+        page: Page<PartitionRow>,
+        has_quorum: bool,
     }
 }
 

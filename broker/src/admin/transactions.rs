@@ -18,11 +18,11 @@ use super::viewer::Viewer;
 results! {
     struct TransactionRow(transaction: Transaction, topics: Vec<String>, actions: Actions) {
         #[serde(flatten)]
-        transaction: Transaction = transaction,
+        transaction: Transaction,
         /// Its first topic in each lane.
-        topics: Vec<String> = topics,
+        topics: Vec<String>,
         /// The changes that the user may make.
-        actions: Actions = actions,
+        actions: Actions,
     }
 }
 

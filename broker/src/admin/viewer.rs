@@ -53,7 +53,7 @@ impl Viewer {
 
 corelog_admin::results! {
     struct SessionView(broker: u32, viewer: &Viewer) {
-        broker: u32 = broker,
+        broker: u32,
         principal: Option<String> = viewer.principal().map(|principal| principal.as_str().into()),
         /// A POST with the session's cookie needs this value in `X-Corelog-Token`.
         token: Option<String> = viewer.token.as_ref().map(|token| token.expose_secret().into()),

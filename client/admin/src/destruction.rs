@@ -102,7 +102,7 @@ crate::results! {
         #[serde(rename = "dry-run")]
         is_dry_run: bool = true,
         #[serde(flatten)]
-        preview: Preview = preview,
+        preview: Preview,
     }
 }
 

@@ -101,12 +101,13 @@ pub(crate) fn non_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 /// ```
 ///
 /// This gives a public struct with the field `failed`, and the constructor `Disk::of(status)`.
+/// A field without a value takes the argument of the same name.
 #[macro_export]
 macro_rules! results {
     ($(
         $(#[$attribute:meta])*
         struct $name:ident($($argument:ident: $argument_type:ty),*) {
-            $($(#[$field_attribute:meta])* $field:ident: $field_type:ty = $value:expr,)*
+            $($(#[$field_attribute:meta])* $field:ident: $field_type:ty $(= $value:expr)?,)*
         }
     )*) => {$(
         #[derive(Clone, Debug, serde::Serialize, schemars::JsonSchema)]
@@ -116,9 +117,8 @@ macro_rules! results {
         }
 
         impl $name {
-            #[allow(clippy::redundant_field_names)]
             pub fn of($($argument: $argument_type),*) -> Self {
-                Self { $($field: $value,)* }
+                Self { $($field $(: $value)?,)* }
             }
         }
     )*};

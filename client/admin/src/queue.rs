@@ -129,13 +129,13 @@ results! {
     struct Released(count: u64, missed: Vec<String>) {
         released: u64 = count,
         /// The named jobs that were neither leased nor retrying.
-        missed: Vec<String> = missed,
+        missed: Vec<String>,
     }
 
     struct Canceled(count: u64, missed: Vec<String>) {
         canceled: u64 = count,
         /// The named jobs that were finished already, or do not exist.
-        missed: Vec<String> = missed,
+        missed: Vec<String>,
     }
 
     struct Redriven(redriven: &queue::Redriven) {

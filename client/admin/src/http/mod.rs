@@ -46,11 +46,11 @@ results! {
         error: ErrorMessage = ErrorMessage::of(message),
         /// With status 428: the consequences that need a confirmation.
         #[serde(skip_serializing_if = "Option::is_none")]
-        preview: Option<Preview> = preview,
+        preview: Option<Preview>,
     }
 
     struct ErrorMessage(message: String) {
-        message: String = message,
+        message: String,
     }
 }
 

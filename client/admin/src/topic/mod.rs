@@ -40,7 +40,7 @@ results! {
         compaction_lag_ms_max: Option<u64> = settings.cleanup.lag_ms_max,
         tombstone_grace_ms: u64 = settings.cleanup.tombstone_ms,
         /// The configs that are set, under Kafka's names.
-        configs: BTreeMap<String, String> = configs,
+        configs: BTreeMap<String, String>,
     }
 
     struct ListedTopic(topic: TopicSummary, sizes: &BTreeMap<TopicId, u64>, is_complete: bool) {
@@ -60,7 +60,7 @@ results! {
         /// Absent without a cluster.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         brokers: Vec<BrokerAddress> = info.brokers.places.iter().map(BrokerAddress::of).collect(),
-        places: Vec<Partition> = places,
+        places: Vec<Partition>,
     }
 
     struct Partition(number: u32, place: &PartitionPlace, replicas: Vec<u32>, bounds: Bounds) {
@@ -81,7 +81,7 @@ results! {
     struct Replication(place: &PartitionPlace, replicas: Vec<u32>) {
         leader: Option<u32> = Some(place.broker.0).filter(|broker| *broker != 0),
         epoch: u64 = place.epoch.0,
-        replicas: Vec<u32> = replicas,
+        replicas: Vec<u32>,
     }
 
     struct BrokerAddress(broker: &BrokerPlace) {

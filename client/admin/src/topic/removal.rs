@@ -32,7 +32,7 @@ pub struct TrimTopic {
 
 results! {
     struct Trimmed(partition: u32, start: Offset) {
-        partition: u32 = partition,
+        partition: u32,
         log_start: u64 = start.0,
     }
 }

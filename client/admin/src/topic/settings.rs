@@ -108,7 +108,7 @@ results! {
         #[serde(flatten)]
         topic: Topic = info.into(),
         /// The topic was there before, and keeps its settings.
-        existed: bool = existed,
+        existed: bool,
     }
 }
 
