@@ -9,6 +9,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("stolen_us", "shard_stolen_seconds_total", "Time in which the shard waited for its core."),
     ("memory_used_bytes", "memory_used_bytes", "Memory that counts against the shard's budget."),
     ("memory_budget_bytes", "memory_budget_bytes", "Memory budget of the shard."),
+    ("tail_cache_bytes", "tail_cache_bytes", "Part of the used memory that caches recent commits."),
     ("connections", "connections", "Open connections of clients and brokers."),
     ("connections_opened", "connections_opened_total", "Accepted connections."),
     ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),

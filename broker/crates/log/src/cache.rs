@@ -1,12 +1,22 @@
 //! The tail cache keeps the slots of recent commits, so that consumers near the end need no read from the disk. A
 //! commit enters when it is written. The oldest one leaves once it is durable and the cache is over its limit. The
 //! limit counts the capacity of the slots, not the bytes in them.
+//!
+//! The shard may lend the cache idle memory. Durable commits beyond the limit then stay as *surplus*, until the shard
+//! evicts them.
 
 use std::collections::VecDeque;
 
 use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, Offset};
+
+use super::Log;
+use super::partitions::CachedEntry;
+
+/// Emptied lists that are kept for reuse. The shard seldom evicts more commits at once.
+const SPARE_LISTS_MAX: usize = 64;
 
 /// New end of a partition after a batch of the commit.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +41,7 @@ pub struct CachedCommit {
     pub end_position: u64,
     /// The segment that holds the commit.
     pub sequence: u64,
+    pub written_at: Monotonic,
     pub durable: bool,
 }
 
@@ -40,6 +51,7 @@ pub struct TailCache {
     /// Number of the oldest commit.
     first: u64,
     bytes: usize,
+    batches: usize,
     /// Emptied lists, for reuse.
     spare_lists: Vec<Vec<PartitionEnd>>,
 }
@@ -61,6 +73,7 @@ impl TailCache {
         );
 
         self.bytes += commit.capacity;
+        self.batches += commit.partition_ends.len();
         self.commits.push_back(commit);
     }
 
@@ -92,6 +105,7 @@ impl TailCache {
         let commit = self.commits.pop_front()?;
         self.first += 1;
         self.bytes -= commit.capacity;
+        self.batches -= commit.partition_ends.len();
         invariant!(!self.commits.is_empty() || self.bytes == 0);
         Some(commit)
     }
@@ -101,8 +115,10 @@ impl TailCache {
     }
 
     pub fn take_back(&mut self, mut partition_ends: Vec<PartitionEnd>) {
-        partition_ends.clear();
-        self.spare_lists.push(partition_ends);
+        if self.spare_lists.len() < SPARE_LISTS_MAX {
+            partition_ends.clear();
+            self.spare_lists.push(partition_ends);
+        }
     }
 
     /// Releases all slots.
@@ -112,5 +128,39 @@ impl TailCache {
             memory.release(commit.slot);
         }
         self.bytes = 0;
+        self.batches = 0;
+    }
+}
+
+impl Log {
+    /// Changes [`LogConfig::keeps_cache_surplus`](super::LogConfig::keeps_cache_surplus).
+    pub fn keep_cache_surplus(&mut self, keeps: bool) {
+        self.common.config.keeps_cache_surplus = keeps;
+    }
+
+    /// Bytes of pool slots that the tail cache holds.
+    pub fn cached_bytes(&self) -> usize {
+        self.writer.cache.bytes
+    }
+
+    /// Heap bytes of the lists by which readers find the cached batches.
+    pub fn cache_list_bytes(&self) -> usize {
+        self.writer.cache.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
+    }
+
+    /// The time at which the oldest commit of the tail cache was written, if that commit is surplus.
+    pub fn oldest_cache_surplus(&self) -> Option<Monotonic> {
+        let oldest = self.writer.cache.commits.front()?;
+        let is_surplus =
+            oldest.durable && self.cached_bytes() > self.common.config.tail_cache_bytes;
+        is_surplus.then_some(oldest.written_at)
+    }
+
+    /// Evicts the surplus commits that were written up to this time.
+    pub fn evict_cache_surplus(&mut self, memory: &mut dyn Memory, written_until: Monotonic) {
+        let limit = self.common.config.tail_cache_bytes;
+        self.writer.evict(memory, &mut self.partitions, |bytes, oldest| {
+            bytes > limit && oldest.written_at <= written_until
+        });
     }
 }

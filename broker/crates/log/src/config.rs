@@ -84,6 +84,8 @@ pub struct LogConfig {
     pub idle_padding_after: Nanos,
     /// Bytes of pool slots that the tail cache may hold.
     pub tail_cache_bytes: usize,
+    /// Commits beyond `tail_cache_bytes` stay cached until the log's owner evicts them.
+    pub keeps_cache_surplus: bool,
     /// Bytes of pool slots that all reads from the disk may fill at once. A single read is always allowed.
     pub read_bytes_max: usize,
     /// Free bytes that a segment for batches must leave on the disk. 0 for the metadata lane.
@@ -134,6 +136,7 @@ impl LogConfig {
             transaction_items_max: LANE_TRANSACTION_ITEMS_MAX,
             idle_padding_after: Nanos::from_millis(50),
             tail_cache_bytes: 16 << 20,
+            keeps_cache_surplus: false,
             read_bytes_max: 16 << 20,
             reserve_bytes: 0,
             reserve_least_bytes: 0,

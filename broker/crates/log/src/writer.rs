@@ -152,6 +152,7 @@ impl Writer {
             partition_ends: commit.partition_ends,
             end_position: active.position,
             sequence: active.sequence,
+            written_at: now,
             durable: false,
         });
 
@@ -230,7 +231,9 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        self.evict(io.memory, partitions, |bytes, _| bytes > common.config.tail_cache_bytes);
+        if !common.config.keeps_cache_surplus {
+            self.evict(io.memory, partitions, |bytes, _| bytes > common.config.tail_cache_bytes);
+        }
     }
 
     /// Removes the oldest commits from the tail cache, as [`TailCache::evict_if`] does.
@@ -242,7 +245,12 @@ impl Writer {
     ) {
         while let Some(commit) = self.cache.evict_if(&is_due) {
             for end in &commit.partition_ends {
-                partitions.list[end.at as usize].cached.pop_front();
+                let cached = &mut partitions.list[end.at as usize].cached;
+                cached.pop_front();
+                // Otherwise each partition would keep the memory of its largest burst.
+                if cached.capacity() > 256 + 4 * cached.len() {
+                    cached.shrink_to(2 * cached.len());
+                }
             }
             memory.release(commit.slot);
             self.cache.take_back(commit.partition_ends);

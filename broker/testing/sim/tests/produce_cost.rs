@@ -295,7 +295,9 @@ fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rou
 #[test]
 fn produce_does_not_allocate_in_steady_state() {
     for level in [Durability::QuorumDurable, Durability::LeaderMemory, Durability::None] {
-        measure(level, 1, 1, 3_000, 4_000);
+        // Batches that linger share their commits, so the tail cache needs more of them to fill.
+        let warm = if level == Durability::QuorumDurable { 3_000 } else { 30_000 };
+        measure(level, 1, 1, warm, 4 * warm / 3);
         measure(level, 16, 16, 200, 200);
         measure(level, 200, 4, 60, 60);
     }

@@ -43,6 +43,7 @@ impl Counters<'_> {
             "lanes_led",
             sum(|lane| (lane.id() != LaneId::METADATA && lane.read_error().is_none()).into()),
         );
+        visit("tail_cache_bytes", sum(|lane| lane.log().cached_bytes()));
         visit("batches_pending", sum(|lane| lane.pending().len()));
         visit("batches_waiting", sum(|lane| lane.waiting().len()));
         visit("partitions", self.partitions.count() as u64);

@@ -1,6 +1,7 @@
 //! The lanes with a replica on this shard.
 
 pub mod batch;
+mod cache_loan;
 pub mod disk_move;
 pub mod inspection;
 pub mod lane;
@@ -21,6 +22,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
+use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
 use crate::{Cx, LaneIndex, ShardConfig};
@@ -37,6 +39,7 @@ pub(crate) struct Lanes {
     /// Time from a commit's write order to its completion, and from there to the completion of its flush.
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
+    cache_loan: CacheLoan,
 }
 
 impl Lanes {
@@ -107,6 +110,12 @@ impl Lanes {
                 context.close(cx);
             }
         }
+    }
+
+    /// Takes back the memory that the tail caches may no longer keep.
+    #[inline]
+    pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
+        self.cache_loan.on_step_end(cx, &mut self.list);
     }
 
     /// A commit of some lane is durable. Records how long its write and its flush took.

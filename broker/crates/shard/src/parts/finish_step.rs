@@ -72,6 +72,7 @@ impl Parts {
         }
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
+        self.lanes.trim_caches(cx);
         self.recorder.on_step_end(cx, &self.lanes);
         self.order_turn(cx);
         self.order_wake(cx);

@@ -56,6 +56,8 @@ pub struct ShardConfig {
     pub retention_every: Nanos,
     /// Memory budget in bytes, for everything that the shard holds for clients and commits.
     pub memory_bytes: usize,
+    /// The lanes' tail caches may use the idle part of that budget. Tests turn this off to reach the disk with few records.
+    pub lends_idle_memory: bool,
     /// Largest frame after hello in bytes, control table and payload together.
     pub frame_bytes_max: usize,
     /// Client connections of this shard.
@@ -144,6 +146,7 @@ impl ShardConfig {
             free_bytes_min: 0,
             retention_every: Nanos::from_secs(1),
             memory_bytes: limits::SHARD_MEMORY_BYTES_DEFAULT,
+            lends_idle_memory: true,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_DEFAULT,
             connections_per_address_max: limits::CONNECTIONS_PER_ADDRESS_DEFAULT,

@@ -41,6 +41,7 @@ pub(crate) fn log_config(
         true => 0,
         false => (shard.memory_bytes / 32 / lanes as usize).max(4 * BLOCK_BYTES),
     };
+    config.keeps_cache_surplus = shard.lends_idle_memory && !is_metadata;
     // An eighth of the memory for reads from the disk, so that lagging consumers do not crowd out producers.
     config.read_bytes_max = shard.memory_bytes / 8 / lanes as usize;
     // Commits must leave room for everything else if the memory budget is small.

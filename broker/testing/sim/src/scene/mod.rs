@@ -115,6 +115,7 @@ impl World {
     fn make_nodes(&mut self, shards: u16) {
         for shard in 0..shards {
             let mut config = ShardConfig::new(ShardId(shard), shards, CLUSTER, INCARNATION);
+            config.lends_idle_memory = false;
             config.segment_bytes = 1 << 20;
             config.has_small_metadata = true;
             config.frame_bytes_max = 256 << 10;

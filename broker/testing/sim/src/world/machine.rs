@@ -235,6 +235,8 @@ impl World {
         }
         config.gather_bytes = self.plan.gather_bytes;
         config.memory_bytes = self.plan.memory_bytes;
+        // Most runs keep their caches small, so that their few records are read from the disk.
+        config.lends_idle_memory = self.plan.seed % 5 == 2;
         config.frame_bytes_max = self.plan.frame_bytes;
         config.broker = number(broker);
         config.advertise = self.address_of(broker);

@@ -48,6 +48,7 @@ mod rights;
 mod share_groups;
 mod silence;
 mod status;
+mod tail_cache;
 mod timestamps;
 mod transactions;
 mod users;

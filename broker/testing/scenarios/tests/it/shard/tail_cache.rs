@@ -1,0 +1,111 @@
+//! The tail caches borrow the idle memory of their shard, and give it back.
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Nanos;
+use corelog_protocol::ids::PartitionId;
+
+use super::data::{fetch_of, records};
+use super::world::{Client, World, batch};
+
+const MIB: usize = 1 << 20;
+
+/// One shard with two lanes. It may lend 12 MiB, and each lane has half a MiB of its own.
+struct Broker {
+    world: World,
+    client: Client,
+    partitions: Vec<PartitionId>,
+}
+
+impl Broker {
+    fn start(lends: bool) -> Self {
+        let mut world = World::with(1, move |config| {
+            config.memory_bytes = 32 * MIB;
+            config.lanes_per_shard = 2;
+            config.lends_idle_memory = lends;
+        });
+        let client = world.client(0);
+        let places = world.create_topic(client, "orders", 2).places;
+        assert_ne!(places[0].lane, places[1].lane);
+        Self { world, client, partitions: places.iter().map(|place| place.partition).collect() }
+    }
+
+    /// Commits batches of nearly a quarter of a MiB.
+    fn write(&mut self, partition: usize, count: usize, pause_ms: u64) {
+        let bytes = batch(&"z".repeat(250 << 10), 1);
+        for _ in 0..count {
+            self.world.commit(self.client, self.partitions[partition], &bytes);
+            self.world.pass(Nanos::from_millis(pause_ms));
+        }
+    }
+
+    fn is_read_from_memory(&mut self, partition: usize, offset: u64) -> bool {
+        let cold_reads = |world: &World| -> u64 {
+            world.nodes[0].shard.lane_counters().map(|(_, counters)| counters.reads_cold).sum()
+        };
+        let before = cold_reads(&self.world);
+        let fetch = fetch_of(&[(self.partitions[partition], offset)], 1_000, 1);
+        let found = records(&self.world.call(self.client, 1, &fetch));
+        assert_eq!(found[0].1[0].0, offset);
+        cold_reads(&self.world) == before
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.world.nodes[0].memory.used_bytes()
+    }
+}
+
+#[test]
+fn consumer_that_is_a_second_behind_reads_from_memory() {
+    for lends in [true, false] {
+        let mut broker = Broker::start(lends);
+        broker.write(0, 60, 40);
+        assert_eq!(broker.is_read_from_memory(0, 35), lends);
+    }
+}
+
+#[test]
+fn oldest_surplus_of_any_lane_makes_room() {
+    let mut broker = Broker::start(true);
+    broker.write(0, 30, 40);
+    assert!(broker.is_read_from_memory(0, 0));
+
+    broker.write(1, 30, 40);
+    assert!(broker.used_bytes() <= 12 * MIB);
+    assert!(broker.is_read_from_memory(1, 0));
+    assert!(broker.is_read_from_memory(0, 25));
+    assert!(!broker.is_read_from_memory(0, 0));
+}
+
+#[test]
+fn surplus_is_given_back_when_the_shard_needs_its_memory() {
+    let mut broker = Broker::start(true);
+    broker.write(0, 40, 40);
+    assert!(broker.used_bytes() >= 10 * MIB);
+
+    // Together with the surplus, these buffers would leave no room for a batch.
+    for _ in 0..16 {
+        broker.world.nodes[0].memory.allocate(MIB);
+        broker.write(1, 1, 1);
+    }
+    assert!(broker.used_bytes() <= 19 * MIB);
+}
+
+#[test]
+fn surplus_leaves_when_it_is_old() {
+    let mut broker = Broker::start(true);
+    broker.write(0, 20, 40);
+    assert!(broker.used_bytes() >= 5 * MIB);
+
+    broker.world.pass(Nanos::from_secs(7));
+    assert!(broker.used_bytes() <= 3 * MIB);
+}
+
+#[test]
+fn caches_are_small_while_a_second_of_writes_would_not_fit() {
+    let mut broker = Broker::start(true);
+    broker.write(0, 150, 15);
+    assert!(broker.used_bytes() <= 3 * MIB);
+
+    broker.write(0, 40, 100);
+    assert!(broker.is_read_from_memory(0, 180));
+}
