@@ -10,7 +10,7 @@ use corelog_admin::place::time_of;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, of_topic, warn};
+use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::output::Output;
 
 /// The topic of the audit log. The brokers write its first partition.
@@ -81,7 +81,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
                 );
             }
             Err(outage) if command.follow && matches!(outage.error, Error::Unreachable(_)) => {
-                warn(output.json, &format!("{outage}; still trying"));
+                output.warn(format!("{outage}; still trying"));
             }
             Err(error) => return Err(error.into()),
         }
@@ -93,7 +93,7 @@ impl Audit {
     /// Prints a line if it passes the filters. Lines of several brokers are not sorted by time, so each is checked.
     fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<()> {
         let Ok(line @ Value::Object(_)) = serde_json::from_slice(json) else {
-            warn(output.json, &format!("skipping a record of {AUDIT_TOPIC} that is no audit line"));
+            output.warn(format!("skipping a record of {AUDIT_TOPIC} that is no audit line"));
             return Ok(());
         };
         let is_among = |wanted: &[String], field: &str| {

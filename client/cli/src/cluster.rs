@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, of_topic, warn};
-use crate::output::Output;
+use crate::failure::{Exit, Failure, Result, of_topic};
+use crate::output::{Output, row};
 
 /// The connection and the output of one command. `plan` and `erase` add their commands to it.
 struct Cluster<'a> {
@@ -78,9 +78,10 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             let newest = status.brokers.iter().map(|broker| broker.cluster_version).max();
             let version = newest.unwrap_or(status.cluster_version);
             if how.dry_run && !cluster.output.json && version == status.cluster_version {
-                return cluster.output.line(&format!(
+                return writeln!(
+                    cluster.output,
                     "nothing would change: no broker supports more than cluster version {version}"
-                ));
+                );
             }
             (Operation::Upgrade { version }, how)
         }
@@ -224,8 +225,8 @@ fn print_plan(
     if output.json {
         return output.json(&json!({ key: true, "moves": moves_json(moves, None) }));
     }
-    output.line(&format!("{prefix}: {}", effect(operation)))?;
-    moves.iter().try_for_each(|planned| output.line(&format!("  {}", moved(planned, planned.to))))
+    writeln!(output, "{prefix}: {}", effect(operation))?;
+    moves.iter().try_for_each(|planned| writeln!(output, "  {}", moved(planned, planned.to)))
 }
 
 fn moved(planned: &PlannedTransfer, to: Option<BrokerId>) -> String {
@@ -262,7 +263,7 @@ fn status(context: &Context, output: &mut Output, session: &Session, all: bool) 
     health::warn_if_insecure(context, output, health);
 
     let status = if all || output.json { survey.layout(session)? } else { None };
-    session.take_warnings().iter().for_each(|text| warn(output.json, text));
+    session.take_warnings().iter().for_each(|text| output.warn(text));
     let printed = if output.json {
         output.json(&ClusterStatus::of(&survey, status.as_ref()))
     } else {
@@ -279,21 +280,23 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
         Some(leader) => format!("led by broker {leader}"),
         None => "leader unknown, so the state of brokers and replicas is unknown".into(),
     };
-    output.line(&format!(
+    writeln!(
+        output,
         "metadata version {}, {leader}; reported by broker {}",
         count(status.version),
         status.me
-    ))?;
-    output.line(&format!(
+    )?;
+    writeln!(
+        output,
         "cluster version {}; copies wanted: {}",
         status.cluster_version, status.replicas_wanted
-    ))?;
+    )?;
     if !status.voters.is_empty() {
         let replicated = match &status.learners[..] {
             [] => String::new(),
             learners => format!(", replicated to {}", brokers_text(learners)),
         };
-        output.line(&format!("voters: {}{replicated}", brokers_text(&status.voters)))?;
+        writeln!(output, "voters: {}{replicated}", brokers_text(&status.voters))?;
     }
     let mut columns = vec![
         ">BROKER",
@@ -311,13 +314,13 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
     let or_dash = |text: &str| if text.is_empty() { "-".into() } else { text.to_owned() };
     let rows = status.brokers.iter().map(|broker| {
         let has = |lane: &&LaneStatus| lane.replica(broker.id).is_some();
-        let mut row = vec![
-            broker.id.to_string(),
-            broker.address.to_string(),
+        let mut row = row![
+            broker.id,
+            broker.address,
             or_dash(&broker.kafka),
             or_dash(&broker.rack),
-            broker.shards.to_string(),
-            broker.cluster_version.to_string(),
+            broker.shards,
+            broker.cluster_version,
             disks_text(broker),
             broker_state(broker),
             count(status.led_by(broker.id).count() as u64),
@@ -343,9 +346,9 @@ fn print_lanes(output: &mut Output, status: &ClusterStatusReply) -> Result<()> {
     columns.extend(LOAD_COLUMNS);
     columns.push("REPLICAS, PREFERRED LEADER FIRST");
     let rows = status.lanes.iter().map(|lane| {
-        let mut row = vec![
-            lane.lane.to_string(),
-            lane.epoch.to_string(),
+        let mut row = row![
+            lane.lane,
+            lane.epoch,
             lane.leader.map_or("-".into(), |leader| leader.to_string()),
             lane.bytes().map_or("?".into(), bytes),
             lane_state(lane),

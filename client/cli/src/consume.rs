@@ -33,7 +33,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let partitions = selected_partitions(context, &client, command)?;
     let mut spans = Spans::find(context, &client, command, &partitions)?;
     if let Some(warning) = held_back_warning(&spans.held_back) {
-        crate::failure::warn(output.json, &warning);
+        output.warn(warning);
     }
     let (rack, isolation) = (command.rack.clone(), command.isolation());
     let config = ConsumerConfig { rack, isolation, ..ConsumerConfig::default() };
@@ -50,7 +50,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
         }
         let polled = match consumer.poll(POLL_INTERVAL) {
             Err(outage) if command.follow && matches!(outage.error, Error::Unreachable(_)) => {
-                crate::failure::warn(output.json, &format!("{outage}; still trying"));
+                output.warn(format!("{outage}; still trying"));
                 continue;
             }
             polled => polled,

@@ -120,7 +120,7 @@ pub fn overview(admin: &Admin) -> Value {
 
 pub fn print_overview(output: &mut Output, overview: &Value) -> Result<()> {
     let Some(first) = overview["first"].as_array() else {
-        return output.line(&format!("groups cannot be listed: {}", cell(&overview["error"])));
+        return writeln!(output, "groups cannot be listed: {}", cell(&overview["error"]));
     };
     let (count, stuck, behind) = (&overview["count"], &overview["stuck"], &overview["behind"]);
     let mut line = format!("groups of the cluster: {count}, stuck {stuck}, behind {behind}");

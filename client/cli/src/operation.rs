@@ -6,7 +6,7 @@ use clap::Args;
 use corelog_admin::{Change, Consent, DryRun, Error, Operation, Preview, Session};
 
 use crate::context::Context;
-use crate::failure::{Failure, Result, warn};
+use crate::failure::{Failure, Result};
 use crate::output::{Output, lines, table_of};
 
 // A change with the options that all changes have. A doc comment here would replace the change's help text.
@@ -84,7 +84,7 @@ impl Runner<'_> {
         let session = self.context.session()?;
         let result = work(&session);
         for warning in session.take_warnings() {
-            warn(self.output.json, &warning);
+            self.output.warn(warning);
         }
         result.map_err(|error| Failure::of_operation(error, of_cluster))
     }

@@ -1,6 +1,7 @@
 //! Output on stdout: text and tables, or JSON. Write errors are returned, so that a closed pipe ends a command quietly
 //! instead of with a panic.
 
+use std::fmt;
 use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -44,6 +45,16 @@ impl Output {
 
     pub fn line(&mut self, text: &str) -> Result<()> {
         Ok(writeln!(self.stdout, "{text}")?)
+    }
+
+    /// Lets `writeln!` write to the output.
+    pub fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> Result<()> {
+        Ok(self.stdout.write_fmt(text)?)
+    }
+
+    /// Prints a problem on stderr that does not end the command.
+    pub fn warn(&self, message: impl AsRef<str>) {
+        warn(self.json, message.as_ref());
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
@@ -94,6 +105,12 @@ impl Progress {
         }
     }
 }
+
+/// The cells of one row of a table, from values of any types that can be displayed.
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
+}
+pub(crate) use row;
 
 /// Formats a table: the headings, then one line per row.
 ///

@@ -163,7 +163,7 @@ fn print_acks(
             output.json(&json!({ "line": line, "partition": partition, "offset": offset }))?;
         } else {
             let offset = offset.map_or("unknown".to_owned(), |offset| offset.to_string());
-            output.line(&format!("line {line}: partition {partition}, offset {offset}"))?;
+            writeln!(output, "line {line}: partition {partition}, offset {offset}")?;
         }
     }
     output.flush()
@@ -188,7 +188,7 @@ fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Resul
         true => format!("stored, {}", command.durability),
         false => "sent, without an answer".to_owned(),
     };
-    output.line(&format!("{} to topic {topic} {level}", counted(state.stored, "record")))?;
+    writeln!(output, "{} to topic {topic} {level}", counted(state.stored, "record"))?;
     if state.places.is_empty() {
         return Ok(());
     }

@@ -80,7 +80,7 @@ pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) ->
     output.flush()?;
     let mut failures = failures.into_iter();
     let first = failures.next();
-    failures.for_each(|further| crate::failure::warn(output.json, &further.what));
+    failures.for_each(|further| output.warn(further.what));
     first.map_or(Ok(()), Err)
 }
 
@@ -125,8 +125,7 @@ pub fn space_json(reply: &SpaceReply) -> Value {
 }
 
 pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<()> {
-    output
-        .line(&format!("disk space by data directory; the cleaner is {}", cleaner_state(reply)))?;
+    writeln!(output, "disk space by data directory; the cleaner is {}", cleaner_state(reply))?;
     let columns = [">DISK", ">LIVE", ">DEAD", ">RESERVED", ">OTHER", ">FREE", "FULL", "PATH"];
     let rows = directories(reply).map(|Directory { number, path, space, other }| {
         let sizes = [space.live, space.dead, space.reserved, other, space.free].map(bytes);

@@ -55,7 +55,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
             None => Ok(()),
             Some(brokers) => {
                 let me = format!("this is broker {} of {}", brokers.me, brokers.places.len());
-                output.line(&format!("{me}; {}", brokers_text(&addresses)))
+                writeln!(output, "{me}; {}", brokers_text(&addresses))
             }
         }
     }
@@ -95,7 +95,8 @@ fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<(
 fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Result<()> {
     // Rounded to seconds.
     let uptime = Duration::from_secs(status.uptime_ms / 1_000);
-    output.line(&format!(
+    writeln!(
+        output,
         "broker {}, up {}, I/O by {}: connections {}, partitions {}, records in {}, requests forwarded {}",
         context.broker,
         duration(uptime),
@@ -104,7 +105,7 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
         count(status.total("partitions").unwrap_or(0)),
         count(status.total("records_in").unwrap_or(0)),
         count(status.total("requests_forwarded").unwrap_or(0)),
-    ))?;
+    )?;
     output.line("commit times of the last one to two minutes")?;
     let columns = [
         ">SHARD",

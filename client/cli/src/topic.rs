@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::cluster::erase;
 use crate::failure::{Failure, Result, of_topic};
 use crate::operation::{Guarded, Runner};
-use crate::output::{cell, lines, table_lines};
+use crate::output::{cell, lines, row, table_lines};
 
 #[derive(Subcommand, Debug)]
 pub enum TopicCommand {
@@ -73,7 +73,7 @@ fn list_text(topics: &[ListedTopic]) -> String {
     let rows = topics.iter().map(|topic| {
         let is_unknown = topic.disk_bytes == 0 && !topic.disk_bytes_complete;
         let size = if is_unknown { "-".into() } else { bytes(topic.disk_bytes) };
-        vec![topic.name.clone(), topic.partitions.to_string(), topic.replicas.to_string(), size]
+        row![topic.name, topic.partitions, topic.replicas, size]
     });
     lines(table_lines(&columns, rows))
 }

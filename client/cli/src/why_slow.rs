@@ -13,7 +13,7 @@ use corelog_admin::units::{duration, span};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, warn};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::{Output, table_lines};
 use crate::space::ask_each;
 use crate::status::micros;
@@ -57,16 +57,17 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     }
     let last = duration(command.last);
     let Some(slowest_us) = slowest_us else {
-        return output.line(&format!("No produce request was answered in the last {last}."));
+        return writeln!(output, "No produce request was answered in the last {last}.");
     };
     let (slowest, over) = (micros(slowest_us.max(1)), micros(over_us.max(1)));
-    output.line(&format!("The slowest produce request of the last {last} took {slowest}."))?;
+    writeln!(output, "The slowest produce request of the last {last} took {slowest}.")?;
     if ranking.is_empty() {
-        return output.line(&format!(
+        return writeln!(
+            output,
             "None took {over} or more: look at the clients and the network, or lower --over."
-        ));
+        );
     }
-    output.line(&format!("Causes, by their share of the requests of {over} or more:\n"))?;
+    writeln!(output, "Causes, by their share of the requests of {over} or more:\n")?;
     let indented = textwrap::Options::new(TEXT_WIDTH)
         .initial_indent("   ")
         .subsequent_indent("   ")
@@ -75,9 +76,10 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         let RankedCause { cause, share, worst: WorstCost { us, broker, shard }, meaning, cure } =
             ranked;
         let (percent, worst) = (share * 100.0, micros(*us));
-        output.line(&format!(
+        writeln!(
+            output,
             "{number}. {cause}: {percent:.0} %, up to {worst} on broker {broker} shard {shard}"
-        ))?;
+        )?;
         output.line(&textwrap::fill(&format!("{meaning}\nCure: {cure}"), &indented))?;
         output.line("")?;
     }
@@ -103,7 +105,7 @@ fn collect(
         return Err(failure);
     }
     for failure in failures {
-        warn(output.json, &format!("the ranking is incomplete: {}", failure.what));
+        output.warn(format!("the ranking is incomplete: {}", failure.what));
     }
     let mut requests = Vec::new();
     for (broker, reply) in answers {

@@ -13,7 +13,7 @@ use super::report_brokers_behind;
 use super::rules::warn_of_missing_users;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
-use crate::output::Output;
+use crate::output::{Output, row};
 
 #[derive(Subcommand, Debug)]
 pub enum QuotaCommand {
@@ -156,7 +156,7 @@ fn report(
             .json(&json!({ "quotas": json_of(quotas), "brokers_behind": brokers_behind }));
     }
     quotas.iter().try_for_each(|quota| {
-        output.line(&format!("{verb}: {} {} {}", quota.principal, quota.kind, limit_text(quota)))
+        writeln!(output, "{verb}: {} {} {}", quota.principal, quota.kind, limit_text(quota))
     })
 }
 
@@ -164,9 +164,7 @@ fn list(output: &mut Output, quotas: &[Quota]) -> Result<()> {
     if output.json {
         return output.json(&json_of(quotas));
     }
-    let row = |quota: &Quota| {
-        vec![quota.principal.to_string(), quota.kind.to_string(), limit_text(quota)]
-    };
+    let row = |quota: &Quota| row![quota.principal, quota.kind, limit_text(quota)];
     output.table(&["PRINCIPAL", "QUOTA", "LIMIT"], quotas.iter().map(row))
 }
 

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use super::report_brokers_behind;
 use super::rights::{Right, Rights};
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, warn};
+use crate::failure::{Exit, Failure, Result};
 use crate::operation::Runner;
-use crate::output::{Output, lines, table_lines};
+use crate::output::{Output, lines, row, table_lines};
 
 #[derive(Args, Debug)]
 pub struct Change {
@@ -147,10 +147,8 @@ pub fn warn_of_missing_users<'a>(
     let mut missing: Vec<_> = principals.into_iter().filter_map(Principal::user_name).collect();
     missing.dedup();
     for name in missing.into_iter().filter(|name| !users.iter().any(|user| user.name == *name)) {
-        warn(
-            output.json,
-            &format!("user {name} does not exist yet: add it with `corelog user add {name}`"),
-        );
+        output
+            .warn(format!("user {name} does not exist yet: add it with `corelog user add {name}`"));
     }
 }
 
@@ -161,10 +159,7 @@ fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Me
             && let Ok(rules) = admin.list_rules()
             && !rules.iter().any(|rule| rule.principal == *role)
         {
-            warn(
-                output.json,
-                &format!("{role} is not built in and has no rules yet: it allows nothing"),
-            );
+            output.warn(format!("{role} is not built in and has no rules yet: it allows nothing"));
         }
     }
 }
@@ -182,7 +177,7 @@ fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<()>
         return Err(Failure::new(Exit::NotFound, format!("not found: {}", missing.join("; ")))
             .fix("name them as `corelog acl list` and `corelog role list` show them"));
     }
-    missing.iter().for_each(|line| warn(output.json, &format!("not found: {line}")));
+    missing.iter().for_each(|line| output.warn(format!("not found: {line}")));
     let edits = found.edits(AccessEdit::RemoveRule, AccessEdit::RemoveMember);
     apply(output, &admin, "removed", &found, &edits)
 }
@@ -205,7 +200,7 @@ fn apply(
             "brokers_behind": brokers_behind,
         }));
     }
-    entries.lines().iter().try_for_each(|line| output.line(&format!("{verb}: {line}")))
+    entries.lines().iter().try_for_each(|line| writeln!(output, "{verb}: {line}"))
 }
 
 fn list_entries(admin: &Admin) -> Result<Entries> {
@@ -250,7 +245,7 @@ fn list_roles(context: &Context, output: &mut Output) -> Result<()> {
     let columns = ["ROLE", "KIND", ">RULES", "MEMBERS"];
     let rows = roles.iter().map(|(name, role)| {
         let kind = if is_built_in(name) { "built in" } else { "custom" };
-        vec![(*name).to_owned(), kind.to_owned(), role.rules.to_string(), role.members.join(", ")]
+        row![name, kind, role.rules, role.members.join(", ")]
     });
     output.table(&columns, rows)
 }

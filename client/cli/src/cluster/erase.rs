@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{Cluster, brokers_text, listed};
 use crate::arguments::OperationOptions;
-use crate::failure::{Exit, Failure, Result, of_topic, warn};
+use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::{Guarded, Runner, Yes, print_preview};
 
 /// The largest segment is rewritten within this time at any sensible rate.
@@ -99,13 +99,10 @@ impl Cluster<'_> {
         let down: Vec<BrokerId> =
             status.brokers.iter().filter(|it| it.is_alive != Some(true)).map(|it| it.id).collect();
         if !down.is_empty() {
-            warn(
-                self.output.json,
-                &format!(
-                    "not running: {}. Files of former replicas there are deleted at the next start",
-                    brokers_text(&down)
-                ),
-            );
+            self.output.warn(format!(
+                "not running: {}. Files of former replicas there are deleted at the next start",
+                brokers_text(&down)
+            ));
         }
         self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
     }

@@ -6,7 +6,7 @@ use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, warn};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::Output;
 
 /// `silent`: the brokers that have not answered.
@@ -16,20 +16,22 @@ pub fn print(output: &mut Output, health: &HealthReply, silent: &[BrokerId]) -> 
         _ => format!("; no answer from {}", super::listed("broker", silent)),
     };
     if health.findings.is_empty() {
-        return output.line(&format!(
+        return writeln!(
+            output,
             "healthy: broker {} sees no problem in the cluster{unasked}",
             health.broker
-        ));
+        );
     }
     output.line(&health.headline())?;
     for Finding { condition, severity, summary, advice, since_ms, .. } in &health.findings {
         let since = jiff::Timestamp::from_second(since_ms / 1_000).unwrap_or_default();
-        output.line(&format!(
+        writeln!(
+            output,
             "\n{condition} ({}, since {since})\n  {summary}\n  next: {advice}",
             severity.name()
-        ))?;
+        )?;
     }
-    output.line(&format!("\nas seen by broker {}{unasked}", health.broker))
+    writeln!(output, "\nas seen by broker {}{unasked}", health.broker)
 }
 
 /// Warns if a cluster beyond loopback has answered without a login, which only brokers with `--insecure` do. It is no
@@ -48,7 +50,7 @@ pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply
             "insecure: anybody who reaches {address} can read and delete everything; secure the \
              cluster with `corelogd init --config FILE`"
         );
-        warn(output.json, &message);
+        output.warn(message);
     }
 }
 

@@ -9,7 +9,7 @@ use corelog::cluster::{
 };
 use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews;
-use corelog_admin::units::bytes;
+use corelog_admin::units::{bytes, counted};
 use corelog_admin::{DryRun, Preview};
 use serde_json::{Value, json};
 
@@ -159,9 +159,9 @@ impl Cluster<'_> {
                 0 => String::new(),
                 sum => format!(", copying {}", bytes(sum)),
             };
-            self.output.line(&format!("planned, in {}{copied}:", count_of(steps.len())))?;
+            writeln!(self.output, "planned, in {}{copied}:", counted(steps.len() as u64, "step"))?;
             for step in &steps {
-                self.output.line(&format!("  {}", step_text(step, &before)))?;
+                writeln!(self.output, "  {}", step_text(step, &before))?;
             }
             return self.output.result(&preview, Preview::to_string);
         }
@@ -175,7 +175,7 @@ impl Cluster<'_> {
             let Some(step) = now.steps.first() else { return };
             if now.steps.len() != left_said {
                 left_said = now.steps.len();
-                let left = count_of(left_said);
+                let left = counted(left_said as u64, "step");
                 out.say(format!("{} ({left} left)", step_text(step, now.status)));
             }
             if matches!(now.standing, Standing::InProgress { .. }) {
@@ -190,10 +190,6 @@ impl Cluster<'_> {
         let result = json!({ "done": true, "version": after.version, "steps": steps_json(&steps) });
         self.output.result(&result, |_| done.into())
     }
-}
-
-fn count_of(steps: usize) -> String {
-    if steps == 1 { "1 step".into() } else { format!("{steps} steps") }
 }
 
 fn step_text(step: &Operation, status: &ClusterStatusReply) -> String {

@@ -55,7 +55,7 @@ pub(super) fn restart(
             return output.json(&json!({ "dry-run": true, "brokers": ids }));
         }
         output.line("would be restarted in this order:")?;
-        return order.iter().try_for_each(|id| output.line(&format!("  broker {id}")));
+        return order.iter().try_for_each(|id| writeln!(output, "  broker {id}"));
     }
     let (patience, progress) = (how.patience, output.progress());
     let mut work = Restart { context, admin, run, patience, progress };
@@ -72,11 +72,12 @@ pub(super) fn restart(
     if output.json {
         return output.json(&json!({ "done": true, "brokers": ids, "draining": draining }));
     }
-    output.line(&format!("{} restarted, and the cluster is healthy", are(&order)))?;
+    writeln!(output, "{} restarted, and the cluster is healthy", are(&order))?;
     draining.iter().try_for_each(|id| {
-        output.line(&format!(
+        writeln!(
+            output,
             "broker {id} was drained before; `corelog cluster undrain {id}` lets it lead again"
-        ))
+        )
     })
 }
 

@@ -35,7 +35,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             "topic {topic} has the policy queue: records go when its queues have finished them, \
              even if group {group} has not read them"
         );
-        warn(output.json, &text);
+        output.warn(text);
     }
     let is_interrupted = catch_interrupt()?;
     let mut consumer = join(&client, command, group, output.json).map_err(&failure)?;
@@ -51,7 +51,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
                 "group {group} has assigned no partition to this member yet; see `corelog group describe {group}`, and \
                  `corelog group remove-member` for a member that hangs"
             );
-            warn(output.json, &text);
+            output.warn(text);
         }
         match consumer.recv_batch_blocking(POLL_INTERVAL) {
             Ok(Some(batch)) => {
@@ -73,14 +73,14 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             // Commits the start positions of partitions without records.
             Ok(None) => _ = consumer.commit(),
             Err(loss @ GroupError { error: Error::RecordsLost { .. }, .. }) => {
-                warn(output.json, &loss.to_string())
+                output.warn(loss.to_string())
             }
             Err(outage)
                 if command.follow
                     && (outage.error.may_retry()
                         || matches!(outage.error, Error::UnknownTopic(_))) =>
             {
-                warn(output.json, &format!("{outage}; still trying"))
+                output.warn(format!("{outage}; still trying"))
             }
             Err(GroupError {
                 partition: Some(TopicPartition { topic, partition }), error, ..

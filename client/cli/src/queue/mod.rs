@@ -196,7 +196,7 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<()>
     let count = count - errors.len();
     output.result(&json!({ done: count }), |_| format!("{done}: {count}"))?;
     let last = errors.pop();
-    errors.iter().for_each(|error| crate::failure::warn(output.json, &error.to_string()));
+    errors.iter().for_each(|error| output.warn(error.to_string()));
     last.map_or(Ok(()), |error| Err(failure(error)))
 }
 

@@ -8,7 +8,7 @@ use corelog_admin::units::{bytes, count};
 use super::columns::bar;
 use super::readings::{Reading, Snapshot};
 use super::terminal::{Line, Style};
-use crate::output::table_lines;
+use crate::output::{row, table_lines};
 use crate::status::micros;
 use crate::why_slow::request_table;
 
@@ -74,7 +74,7 @@ fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> V
         };
         let [behind, records] = [replica.behind, lane.load.map(|load| load.records_in)]
             .map(|it| it.map_or("-".into(), count));
-        Some(vec![lane.lane.to_string(), role, lane.epoch.to_string(), behind, records])
+        Some(row![lane.lane, role, lane.epoch, behind, records])
     });
     table_lines(&columns, rows)
 }

@@ -23,7 +23,7 @@ use terminal::Terminal;
 use view::View;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure, Result, warn};
+use crate::failure::{Exit, Failure, Result};
 use crate::output::Output;
 
 /// Time between two looks for new readings.
@@ -85,7 +85,7 @@ fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Resul
         std::thread::sleep(TICK);
     }
     let snapshot = readings.latest().clone();
-    snapshot.failures().for_each(|failure| warn(output.json, &failure));
+    snapshot.failures().for_each(|failure| output.warn(failure));
     let shards = sorted.sort(&snapshot);
     if shards.is_empty() {
         return Err(Failure::new(Exit::Unreachable, "no broker has sent its counters"));
