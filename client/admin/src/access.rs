@@ -1,11 +1,8 @@
 //! Reports about the users, rules and quotas of a cluster with a key.
 
-use clap::Args;
 use corelog::access::{self, BuiltInRole, Membership, NameError, Pattern, Principal, UserInfo};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
-use crate::{ErrorKind, Operation, Result, Session, results};
+use crate::{ErrorKind, Operation, Result, Session, input, results};
 
 results! {
     struct User(user: &UserInfo, memberships: &[Membership]) {
@@ -47,9 +44,10 @@ pub fn principal(text: &str) -> Result<Principal, NameError> {
     }
 }
 
-/// List the users with their roles.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListUsers {}
+input! {
+    /// List the users with their roles.
+    pub struct ListUsers {}
+}
 
 impl Operation for ListUsers {
     type Output = Vec<User>;
@@ -61,11 +59,12 @@ impl Operation for ListUsers {
     }
 }
 
-/// List the rules.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListRules {
-    /// Only the rules that apply to this principal: its own, those of its roles, and those for all.
-    pub principal: Option<String>,
+input! {
+    /// List the rules.
+    pub struct ListRules {
+        /// Only the rules that apply to this principal: its own, those of its roles, and those for all.
+        pub principal: Option<String>,
+    }
 }
 
 impl Operation for ListRules {

@@ -2,20 +2,18 @@
 
 use std::cmp::Reverse;
 
-use clap::Args;
 use corelog::{BrokerId, ClientConnection, ClientListReply};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
-use crate::{Operation, Result, Session, results};
+use crate::{Operation, Result, Session, input, results};
 
-/// List the connections of clients, those with the most traffic first.
-///
-/// Each broker lists at most 500. A client has a connection to each shard that it uses.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListClients {
-    /// Only connections whose address, user, name or software contains this text.
-    filter: Option<String>,
+input! {
+    /// List the connections of clients, those with the most traffic first.
+    ///
+    /// Each broker lists at most 500. A client has a connection to each shard that it uses.
+    pub struct ListClients {
+        /// Only connections whose address, user, name or software contains this text.
+        filter: Option<String>,
+    }
 }
 
 results! {

@@ -1,19 +1,17 @@
 //! Operations on consumer groups.
 
-use clap::{ArgGroup, Args};
+use clap::ArgGroup;
 use corelog::ErrorCode;
 use corelog::group::{
     self, GroupDescribeReply, GroupLoss, GroupMember, GroupStandstill, GroupSummary, Reset,
     ResetTo, Subscription, kind_name,
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use crate::operation::non_empty;
 use crate::place::Place;
 use crate::transaction::{HeldBack, held_back_warning};
 use crate::units::counted;
-use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 results! {
     struct Group(summary: &GroupSummary) {
@@ -115,9 +113,10 @@ impl From<GroupMember> for Member {
     }
 }
 
-/// List all groups.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListGroups {}
+input! {
+    /// List all groups.
+    pub struct ListGroups {}
+}
 
 impl Operation for ListGroups {
     type Output = Vec<Group>;
@@ -127,11 +126,12 @@ impl Operation for ListGroups {
     }
 }
 
-/// Show the state of a group, and its members.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct DescribeGroup {
-    /// Name of the group.
-    pub group: String,
+input! {
+    /// Show the state of a group, and its members.
+    pub struct DescribeGroup {
+        /// Name of the group.
+        pub group: String,
+    }
 }
 
 impl Operation for DescribeGroup {
@@ -142,11 +142,12 @@ impl Operation for DescribeGroup {
     }
 }
 
-/// Show the owner, the committed offset, the lag in records and in seconds, and the lost records of each partition.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ShowLag {
-    /// Name of the group.
-    pub group: String,
+input! {
+    /// Show the owner, the committed offset, the lag in records and in seconds, and the lost records of each partition.
+    pub struct ShowLag {
+        /// Name of the group.
+        pub group: String,
+    }
 }
 
 impl Operation for ShowLag {
@@ -178,25 +179,25 @@ impl Operation for ShowLag {
     }
 }
 
-/// Set the committed offsets of a group without members.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[command(group(ArgGroup::new("target").required(true)))]
-pub struct ResetGroup {
-    /// Name of the group. It is created if necessary.
-    pub group: String,
-    /// Topic whose offsets are set.
-    topic: String,
-    /// Set only this partition. Can be repeated.
-    #[arg(long = "partition", value_name = "NUMBER")]
-    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
-    partitions: Vec<u32>,
-    /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
-    #[arg(long, value_name = "PLACE", group = "target")]
-    to: Option<Place>,
-    /// Instead, skip so many records of each partition, or repeat them if negative.
-    #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
-    shift: Option<i64>,
+input! {
+    /// Set the committed offsets of a group without members.
+    #[command(group(ArgGroup::new("target").required(true)))]
+    pub struct ResetGroup {
+        /// Name of the group. It is created if necessary.
+        pub group: String,
+        /// Topic whose offsets are set.
+        topic: String,
+        /// Set only this partition. Can be repeated.
+        #[arg(long = "partition", value_name = "NUMBER")]
+        #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
+        partitions: Vec<u32>,
+        /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
+        #[arg(long, value_name = "PLACE", group = "target")]
+        to: Option<Place>,
+        /// Instead, skip so many records of each partition, or repeat them if negative.
+        #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
+        shift: Option<i64>,
+    }
 }
 
 impl ResetGroup {
@@ -296,14 +297,14 @@ fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
     Ok(Preview { refusal, ..Preview::default() })
 }
 
-/// Remove a member that hangs, so that other members get its partitions. A member that still works joins again.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveMember {
-    /// Name of the group.
-    pub group: String,
-    /// Id or instance of the member, as `group describe` shows them.
-    pub member: String,
+input! {
+    /// Remove a member that hangs, so that other members get its partitions. A member that still works joins again.
+    pub struct RemoveMember {
+        /// Name of the group.
+        pub group: String,
+        /// Id or instance of the member, as `group describe` shows them.
+        pub member: String,
+    }
 }
 
 impl Operation for RemoveMember {
@@ -337,12 +338,12 @@ impl Change for RemoveMember {
     }
 }
 
-/// Delete a group without members, and its committed offsets.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DeleteGroup {
-    /// Name of the group.
-    pub group: String,
+input! {
+    /// Delete a group without members, and its committed offsets.
+    pub struct DeleteGroup {
+        /// Name of the group.
+        pub group: String,
+    }
 }
 
 impl Operation for DeleteGroup {

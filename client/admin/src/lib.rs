@@ -28,6 +28,7 @@ pub mod units;
 
 pub use destruction::{Consent, DryRun, Loss, Preview, ask_at_terminal};
 use http::Route;
+use operation::input;
 pub use operation::{Change, Deleted, Error, ErrorKind, Operation, Result};
 pub use session::Session;
 

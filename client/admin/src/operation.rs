@@ -92,6 +92,18 @@ pub(crate) fn non_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     Ok(list)
 }
 
+/// Declares the input of an operation: a struct that is parsed from a command line, a query or JSON.
+///
+/// An unknown field is refused. Otherwise a mistyped `partition` would mean all partitions.
+macro_rules! input {
+    ($definition:item) => {
+        #[derive(clap::Args, Debug, serde::Deserialize, schemars::JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        $definition
+    };
+}
+pub(crate) use input;
+
 /// Declares results: structs that derive their JSON and its schema. One line has a field's name, type and value.
 ///
 /// ```text

@@ -1,35 +1,32 @@
 //! Sends one record, for the console and for scripts. `corelog produce` is a stream, and has its own code.
 
-use clap::Args;
 use corelog::{Header, Record, Report};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::http::CommandLine;
 use crate::units::Pair;
-use crate::{Change, Operation, Preview, Result, Session, results};
+use crate::{Change, Operation, Preview, Result, Session, input, results};
 
-/// Send one record, and wait until it is stored.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Produce {
-    /// Topic to send to. It must exist.
-    topic: String,
-    /// By default the hash of the key decides.
-    #[arg(long)]
-    partition: Option<u32>,
-    #[arg(skip)]
-    key: Option<String>,
-    /// Null is a tombstone.
-    #[arg(skip)]
-    // A forgotten value must not delete a key, so the field is required.
-    #[serde(deserialize_with = "Option::deserialize")]
-    #[schemars(with = "String", extend("type" = ["string", "null"]))]
-    value: Option<String>,
-    #[arg(skip)]
-    #[serde(default)]
-    headers: Vec<Pair>,
+input! {
+    /// Send one record, and wait until it is stored.
+    pub struct Produce {
+        /// Topic to send to. It must exist.
+        topic: String,
+        /// By default the hash of the key decides.
+        #[arg(long)]
+        partition: Option<u32>,
+        #[arg(skip)]
+        key: Option<String>,
+        /// Null is a tombstone.
+        #[arg(skip)]
+        // A forgotten value must not delete a key, so the field is required.
+        #[serde(deserialize_with = "Option::deserialize")]
+        #[schemars(with = "String", extend("type" = ["string", "null"]))]
+        value: Option<String>,
+        #[arg(skip)]
+        #[serde(default)]
+        headers: Vec<Pair>,
+    }
 }
 
 results! {

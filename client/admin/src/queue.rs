@@ -12,7 +12,7 @@ use crate::operation::non_empty;
 use crate::place::Time;
 use crate::units::{Bytes, JobPlace, ShortSpan, counted};
 use crate::{
-    Change, Consent, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, results,
+    Change, Consent, Deleted, Error, ErrorKind, Operation, Preview, Result, Session, input, results,
 };
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
@@ -150,11 +150,12 @@ fn sum(all: &[QueueStatus], count: fn(&QueueStatus) -> u64) -> u64 {
     all.iter().map(count).sum()
 }
 
-/// List the queues of a topic.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListQueues {
-    /// Name of the topic.
-    pub topic: String,
+input! {
+    /// List the queues of a topic.
+    pub struct ListQueues {
+        /// Name of the topic.
+        pub topic: String,
+    }
 }
 
 impl Operation for ListQueues {
@@ -165,13 +166,13 @@ impl Operation for ListQueues {
     }
 }
 
-/// Show the settings of a queue, and its jobs by state.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DescribeQueue {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
+input! {
+    /// Show the settings of a queue, and its jobs by state.
+    pub struct DescribeQueue {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+    }
 }
 
 impl Operation for DescribeQueue {
@@ -233,16 +234,16 @@ impl Settings {
     }
 }
 
-/// Change the settings of a queue.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct AlterQueue {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
-    #[command(flatten)]
-    #[serde(flatten)]
-    settings: Settings,
+input! {
+    /// Change the settings of a queue.
+    pub struct AlterQueue {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+        #[command(flatten)]
+        #[serde(flatten)]
+        settings: Settings,
+    }
 }
 
 impl Operation for AlterQueue {
@@ -275,21 +276,21 @@ impl Change for AlterQueue {
     }
 }
 
-/// Deliver leased or retrying jobs again at once. A delivery that this ends does not count.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ReleaseJobs {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
-    /// The jobs, as `queue peek` shows them.
-    #[arg(value_name = "PARTITION:OFFSET", required_unless_present = "all")]
-    #[serde(default)]
-    jobs: Vec<JobPlace>,
-    /// Release all leased and retrying jobs. Those that still run will run twice.
-    #[arg(long, conflicts_with = "jobs")]
-    #[serde(default)]
-    all: bool,
+input! {
+    /// Deliver leased or retrying jobs again at once. A delivery that this ends does not count.
+    pub struct ReleaseJobs {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+        /// The jobs, as `queue peek` shows them.
+        #[arg(value_name = "PARTITION:OFFSET", required_unless_present = "all")]
+        #[serde(default)]
+        jobs: Vec<JobPlace>,
+        /// Release all leased and retrying jobs. Those that still run will run twice.
+        #[arg(long, conflicts_with = "jobs")]
+        #[serde(default)]
+        all: bool,
+    }
 }
 
 impl ReleaseJobs {
@@ -375,16 +376,16 @@ fn edit_each(
     Ok(((jobs.len() - missed.len()) as u64, missed))
 }
 
-/// Finish jobs without a further delivery, and without dead letters. `queue work` kills the program of a running one.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct CancelJobs {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
-    /// The jobs, as `queue peek` shows them.
-    #[arg(value_name = "PARTITION:OFFSET", required = true)]
-    jobs: Vec<JobPlace>,
+input! {
+    /// Finish jobs without a further delivery, and without dead letters. `queue work` kills the program of a running one.
+    pub struct CancelJobs {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+        /// The jobs, as `queue peek` shows them.
+        #[arg(value_name = "PARTITION:OFFSET", required = true)]
+        jobs: Vec<JobPlace>,
+    }
 }
 
 impl Operation for CancelJobs {
@@ -413,13 +414,13 @@ impl Change for CancelJobs {
     }
 }
 
-/// Cancel all unfinished jobs. Other queues of the topic keep theirs.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PurgeQueue {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
+input! {
+    /// Cancel all unfinished jobs. Other queues of the topic keep theirs.
+    pub struct PurgeQueue {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+    }
 }
 
 impl Operation for PurgeQueue {
@@ -446,26 +447,26 @@ impl Change for PurgeQueue {
     }
 }
 
-/// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RedriveJobs {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
-    /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
-    #[arg(value_name = "PARTITION:OFFSET")]
-    #[serde(default, deserialize_with = "non_empty")]
-    letters: Vec<JobPlace>,
-    /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    since: Option<Time>,
-    /// Only jobs that were given up before this time.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    until: Option<Time>,
-    /// Only jobs whose reason contains this text.
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+input! {
+    /// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
+    pub struct RedriveJobs {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+        /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
+        #[arg(value_name = "PARTITION:OFFSET")]
+        #[serde(default, deserialize_with = "non_empty")]
+        letters: Vec<JobPlace>,
+        /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        since: Option<Time>,
+        /// Only jobs that were given up before this time.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        until: Option<Time>,
+        /// Only jobs whose reason contains this text.
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    }
 }
 
 impl Operation for RedriveJobs {
@@ -513,15 +514,15 @@ impl Change for RedriveJobs {
     }
 }
 
-/// Delete a queue. Its topic stays, and finished jobs stay finished.
-///
-/// A topic with the policy `queue` then deletes the records that all its remaining queues have finished.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DeleteQueue {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub name: Name,
+input! {
+    /// Delete a queue. Its topic stays, and finished jobs stay finished.
+    ///
+    /// A topic with the policy `queue` then deletes the records that all its remaining queues have finished.
+    pub struct DeleteQueue {
+        #[command(flatten)]
+        #[serde(flatten)]
+        pub name: Name,
+    }
 }
 
 impl Operation for DeleteQueue {

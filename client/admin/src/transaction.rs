@@ -1,14 +1,13 @@
 //! Operations on transactions and on the producers of a partition.
 
-use clap::Args;
 use corelog::transaction::{PartitionProducer, ProducerId, TransactionState, TransactionStatus};
 use corelog::{ErrorCode, Offset, Position};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::place::wall_ms;
 use crate::units::{ProducerNumber, counted};
-use crate::{Change, Error, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{Change, Error, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 results! {
     struct Transaction(status: &TransactionStatus) {
@@ -38,13 +37,14 @@ fn seconds_since(time_ms: i64) -> i64 {
     wall_ms().saturating_sub(time_ms).max(0) / 1_000
 }
 
-/// List the transactions that are open, committing or aborting.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListTransactions {
-    /// List every transactional id.
-    #[arg(long)]
-    #[serde(default)]
-    pub all: bool,
+input! {
+    /// List the transactions that are open, committing or aborting.
+    pub struct ListTransactions {
+        /// List every transactional id.
+        #[arg(long)]
+        #[serde(default)]
+        pub all: bool,
+    }
 }
 
 impl Operation for ListTransactions {
@@ -55,11 +55,12 @@ impl Operation for ListTransactions {
     }
 }
 
-/// Show the state of a transactional id.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct DescribeTransaction {
-    /// The transactional id.
-    id: String,
+input! {
+    /// Show the state of a transactional id.
+    pub struct DescribeTransaction {
+        /// The transactional id.
+        id: String,
+    }
 }
 
 impl Operation for DescribeTransaction {
@@ -70,15 +71,16 @@ impl Operation for DescribeTransaction {
     }
 }
 
-/// Show the producers of a partition. The first one with an open transaction holds up its consumers.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListProducers {
-    /// Name of the topic.
-    #[arg(long)]
-    pub topic: String,
-    /// Number of the partition.
-    #[arg(long, value_name = "NUMBER")]
-    partition: u32,
+input! {
+    /// Show the producers of a partition. The first one with an open transaction holds up its consumers.
+    pub struct ListProducers {
+        /// Name of the topic.
+        #[arg(long)]
+        pub topic: String,
+        /// Number of the partition.
+        #[arg(long, value_name = "NUMBER")]
+        partition: u32,
+    }
 }
 
 impl Operation for ListProducers {
@@ -94,22 +96,22 @@ impl Operation for ListProducers {
     }
 }
 
-/// Abort an open transaction, as its timeout would. Its producer gets an error, which is final for some of Kafka's
-/// clients.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct AbortTransaction {
-    /// The transactional id.
-    id: Option<String>,
-    /// Instead of an id: the topic in which the transaction holds up consumers.
-    #[arg(long)]
-    topic: Option<String>,
-    /// The partition of that topic.
-    #[arg(long, value_name = "NUMBER")]
-    partition: Option<u32>,
-    /// The producer id, as `transaction producers` shows it.
-    #[arg(long, value_name = "NUMBER")]
-    producer: Option<ProducerNumber>,
+input! {
+    /// Abort an open transaction, as its timeout would. Its producer gets an error, which is final for some of Kafka's
+    /// clients.
+    pub struct AbortTransaction {
+        /// The transactional id.
+        id: Option<String>,
+        /// Instead of an id: the topic in which the transaction holds up consumers.
+        #[arg(long)]
+        topic: Option<String>,
+        /// The partition of that topic.
+        #[arg(long, value_name = "NUMBER")]
+        partition: Option<u32>,
+        /// The producer id, as `transaction producers` shows it.
+        #[arg(long, value_name = "NUMBER")]
+        producer: Option<ProducerNumber>,
+    }
 }
 
 enum Target<'a> {

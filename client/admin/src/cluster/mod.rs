@@ -5,25 +5,23 @@ mod survey;
 
 use std::time::Duration;
 
-use clap::Args;
 use corelog::BrokerId;
 use corelog::cluster::{
     self, BrokerStatus, ClusterStatusReply, DiskStatus, HealthReply, LaneLoad, LaneStatus,
     ReplicaStatus,
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
 pub use survey::{EVALUATION, Survey, survey};
 
-use crate::{Operation, Result, Session, results};
+use crate::{Operation, Result, Session, input, results};
 
 /// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list
 /// them.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Show the problems of the cluster with the next step for each, and all brokers and lanes.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ShowStatus {}
+input! {
+    /// Show the problems of the cluster with the next step for each, and all brokers and lanes.
+    pub struct ShowStatus {}
+}
 
 impl Operation for ShowStatus {
     type Output = ClusterStatus;

@@ -6,18 +6,15 @@ mod settings;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use corelog::engine::PartitionOffsets;
 use corelog::{
     Admin, BrokerId, BrokerPlace, ErrorCode, PartitionPlace, Position, TopicId, TopicInfo,
     TopicSettings, TopicSummary,
 };
 pub use removal::{DeleteTopic, TrimTopic, Trimmed};
-use schemars::JsonSchema;
-use serde::Deserialize;
 pub use settings::{AlterTopic, CreateTopic, Created};
 
-use crate::{Error, ErrorKind, Operation, Result, Session, results};
+use crate::{Error, ErrorKind, Operation, Result, Session, input, results};
 
 /// Time for a leader to report its offsets. An election takes less.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
@@ -99,9 +96,10 @@ impl From<&TopicInfo> for Topic {
     }
 }
 
-/// List all topics, with the bytes that all their replicas take on disk.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct ListTopics {}
+input! {
+    /// List all topics, with the bytes that all their replicas take on disk.
+    pub struct ListTopics {}
+}
 
 impl Operation for ListTopics {
     type Output = Vec<ListedTopic>;
@@ -134,11 +132,12 @@ impl Operation for ListTopics {
     }
 }
 
-/// Show a topic's settings, and the leader and offsets of each partition.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-pub struct DescribeTopic {
-    /// Name of the topic.
-    pub topic: String,
+input! {
+    /// Show a topic's settings, and the leader and offsets of each partition.
+    pub struct DescribeTopic {
+        /// Name of the topic.
+        pub topic: String,
+    }
 }
 
 impl Operation for DescribeTopic {

@@ -2,32 +2,29 @@
 
 use std::time::Duration;
 
-use clap::Args;
 use corelog::engine::PartitionOffsets;
 use corelog::{CleanupPolicy, Offset, Position, TopicInfo};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::OffsetLookup;
 use crate::place::Place;
 use crate::units::counted;
-use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 /// A count asks each partition in turn, so it needs more time than one request.
 const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
 
-/// Delete the oldest records of a topic. The other records keep their offsets.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TrimTopic {
-    /// Name of the topic.
-    pub topic: String,
-    /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
-    before: Place,
-    /// Trim only this partition. Default: all.
-    #[arg(long, value_name = "NUMBER")]
-    partition: Option<u32>,
+input! {
+    /// Delete the oldest records of a topic. The other records keep their offsets.
+    pub struct TrimTopic {
+        /// Name of the topic.
+        pub topic: String,
+        /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
+        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+        before: Place,
+        /// Trim only this partition. Default: all.
+        #[arg(long, value_name = "NUMBER")]
+        partition: Option<u32>,
+    }
 }
 
 results! {
@@ -98,12 +95,12 @@ impl Change for TrimTopic {
     }
 }
 
-/// Delete a topic and its records.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DeleteTopic {
-    /// Name of the topic.
-    pub topic: String,
+input! {
+    /// Delete a topic and its records.
+    pub struct DeleteTopic {
+        /// Name of the topic.
+        pub topic: String,
+    }
 }
 
 impl Operation for DeleteTopic {

@@ -13,7 +13,7 @@ use super::Topic;
 use super::removal::count_records;
 use crate::place::wall_ms;
 use crate::units::{Age, Bytes, Pair, Policy, Span, age, bytes, millis};
-use crate::{Change, ErrorKind, Operation, Preview, Result, Session, results};
+use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 struct Retention {
@@ -77,30 +77,30 @@ fn partitions() -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_PER_TOPIC_MAX))
 }
 
-/// Create a topic.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct CreateTopic {
-    /// Name of the topic: 1 to 249 letters, digits, dots, hyphens and underscores.
-    pub topic: String,
-    /// Number of partitions, by default 1. It can be increased later, but not reduced.
-    #[arg(long, value_name = "COUNT", value_parser = partitions())]
-    partitions: Option<u32>,
-    #[command(flatten)]
-    #[serde(flatten)]
-    retention: Retention,
-    /// Set a config under Kafka's name, as in max.message.bytes=2000000. May be repeated.
-    #[arg(long = "config", value_name = "NAME=VALUE")]
-    #[serde(default)]
-    configs: Vec<Pair>,
-    /// Put each partition into the lane of this topic's partition with the same number, so that one atomic write can
-    /// reach both. If that topic has fewer partitions, their lanes repeat.
-    #[arg(long, value_name = "TOPIC")]
-    beside: Option<String>,
-    /// Succeed if the topic exists already, whatever its settings.
-    #[arg(long)]
-    #[serde(default)]
-    if_missing: bool,
+input! {
+    /// Create a topic.
+    pub struct CreateTopic {
+        /// Name of the topic: 1 to 249 letters, digits, dots, hyphens and underscores.
+        pub topic: String,
+        /// Number of partitions, by default 1. It can be increased later, but not reduced.
+        #[arg(long, value_name = "COUNT", value_parser = partitions())]
+        partitions: Option<u32>,
+        #[command(flatten)]
+        #[serde(flatten)]
+        retention: Retention,
+        /// Set a config under Kafka's name, as in max.message.bytes=2000000. May be repeated.
+        #[arg(long = "config", value_name = "NAME=VALUE")]
+        #[serde(default)]
+        configs: Vec<Pair>,
+        /// Put each partition into the lane of this topic's partition with the same number, so that one atomic write can
+        /// reach both. If that topic has fewer partitions, their lanes repeat.
+        #[arg(long, value_name = "TOPIC")]
+        beside: Option<String>,
+        /// Succeed if the topic exists already, whatever its settings.
+        #[arg(long)]
+        #[serde(default)]
+        if_missing: bool,
+    }
 }
 
 results! {
@@ -163,31 +163,31 @@ impl Change for CreateTopic {
     }
 }
 
-/// Change the settings of a topic, also while it is in use.
-#[derive(Args, Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct AlterTopic {
-    /// Name of the topic.
-    pub topic: String,
-    /// New number of partitions, not fewer than now. Records with a key may go to another partition from then on.
-    #[arg(long, value_name = "COUNT", value_parser = partitions())]
-    partitions: Option<u32>,
-    #[command(flatten)]
-    #[serde(flatten)]
-    retention: Retention,
-    /// Set a config under Kafka's name, as in message.timestamp.type=LogAppendTime. May be repeated.
-    #[arg(long = "config", value_name = "NAME=VALUE")]
-    #[serde(default)]
-    configs: Vec<Pair>,
-    /// Return a config to its default. May be repeated.
-    #[arg(long = "delete-config", value_name = "NAME")]
-    #[serde(default)]
-    deleted_configs: Vec<String>,
-    /// Make the change although a key may then have records in two partitions, which breaks compaction and a queue's
-    /// order by key.
-    #[arg(long)]
-    #[serde(default)]
-    force: bool,
+input! {
+    /// Change the settings of a topic, also while it is in use.
+    pub struct AlterTopic {
+        /// Name of the topic.
+        pub topic: String,
+        /// New number of partitions, not fewer than now. Records with a key may go to another partition from then on.
+        #[arg(long, value_name = "COUNT", value_parser = partitions())]
+        partitions: Option<u32>,
+        #[command(flatten)]
+        #[serde(flatten)]
+        retention: Retention,
+        /// Set a config under Kafka's name, as in message.timestamp.type=LogAppendTime. May be repeated.
+        #[arg(long = "config", value_name = "NAME=VALUE")]
+        #[serde(default)]
+        configs: Vec<Pair>,
+        /// Return a config to its default. May be repeated.
+        #[arg(long = "delete-config", value_name = "NAME")]
+        #[serde(default)]
+        deleted_configs: Vec<String>,
+        /// Make the change although a key may then have records in two partitions, which breaks compaction and a queue's
+        /// order by key.
+        #[arg(long)]
+        #[serde(default)]
+        force: bool,
+    }
 }
 
 impl AlterTopic {
