@@ -36,18 +36,7 @@ impl Operation for ListClients {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let filter = self.filter.as_deref().unwrap_or_default();
-        let answers = session.ask_each(|admin| admin.list_clients(filter))?;
-        let has_reply = answers.iter().any(|(_, answer)| answer.is_ok());
-
-        let mut replies = Vec::new();
-        for (broker, answer) in answers {
-            match answer {
-                Err(error) if has_reply => {
-                    session.warn(format!("the list is incomplete: broker {broker}: {error}"))
-                }
-                answer => replies.push((broker, answer?)),
-            }
-        }
+        let replies = session.ask_each(|admin| admin.list_clients(filter))?.replies;
         for (broker, ClientListReply { total, connections, .. }) in &replies {
             let listed = connections.len();
             if *total as usize > listed {

@@ -30,7 +30,7 @@ pub use destruction::{Consent, DryRun, Loss, Preview, ask_at_terminal};
 use http::Route;
 use operation::input;
 pub use operation::{Change, Deleted, Error, ErrorKind, Operation, Result};
-pub use session::Session;
+pub use session::{Answers, Session};
 
 /// All operations, each under the words of its command. The HTTP routes and the OpenAPI file follow from this list.
 pub const OPERATIONS: &[Route] = &[

@@ -21,6 +21,12 @@ pub struct Session {
     deadline: Option<Instant>,
 }
 
+/// The replies of the brokers that have answered, and the error of one that has not.
+pub struct Answers<T> {
+    pub replies: Vec<(BrokerId, T)>,
+    pub failure: Option<Error>,
+}
+
 impl Session {
     pub fn new(client: Client, credentials: Builder, timeout: Duration) -> Self {
         let admin = client.admin().timeout(timeout);
@@ -61,17 +67,35 @@ impl Session {
     }
 
     /// Asks each broker in turn, for the things that only it knows.
+    ///
+    /// Each broker that fails causes a warning. If all fail, the result is the error of the last one.
     pub fn ask_each<T>(
         &self,
         ask: impl Fn(&Admin) -> Result<T, corelog::Error>,
-    ) -> Result<Vec<(BrokerId, Result<T>)>> {
+    ) -> Result<Answers<T>> {
         let brokers = self.admin.cluster()?.brokers;
-        let answer = |address: String| match brokers.len() {
-            // A single broker may be behind a proxy, and not know its address.
-            1 => Ok(ask(&self.admin)?),
-            _ => Ok(ask(&self.admin_at(&address, self.timeout)?)?),
-        };
-        Ok(brokers.iter().map(|broker| (broker.id, answer(broker.address.to_string()))).collect())
+        // A single broker may be behind a proxy, and not know its address.
+        if let [only] = &brokers[..] {
+            return Ok(Answers { replies: vec![(only.id, ask(&self.admin)?)], failure: None });
+        }
+
+        let mut replies = Vec::new();
+        let mut failure = None;
+        for broker in &brokers {
+            let admin = self.admin_at(&broker.address.to_string(), self.timeout);
+            match admin.and_then(|admin| Ok(ask(&admin)?)) {
+                Ok(reply) => replies.push((broker.id, reply)),
+                Err(error) => {
+                    self.warn(format!("the result lacks broker {}: {error}", broker.id));
+                    failure = Some(error);
+                }
+            }
+        }
+
+        match failure {
+            Some(error) if replies.is_empty() => Err(error),
+            _ => Ok(Answers { replies, failure }),
+        }
     }
 
     /// Notes a problem that does not end the operation.

@@ -10,6 +10,7 @@ use corelog_admin::Session;
 use corelog_keys::{ClusterKey, Identity, KeyHolder};
 
 use crate::failure::{ADDRESS_FIX, Exit, Failure, PROFILE_FIX, Result, warn};
+use crate::output::Output;
 
 #[derive(Clone)]
 pub struct Context {
@@ -50,6 +51,21 @@ impl Context {
         // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
         let client = self.connect_with(|builder| builder.compression(Compression::Zstd))?;
         Ok(Session::new(client, self.credentials(), self.timeout))
+    }
+
+    /// Connects, does the work, and prints its warnings. `of_cluster` converts an error of the cluster.
+    pub fn in_session<T>(
+        &self,
+        output: &Output,
+        of_cluster: impl Fn(corelog::Error) -> Failure,
+        work: impl FnOnce(&Session) -> corelog_admin::Result<T>,
+    ) -> Result<T> {
+        let session = self.session()?;
+        let result = work(&session);
+        for warning in session.take_warnings() {
+            output.warn(warning);
+        }
+        result.map_err(|error| Failure::of_operation(error, of_cluster))
     }
 
     fn credentials(&self) -> Builder {

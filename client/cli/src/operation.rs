@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use clap::Args;
-use corelog_admin::{Change, Consent, DryRun, Error, Operation, Preview, Session};
+use corelog_admin::{Change, Consent, DryRun, Operation, Preview};
 
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -55,7 +55,8 @@ impl Runner<'_> {
         of_cluster: impl Fn(corelog::Error) -> Failure,
         text: impl FnOnce(&R::Output) -> String,
     ) -> Result<()> {
-        let result = self.in_session(of_cluster, |session| report.run(session))?;
+        let result =
+            self.context.in_session(self.output, of_cluster, |session| report.run(session))?;
         self.print(report, &result, text)
     }
 
@@ -66,27 +67,15 @@ impl Runner<'_> {
         text: impl FnOnce(&C::Output) -> String,
     ) -> Result<()> {
         if change.dry_run {
-            let preview =
-                self.in_session(of_cluster, |session| Change::dry_run(&change.change, session))?;
+            let preview = self.context.in_session(self.output, of_cluster, |session| {
+                Change::dry_run(&change.change, session)
+            })?;
             return print_preview(self.output, preview);
         }
-        let result =
-            self.in_session(of_cluster, |session| change.carry_out(session, change.yes.consent()))?;
+        let result = self.context.in_session(self.output, of_cluster, |session| {
+            change.carry_out(session, change.yes.consent())
+        })?;
         self.print(&change.change, &result, text)
-    }
-
-    /// Connects, does the work, and prints its warnings.
-    fn in_session<T>(
-        &self,
-        of_cluster: impl Fn(corelog::Error) -> Failure,
-        work: impl FnOnce(&Session) -> Result<T, Error>,
-    ) -> Result<T> {
-        let session = self.context.session()?;
-        let result = work(&session);
-        for warning in session.take_warnings() {
-            self.output.warn(warning);
-        }
-        result.map_err(|error| Failure::of_operation(error, of_cluster))
     }
 
     fn print<O: Operation>(

@@ -1,6 +1,6 @@
 //! Disk space: `corelog cleaner`, and the sizes in `status`. Each broker knows only its own disks.
 
-use corelog::{Admin, BrokerId, DirectorySpace, Error, SpaceReply};
+use corelog::{Admin, DirectorySpace, SpaceReply};
 use corelog_admin::units::{bytes, count, rough_duration};
 use serde_json::{Value, json};
 
@@ -8,28 +8,6 @@ use crate::arguments::CleanerAction;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-
-/// The answers of the brokers, and a failure for each broker that did not answer.
-type Answers<T> = (Vec<(BrokerId, T)>, Vec<Failure>);
-
-/// Asks each broker of the cluster through a client of its own.
-pub fn ask_each<T>(
-    context: &Context,
-    ask: impl Fn(&Admin) -> Result<T, Error>,
-) -> Result<Answers<T>> {
-    let mut answers = Vec::new();
-    let mut failures = Vec::new();
-    for (broker, answer) in context.session()?.ask_each(ask)? {
-        match answer {
-            Ok(answer) => answers.push((broker, answer)),
-            Err(error) => {
-                let failure = Failure::from(error).about(format!("broker {broker}"));
-                failures.push(Failure { fix: None, ..failure });
-            }
-        }
-    }
-    Ok((answers, failures))
-}
 
 /// Figures of the cleaner's progress: key in JSON, and column.
 const PROGRESS: [(&str, &str); 5] = [
@@ -41,7 +19,7 @@ const PROGRESS: [(&str, &str); 5] = [
 ];
 
 pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) -> Result<()> {
-    let (answers, failures) = ask_each(context, |admin| {
+    let ask = |admin: &Admin| {
         let space = match action {
             CleanerAction::Status => admin.space()?,
             CleanerAction::Pause => admin.pause_cleaner(true)?,
@@ -60,9 +38,11 @@ pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) ->
             total("log_records_compacted"),
         ];
         Ok((cleaner_state(&space), figures))
-    })?;
+    };
+    let answers = context.in_session(output, Failure::from, |session| session.ask_each(ask))?;
+
     if output.json {
-        let objects = answers.iter().map(|(broker, (state, figures))| {
+        let objects = answers.replies.iter().map(|(broker, (state, figures))| {
             let mut object = json!({ "broker": broker.0, "cleaner": state });
             PROGRESS.iter().zip(figures).for_each(|((key, _), figure)| object[key] = json!(figure));
             object
@@ -71,17 +51,14 @@ pub fn cleaner(context: &Context, output: &mut Output, action: CleanerAction) ->
     } else {
         let mut columns = vec![">BROKER", "CLEANER"];
         columns.extend(PROGRESS.map(|(_, name)| name));
-        let rows = answers.into_iter().map(|(broker, (state, [sizes @ .., records]))| {
+        let rows = answers.replies.into_iter().map(|(broker, (state, [sizes @ .., records]))| {
             let sizes = sizes.map(bytes);
             [&[broker.to_string(), state.to_owned()][..], &sizes, &[count(records)]].concat()
         });
         output.table(&columns, rows)?;
     }
     output.flush()?;
-    let mut failures = failures.into_iter();
-    let first = failures.next();
-    failures.for_each(|further| output.warn(further.what));
-    first.map_or(Ok(()), Err)
+    answers.failure.map_or(Ok(()), |error| Err(error.into()))
 }
 
 fn cleaner_state(space: &SpaceReply) -> &'static str {

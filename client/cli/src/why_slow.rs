@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
-use corelog::{BrokerId, SlowOutcome, SlowRequest};
+use corelog::{Admin, BrokerId, SlowOutcome, SlowRequest};
 use corelog_admin::causes::{
     ExplainedRequest, RankedCause, SHARE_MIN, WorstCost, causes_of, longest_stage, outcome_name,
     rank, slow_from_us,
@@ -15,7 +15,6 @@ use serde_json::json;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::{Output, table_lines};
-use crate::space::ask_each;
 use crate::status::micros;
 
 const TEXT_WIDTH: usize = 80;
@@ -94,21 +93,19 @@ fn collect(
     output: &Output,
     last: Duration,
 ) -> Result<Vec<(BrokerId, SlowRequest)>> {
-    let (mut answers, mut failures) = ask_each(context, |admin| admin.slow_requests(last))?;
-    for (broker, _) in answers.extract_if(.., |(_, reply)| !reply.is_recording) {
-        let failure = Failure::new(Exit::Refused, format!("broker {broker} records no requests"));
-        failures.push(failure.fix("set `runtime.record_requests = true`, and restart it"));
+    let ask = |admin: &Admin| admin.slow_requests(last);
+    let replies =
+        context.in_session(output, Failure::from, |session| session.ask_each(ask))?.replies;
+    if replies.iter().all(|(_, reply)| !reply.is_recording) {
+        return Err(Failure::new(Exit::Refused, "no broker records requests")
+            .fix("set `runtime.record_requests = true`, and restart the brokers"));
     }
-    if answers.is_empty()
-        && let Some(failure) = failures.pop()
-    {
-        return Err(failure);
-    }
-    for failure in failures {
-        output.warn(format!("the ranking is incomplete: {}", failure.what));
-    }
+
     let mut requests = Vec::new();
-    for (broker, reply) in answers {
+    for (broker, reply) in replies {
+        if !reply.is_recording {
+            output.warn(format!("the result lacks broker {broker}, which records no requests"));
+        }
         requests.extend(reply.requests.into_iter().map(|request| (broker, request)));
     }
     requests.sort_by_key(|(_, request)| Reverse(request.total_us));

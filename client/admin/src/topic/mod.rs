@@ -107,26 +107,19 @@ impl Operation for ListTopics {
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let topics = session.admin.list_topics()?;
 
-        let answers = session.ask_each(Admin::topic_space);
-        let mut is_complete = answers.is_ok();
-        match &answers {
-            // An ordinary user may list its topics, but may not see the cluster. That is no fault.
-            Err(Error::Cluster(error)) if error.code() != Some(ErrorCode::AccessDenied) => {
-                session.warn(format!("the sizes are incomplete: {error}"));
-            }
-            _ => {}
-        }
-
         let mut sizes = BTreeMap::<TopicId, u64>::new();
-        for (broker, answer) in answers.unwrap_or_default() {
-            if let Err(error) = &answer {
-                session.warn(format!("the sizes are incomplete: broker {broker}: {error}"));
-                is_complete = false;
+        let mut is_complete = false;
+        match session.ask_each(Admin::topic_space) {
+            Ok(answers) => {
+                is_complete = answers.failure.is_none();
+                for space in answers.replies.iter().flat_map(|(_, spaces)| spaces) {
+                    let sum = sizes.entry(space.topic).or_default();
+                    *sum = sum.saturating_add(space.live).saturating_add(space.dead);
+                }
             }
-            for space in answer.unwrap_or_default() {
-                let sum = sizes.entry(space.topic).or_default();
-                *sum = sum.saturating_add(space.live).saturating_add(space.dead);
-            }
+            // An ordinary user may list its topics, but may not see the cluster. That is no fault.
+            Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::AccessDenied) => {}
+            Err(error) => session.warn(format!("the sizes are unknown: {error}")),
         }
         Ok(topics.into_iter().map(|topic| ListedTopic::of(topic, &sizes, is_complete)).collect())
     }
