@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::http::{HttpError, JSON, Method, Request, Response};
+use super::http::{HttpError, JSON, Method, Request, Response, Result};
 use super::viewer::{self, Viewer};
 use super::{
     Site, connections, graphs, groups, login, overview, queues, records, topics, transactions,
@@ -61,7 +61,7 @@ static OPENAPI: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Takes a query, and returns JSON.
-type Answer = dyn Fn(&Arc<Site>, &Viewer, &str) -> Result<String, HttpError> + Send + Sync;
+type Answer = dyn Fn(&Arc<Site>, &Viewer, &str) -> Result<String> + Send + Sync;
 
 /// The data of one panel of the console.
 struct View {
@@ -77,7 +77,7 @@ impl View {
         Data: Serialize + JsonSchema + 'static,
     >(
         name: &'static str,
-        load: fn(&Arc<Site>, &Viewer, Query) -> Result<Data, HttpError>,
+        load: fn(&Arc<Site>, &Viewer, Query) -> Result<Data>,
         description: &'static str,
     ) -> Self {
         let answer: Box<Answer> = Box::new(move |site, viewer, query| {
@@ -87,7 +87,7 @@ impl View {
     }
 }
 
-pub fn answer(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Response, HttpError> {
+pub fn answer(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Response> {
     let name = request.path.strip_prefix(PREFIX).ok_or(HttpError::NotFound)?;
     let previewed = name.strip_suffix("/preview");
     if let Some(route) = OPERATIONS.iter().find(|route| route.name == previewed.unwrap_or(name)) {
@@ -121,7 +121,7 @@ fn operate(
     viewer: &Viewer,
     route: &Route,
     is_preview: bool,
-) -> Result<Response, HttpError> {
+) -> Result<Response> {
     let is_post = request.method == Method::Post;
     let session;
     let body = match route.handler {
@@ -158,7 +158,7 @@ fn operate(
     Ok(response)
 }
 
-fn admit_change(site: &Site, request: &Request, viewer: &Viewer) -> Result<(), HttpError> {
+fn admit_change(site: &Site, request: &Request, viewer: &Viewer) -> Result<()> {
     login::check_change(request, viewer.token.as_ref())?;
     if site.settings.read_only {
         return Err(HttpError::ReadOnly);

@@ -16,7 +16,7 @@ use corelog_admin::Session;
 use corelog_api::Subject;
 use corelog_driver::keys::{KeyHolder, Keyring};
 
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::lock;
 use super::viewer::Viewer;
 use crate::own_client;
@@ -66,16 +66,12 @@ impl Clients {
     }
 
     /// Starts a client at this broker, with the rights of the viewer.
-    pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient, HttpError> {
+    pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient> {
         self.start(self.own_address, self.builder_for(viewer)?, viewer.principal(), PATIENCE)
     }
 
     /// Like [`Self::open_for`], with another time limit for requests and records.
-    pub fn open_for_change(
-        &self,
-        viewer: &Viewer,
-        patience: Duration,
-    ) -> Result<OpenClient, HttpError> {
+    pub fn open_for_change(&self, viewer: &Viewer, patience: Duration) -> Result<OpenClient> {
         // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
         self.start(
@@ -86,7 +82,7 @@ impl Clients {
         )
     }
 
-    fn builder_for(&self, viewer: &Viewer) -> Result<Builder, HttpError> {
+    fn builder_for(&self, viewer: &Viewer) -> Result<Builder> {
         let builder = self.builder(KeyHolder::AdminPort, viewer.login.clone())?;
         Ok(match viewer.subject {
             Subject::User { address, .. } => builder.on_behalf_of(address),
@@ -95,16 +91,16 @@ impl Clients {
     }
 
     /// Starts a client at this broker, with all rights. Its results must be filtered before a viewer gets them.
-    pub fn open_as_broker(&self) -> Result<OpenClient, HttpError> {
+    pub fn open_as_broker(&self) -> Result<OpenClient> {
         self.open_as_broker_at(self.own_address)
     }
 
     /// Like [`Self::open_as_broker`], at another broker.
-    pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient, HttpError> {
+    pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient> {
         self.start(address, self.builder(KeyHolder::Superuser, None)?, None, PATIENCE)
     }
 
-    fn builder(&self, holder: KeyHolder, login: Option<Login>) -> Result<Builder, HttpError> {
+    fn builder(&self, holder: KeyHolder, login: Option<Login>) -> Result<Builder> {
         let builder = match &self.keyring {
             Some(keyring) => {
                 own_client::builder(keyring, holder, login).map_err(HttpError::Client)?
@@ -115,7 +111,7 @@ impl Clients {
     }
 
     /// One user gets at most half of the permits, and so cannot lock out the others.
-    fn take_permit(&self, user: Option<&Principal>) -> Result<Arc<Option<Principal>>, HttpError> {
+    fn take_permit(&self, user: Option<&Principal>) -> Result<Arc<Option<Principal>>> {
         let mut permits = lock(&self.permits);
         permits.retain(|permit| permit.strong_count() > 0);
         let held = permits.iter().filter_map(Weak::upgrade);
@@ -134,7 +130,7 @@ impl Clients {
         builder: Builder,
         user: Option<&Principal>,
         patience: Duration,
-    ) -> Result<OpenClient, HttpError> {
+    ) -> Result<OpenClient> {
         let permit = self.take_permit(user)?;
         let address = own_client::dialable(address);
         let client = builder.clone().address(address).connect_lazy().map_err(HttpError::Client)?;

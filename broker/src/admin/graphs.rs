@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::history::{Core, History, Load, SLOT_MS, SLOTS, Series, Slot};
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::overview::{HealthChange, Rates};
 use super::viewer::Viewer;
 use super::{Site, lock, overview};
@@ -89,7 +89,7 @@ results! {
 }
 
 /// The graphs of the cluster, or of the core, topic, group or queue that the query names.
-pub fn graphs(site: &Arc<Site>, viewer: &Viewer, query: GraphsQuery) -> Result<Graphs, HttpError> {
+pub fn graphs(site: &Arc<Site>, viewer: &Viewer, query: GraphsQuery) -> Result<Graphs> {
     viewer.require_reports()?;
     let view = site.view()?;
     let history = lock(&site.history);
@@ -217,7 +217,7 @@ pub struct MomentQuery {
 }
 
 /// The slowest requests of the slot that contains the parameter `time`, and their causes as `corelog why-slow` ranks them.
-pub fn moment(site: &Arc<Site>, viewer: &Viewer, query: MomentQuery) -> Result<Moment, HttpError> {
+pub fn moment(site: &Arc<Site>, viewer: &Viewer, query: MomentQuery) -> Result<Moment> {
     viewer.require_reports()?;
     let slot = query.time / SLOT_MS;
     let requests = lock(&site.history).slow_requests().at(slot).cloned();

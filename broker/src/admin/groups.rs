@@ -16,7 +16,7 @@ use super::Site;
 use super::actions::{self, Actions, Target};
 use super::api::{ListQuery, Page};
 use super::clients::LIST_TIME_MAX;
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 
 const TOPICS_PER_GROUP_MAX: usize = 10;
@@ -34,7 +34,7 @@ pub fn worst_topics(group: &RankedGroup) -> Vec<(&str, Lag)> {
 
 /// Whether the cluster has ever had a group. If not, a question about groups would create their internal topic.
 /// Fails without a quorum, since an empty list would be wrong.
-fn has_groups(site: &Site) -> Result<bool, HttpError> {
+fn has_groups(site: &Site) -> Result<bool> {
     site.require_quorum()?;
     Ok(site.view()?.topic(GROUPS_TOPIC).is_some())
 }
@@ -51,7 +51,7 @@ pub fn groups(
     site: &Arc<Site>,
     viewer: &Viewer,
     ListQuery { filter, skip }: ListQuery,
-) -> Result<Page<GroupRow>, HttpError> {
+) -> Result<Page<GroupRow>> {
     if !has_groups(site)? {
         return Ok(Page::of(&[], 0, GroupRow::of));
     }
@@ -105,7 +105,7 @@ pub fn group(
     site: &Arc<Site>,
     viewer: &Viewer,
     GroupQuery { name, skip }: GroupQuery,
-) -> Result<GroupView, HttpError> {
+) -> Result<GroupView> {
     viewer.rights().require(Describe, ResourceKind::Group, &name)?;
     if !has_groups(site)? {
         return Err(HttpError::NotFound);

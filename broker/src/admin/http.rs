@@ -24,6 +24,8 @@ const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
     object-src 'none'; require-trusted-types-for 'script'\r\n\
     Cross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n";
 
+pub type Result<T, E = HttpError> = std::result::Result<T, E>;
+
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("the request is malformed, too long or incomplete")]
@@ -101,11 +103,7 @@ pub struct Request {
 
 impl Request {
     /// `ask_for_body` is called if the client waits for the status 100 before it sends its body.
-    pub fn read<S: Read>(
-        stream: &mut S,
-        peer: IpAddr,
-        ask_for_body: fn(&mut S),
-    ) -> Result<Self, HttpError> {
+    pub fn read<S: Read>(stream: &mut S, peer: IpAddr, ask_for_body: fn(&mut S)) -> Result<Self> {
         let (mut bytes, mut length) = (vec![0; HEAD_BYTES_MAX], 0);
         loop {
             match stream.read(&mut bytes[length..]) {
@@ -131,7 +129,7 @@ impl Request {
         }
     }
 
-    fn from_head(head: &httparse::Request<'_, '_>, peer: IpAddr) -> Result<Self, HttpError> {
+    fn from_head(head: &httparse::Request<'_, '_>, peer: IpAddr) -> Result<Self> {
         let target = head.path.unwrap_or_default();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers = head.headers.iter().map(|header| {
@@ -153,7 +151,7 @@ impl Request {
     }
 
     /// Refuses a body of unknown or excessive length without reading it.
-    fn read_body(&mut self, input: impl Read) -> Result<(), HttpError> {
+    fn read_body(&mut self, input: impl Read) -> Result<()> {
         let length = self.header("content-length").and_then(|it| it.parse::<usize>().ok());
         let length = length
             .filter(|it| *it <= BODY_BYTES_MAX && self.header("transfer-encoding").is_none())
@@ -181,7 +179,7 @@ impl Request {
     }
 
     /// The error leaves out the parser's message, which could quote a password.
-    pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|_| HttpError::Malformed)
     }
 }

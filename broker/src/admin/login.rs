@@ -22,7 +22,7 @@ use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::http::{HttpError, JSON, Method, Request, Response};
+use super::http::{HttpError, JSON, Method, Request, Response, Result};
 use super::lock;
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
@@ -79,7 +79,7 @@ impl Logins {
     }
 
     /// Answers `POST /login`. No session exists yet, so there is no token to check.
-    pub fn log_in(&self, request: &Request, view: &View) -> Result<Response, HttpError> {
+    pub fn log_in(&self, request: &Request, view: &View) -> Result<Response> {
         let is_https =
             check_origin(request).inspect_err(|error| self.audit_forgery(request, None, error))?;
         let Form { user, password } = request.json()?;
@@ -90,7 +90,7 @@ impl Logins {
     }
 
     /// Answers `POST /logout`.
-    pub fn log_out(&self, request: &Request, view: &View) -> Result<Response, HttpError> {
+    pub fn log_out(&self, request: &Request, view: &View) -> Result<Response> {
         let key = cookie_key(request).ok_or(HttpError::LoginRequired)?;
         let session = self.session(key, view).ok_or(HttpError::LoginRequired)?;
         let is_https = check_action(request, Some(&session.token))
@@ -105,8 +105,8 @@ impl Logins {
     pub fn identify(
         &self,
         request: &Request,
-        view: impl FnOnce() -> Result<Arc<View>, HttpError>,
-    ) -> Result<Viewer, HttpError> {
+        view: impl FnOnce() -> Result<Arc<View>>,
+    ) -> Result<Viewer> {
         let (cookie, authorization) = (cookie_key(request), request.header("authorization"));
         if cookie.is_none() && authorization.is_none() {
             return Err(HttpError::LoginRequired);
@@ -168,12 +168,7 @@ impl Logins {
         (wall_now() < credentials.valid_until(session.credential)?).then_some(session)
     }
 
-    fn basic_session(
-        &self,
-        view: &View,
-        peer: IpAddr,
-        encoded: &str,
-    ) -> Result<Arc<Session>, HttpError> {
+    fn basic_session(&self, view: &View, peer: IpAddr, encoded: &str) -> Result<Arc<Session>> {
         let key = SessionKey::of_basic(encoded, peer);
         if let Some(session) = self.session(key, view) {
             return Ok(session);
@@ -190,7 +185,7 @@ impl Logins {
         peer: IpAddr,
         user: &str,
         password: &str,
-    ) -> Result<Arc<Session>, HttpError> {
+    ) -> Result<Arc<Session>> {
         let mut throttle = lock(&self.throttle);
         let now = Monotonic(self.started_at.elapsed().as_nanos() as u64);
         if throttle.take_turn(peer, now, SLOWDOWN).is_none() {
@@ -210,7 +205,7 @@ impl Logins {
         Ok(Arc::new(Session { principal, password, credential, token, opened_at: Instant::now() }))
     }
 
-    fn verify_token(&self, peer: IpAddr, token: &str) -> Result<Principal, HttpError> {
+    fn verify_token(&self, peer: IpAddr, token: &str) -> Result<Principal> {
         // A token cannot be guessed, and its check is short, so the throttle is left out. Otherwise the mistakes of a
         // neighbor behind the same proxy would pause a scraper.
         let verdict = match self
@@ -234,7 +229,7 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
 }
 
 /// Admits a change from the console's own page, or from a script. `token`: that of the request's session.
-pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<(), HttpError> {
+pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<()> {
     // Browsers send `Origin` with every POST, so a request without it and without a session comes from a script.
     if token.is_none() && request.header("origin").is_none() {
         return check_media_type(request);
@@ -242,7 +237,7 @@ pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<(
     check_action(request, token).map(drop)
 }
 
-fn check_media_type(request: &Request) -> Result<(), HttpError> {
+fn check_media_type(request: &Request) -> Result<()> {
     // A form of another site cannot send this type.
     let media_type = request.header("content-type").and_then(|it| it.split(';').next());
     if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
@@ -252,7 +247,7 @@ fn check_media_type(request: &Request) -> Result<(), HttpError> {
 }
 
 /// Like [`check_origin`]. A POST with the cookie of a session must also have that session's token.
-fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool, HttpError> {
+fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool> {
     let is_https = check_origin(request)?;
     // Compares hashes, so that the time says nothing about the token.
     let given = request.header("x-corelog-token").map(Sha256::digest);
@@ -286,7 +281,7 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
 }
 
 /// Refuses a POST that the page of another site may have caused. Returns whether the browser uses HTTPS, perhaps to a proxy.
-pub(super) fn check_origin(request: &Request) -> Result<bool, HttpError> {
+pub(super) fn check_origin(request: &Request) -> Result<bool> {
     check_media_type(request)?;
     match request.header("origin").and_then(|it| it.split_once("://")) {
         Some((scheme, host)) if host.eq_ignore_ascii_case(request.host()) => Ok(scheme == "https"),

@@ -49,7 +49,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use corelog_api::Subject;
 use corelog_controller::View;
 use corelog_driver::monitor::NoResult;
-use http::{HttpError, Method, Request, Response};
+use http::{HttpError, Method, Request, Response, Result};
 pub use server::AdminPort;
 use site::Site;
 use viewer::Viewer;
@@ -88,7 +88,7 @@ const FILES: &[File] = &[
 ];
 
 impl Site {
-    fn answer(self: &Arc<Self>, request: &Request) -> Result<Response, HttpError> {
+    fn answer(self: &Arc<Self>, request: &Request) -> Result<Response> {
         let path = request.path.as_str();
         // On a network, scrapers and probes use names that the broker cannot know.
         let is_for_machines = matches!(path, "/livez" | "/readyz" | "/healthz" | "/metrics");
@@ -157,7 +157,7 @@ impl Site {
         Response::text(status, if self.logins.is_some() { word } else { &text })
     }
 
-    fn answer_after_login(self: &Arc<Self>, request: &Request) -> Result<Response, HttpError> {
+    fn answer_after_login(self: &Arc<Self>, request: &Request) -> Result<Response> {
         let path = request.path.as_str();
         let viewer = match (self.identify(request), path) {
             (Err(HttpError::LoginRequired), "/") => return Ok(Response::redirect("login")),
@@ -177,11 +177,7 @@ impl Site {
         response
     }
 
-    fn answer_viewer(
-        self: &Arc<Self>,
-        request: &Request,
-        viewer: &Viewer,
-    ) -> Result<Response, HttpError> {
+    fn answer_viewer(self: &Arc<Self>, request: &Request, viewer: &Viewer) -> Result<Response> {
         let path = request.path.as_str();
         if path == "/metrics" {
             viewer.require_reports()?;
@@ -193,7 +189,7 @@ impl Site {
         }
     }
 
-    fn identify(&self, request: &Request) -> Result<Viewer, HttpError> {
+    fn identify(&self, request: &Request) -> Result<Viewer> {
         match &self.logins {
             Some(logins) => logins.identify(request, || self.login_view()),
             // No rule applies, so the console's files need no view, and load during the recovery too.
@@ -207,7 +203,7 @@ impl Site {
     }
 
     /// The current metadata, if its users and rules can be trusted. The monitor's copy may be a second old.
-    fn login_view(&self) -> Result<Arc<View>, HttpError> {
+    fn login_view(&self) -> Result<Arc<View>> {
         let view = self.monitor.current_view()?;
         // Damaged metadata may lack a revocation.
         if view.is_incomplete() {

@@ -18,7 +18,7 @@ use corelog_replica::Traffic;
 
 use super::Site;
 use super::api::{ListQuery, NoQuery, Page};
-use super::http::HttpError;
+use super::http::Result;
 use super::viewer::Viewer;
 
 results! {
@@ -99,7 +99,7 @@ pub fn change((time_ms, change): &(i64, Change)) -> HealthChange {
     }
 }
 
-pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthView, HttpError> {
+pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthView> {
     viewer.require_reports()?;
     let results = site.monitor.results()?;
     let mut traffic = Traffic::default();
@@ -118,7 +118,7 @@ pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthVie
     Ok(HealthView::of(&results, &silent, traffic, topics))
 }
 
-pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<BrokerRow>, HttpError> {
+pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<BrokerRow>> {
     viewer.require_cluster()?;
     let has_quorum = site.has_quorum()?;
     let results = site.monitor.results()?;
@@ -155,7 +155,7 @@ pub fn lanes(
     site: &Arc<Site>,
     viewer: &Viewer,
     ListQuery { filter, skip }: ListQuery,
-) -> Result<LanesView, HttpError> {
+) -> Result<LanesView> {
     viewer.require_cluster()?;
     let (has_quorum, view) = (site.has_quorum()?, site.view()?);
     let mut lanes = site.clients.open_for(viewer)?.admin.cluster()?.lanes;

@@ -19,7 +19,7 @@ use super::Site;
 use super::actions::{self, Actions, Target};
 use super::api::{ListQuery, Page};
 use super::clients::LIST_TIME_MAX;
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 
 /// The page of a queue lists so many of its oldest unfinished jobs.
@@ -118,7 +118,7 @@ pub fn queues(
     site: &Arc<Site>,
     viewer: &Viewer,
     ListQuery { filter, skip }: ListQuery,
-) -> Result<QueuesView, HttpError> {
+) -> Result<QueuesView> {
     site.require_quorum()?;
     let shared = Arc::clone(site);
     let all = site.queue_list.get(move || {
@@ -164,7 +164,7 @@ pub fn queues(
     Ok(QueuesView::of(page, unknown))
 }
 
-pub fn queue(site: &Arc<Site>, viewer: &Viewer, name: Name) -> Result<QueueView, HttpError> {
+pub fn queue(site: &Arc<Site>, viewer: &Viewer, name: Name) -> Result<QueueView> {
     let Name { topic, queue } = &name;
     viewer.rights().require(Describe, ResourceKind::Topic, topic)?;
     site.require_quorum()?;

@@ -16,13 +16,13 @@ use super::cached::Cached;
 use super::clients::{Clients, OpenClient};
 use super::consumer_metrics::OwnConsumers;
 use super::history::History;
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::login::Logins;
 use super::queues::QueueList;
 use super::records::Scans;
 
 /// One result for each broker of the cluster.
-type Answers<T> = Vec<(BrokerId, Result<T, HttpError>)>;
+type Answers<T> = Vec<(BrokerId, Result<T>)>;
 
 pub struct Site {
     pub address: SocketAddr,
@@ -67,12 +67,12 @@ impl Site {
     }
 
     /// The newest metadata of this broker, which has the result of an action at once. Without a quorum it may be outdated.
-    pub fn view(&self) -> Result<Arc<View>, HttpError> {
+    pub fn view(&self) -> Result<Arc<View>> {
         self.monitor.current_view().or_else(|_| Ok(Arc::clone(&self.monitor.results()?.view)))
     }
 
     /// Check the viewer's rights first: the error tells whether a topic exists.
-    pub fn topic(&self, name: &str) -> Result<Arc<Topic>, HttpError> {
+    pub fn topic(&self, name: &str) -> Result<Arc<Topic>> {
         match self.view()?.topic(name) {
             Some(topic) => Ok(Arc::clone(topic)),
             None => {
@@ -82,7 +82,7 @@ impl Site {
     }
 
     /// Whether a quorum has confirmed this broker's metadata within the last seconds.
-    pub fn has_quorum(&self) -> Result<bool, HttpError> {
+    pub fn has_quorum(&self) -> Result<bool> {
         let results = self.monitor.results()?;
         let own = results
             .evaluator
@@ -93,12 +93,12 @@ impl Site {
     }
 
     /// Fails at once, where a request to the cluster would wait for its timeout.
-    pub fn require_quorum(&self) -> Result<(), HttpError> {
+    pub fn require_quorum(&self) -> Result<()> {
         if self.has_quorum()? { Ok(()) } else { Err(HttpError::NoQuorum) }
     }
 
     /// The address at which the clients of this broker reach it.
-    pub fn broker_address(&self) -> Result<SocketAddr, HttpError> {
+    pub fn broker_address(&self) -> Result<SocketAddr> {
         let results = self.monitor.results()?;
         let advertised =
             results.evaluator.brokers.get(&results.health.broker).and_then(|broker| broker.address);
@@ -111,7 +111,7 @@ impl Site {
     pub fn ask_brokers<T>(
         &self,
         ask: impl Fn(&Admin) -> Result<T, corelog::Error>,
-    ) -> Result<Answers<T>, HttpError> {
+    ) -> Result<Answers<T>> {
         let results = self.monitor.results()?;
         let brokers = results.evaluator.brokers.iter().map(|(&id, broker)| {
             match id == results.health.broker {

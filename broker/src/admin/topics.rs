@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corelog::access::Operation::Describe;
 use corelog::access::ResourceKind;
 use corelog::{Admin, BrokerId, PartitionPlace, Position, ShardId, TopicSettings};
-use corelog_admin::topic::{self, DescribeTopic, OffsetLookup, Partition};
+use corelog_admin::topic::{self, OffsetLookup, Partition};
 use corelog_admin::{results, units};
 use corelog_controller::topic::{Topic, is_internal_name};
 use corelog_controller::view::lane_shard;
@@ -21,7 +21,7 @@ use super::Site;
 use super::actions::{self, Actions, Target};
 use super::api::Page;
 use super::clients::LIST_TIME_MAX;
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::overview::Rates;
 use super::viewer::Viewer;
 
@@ -108,7 +108,7 @@ pub fn list(
     site: &Arc<Site>,
     viewer: &Viewer,
     TopicsQuery { filter, skip, sort }: TopicsQuery,
-) -> Result<TopicsView, HttpError> {
+) -> Result<TopicsView> {
     let usage = Usage::load(site, viewer)?;
     let view = site.view()?;
     let mut topics: Vec<_> = view.state().topics().values().collect();
@@ -129,11 +129,14 @@ pub fn list(
     Ok(TopicsView::of(page, site.has_quorum()?, actions::allowed(site, viewer, Target::Topics)))
 }
 
-pub fn topic(
-    site: &Arc<Site>,
-    viewer: &Viewer,
-    query: DescribeTopic,
-) -> Result<TopicView, HttpError> {
+// The console also sends the other parameters of its page, which an operation's input would refuse.
+#[derive(Deserialize, JsonSchema)]
+pub struct TopicQuery {
+    /// Name of the topic.
+    topic: String,
+}
+
+pub fn topic(site: &Arc<Site>, viewer: &Viewer, query: TopicQuery) -> Result<TopicView> {
     viewer.rights().require(Describe, ResourceKind::Topic, &query.topic)?;
     let topic = site.topic(&query.topic)?;
     let row = TopicRow::of(&topic, &*site.view()?, &Usage::load(site, viewer)?);
@@ -153,7 +156,7 @@ pub fn partitions(
     site: &Arc<Site>,
     viewer: &Viewer,
     query: PartitionsQuery,
-) -> Result<PartitionsView, HttpError> {
+) -> Result<PartitionsView> {
     viewer.rights().require(Describe, ResourceKind::Topic, &query.topic)?;
     let topic = site.topic(&query.topic)?;
     let view = site.view()?;
@@ -196,7 +199,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn load(site: &Arc<Site>, viewer: &Viewer) -> Result<Self, HttpError> {
+    fn load(site: &Arc<Site>, viewer: &Viewer) -> Result<Self> {
         if viewer.require_cluster().is_err() {
             return Ok(Self::default());
         }

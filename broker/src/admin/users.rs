@@ -9,7 +9,7 @@ use corelog_admin::results;
 
 use super::Site;
 use super::api::{ListQuery, Page};
-use super::http::HttpError;
+use super::http::Result;
 use super::viewer::Viewer;
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub fn users(
     site: &Arc<Site>,
     viewer: &Viewer,
     ListQuery { filter, skip }: ListQuery,
-) -> Result<Option<Page<PrincipalRow>>, HttpError> {
+) -> Result<Option<Page<PrincipalRow>>> {
     if site.logins.is_none() {
         return Ok(None);
     }
@@ -72,7 +72,7 @@ pub fn rules(
     site: &Arc<Site>,
     viewer: &Viewer,
     ListQuery { filter, skip }: ListQuery,
-) -> Result<Option<Page<ListedRule>>, HttpError> {
+) -> Result<Option<Page<ListedRule>>> {
     if site.logins.is_none() {
         return Ok(None);
     }

@@ -10,7 +10,7 @@ use corelog_controller::View;
 
 use super::Site;
 use super::api::NoQuery;
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 
 pub struct Viewer {
     pub subject: Subject,
@@ -32,12 +32,12 @@ impl Viewer {
     }
 
     /// The right to see the brokers.
-    pub fn require_cluster(&self) -> Result<(), HttpError> {
+    pub fn require_cluster(&self) -> Result<()> {
         Ok(self.rights().require_cluster(Describe)?)
     }
 
     /// The right to see health and metrics, which may name any topic and any group. The role `monitor` has it.
-    pub fn require_reports(&self) -> Result<(), HttpError> {
+    pub fn require_reports(&self) -> Result<()> {
         let lacking = [ResourceKind::Topic, ResourceKind::Group]
             .into_iter()
             .find(|kind| !self.rights().on_every(Describe, *kind));
@@ -67,7 +67,7 @@ corelog_admin::results! {
     }
 }
 
-pub fn session(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<SessionView, HttpError> {
+pub fn session(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<SessionView> {
     Ok(SessionView::of(site.monitor.results()?.health.broker.0, viewer))
 }
 

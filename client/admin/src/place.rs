@@ -1,6 +1,5 @@
 //! Positions in a partition, as given to `--from` and `--until`.
 
-use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::{Offset, Position};
@@ -42,29 +41,25 @@ pub fn wall_ms() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-impl FromStr for Place {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "beginning" => return Ok(Self::Beginning),
-            "end" => return Ok(Self::End),
-            _ => {}
-        }
-        if let Some(offset) = text.strip_prefix("offset:") {
-            let offset = offset.parse().map_err(|_| "an offset is a number, 0 or more")?;
-            return Ok(Self::Offset(offset));
-        }
-        if let Some(time) = text.strip_prefix("time:") {
-            return time_of(time).map(Self::Time);
-        }
-        // A bare number is an offset, since users try that first.
-        match text.parse() {
-            Ok(offset) => Ok(Self::Offset(offset)),
-            Err(_) => Err("use beginning, end, offset:42, time:2026-01-31T12:00:00Z or \
+pub(crate) fn parse_place(text: &str) -> Result<Place, String> {
+    match text {
+        "beginning" => return Ok(Place::Beginning),
+        "end" => return Ok(Place::End),
+        _ => {}
+    }
+    if let Some(offset) = text.strip_prefix("offset:") {
+        let offset = offset.parse().map_err(|_| "an offset is a number, 0 or more")?;
+        return Ok(Place::Offset(offset));
+    }
+    if let Some(time) = text.strip_prefix("time:") {
+        return time_of(time).map(Place::Time);
+    }
+    // A bare number is an offset, since users try that first.
+    match text.parse() {
+        Ok(offset) => Ok(Place::Offset(offset)),
+        Err(_) => Err("use beginning, end, offset:42, time:2026-01-31T12:00:00Z or \
                            time:-10m (ten minutes ago)"
-                .into()),
-        }
+            .into()),
     }
 }
 

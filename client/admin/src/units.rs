@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use corelog::{CleanupPolicy, Offset};
 
-use crate::place::{Place, Time, time_of};
+use crate::place::{Place, Time, parse_place, time_of};
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 
@@ -58,18 +58,17 @@ pub struct Policy(pub CleanupPolicy);
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerNumber(pub u64);
 
-/// Lets JSON spell a value as the command line does. Each row has a type and an example, and a parser unless the type
-/// implements `FromStr` itself.
+/// Lets JSON spell a value as the command line does. Each row has a type, an example and a parser.
 macro_rules! spelled_as_text {
-    ($($name:ident, $example:literal $(, $parse:expr)?;)*) => {$(
-        $(impl FromStr for $name {
+    ($($name:ident, $example:literal, $parse:expr;)*) => {$(
+        impl FromStr for $name {
             type Err = String;
 
             fn from_str(text: &str) -> Result<Self, String> {
                 let parse: fn(&str) -> Result<Self, String> = $parse;
                 parse(text)
             }
-        })?
+        }
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -91,9 +90,9 @@ macro_rules! spelled_as_text {
 }
 
 spelled_as_text! {
-    Age, "7d";
-    Bytes, "64MiB";
-    Place, "offset:1";
+    Age, "7d", parse_age;
+    Bytes, "64MiB", parse_bytes;
+    Place, "offset:1", parse_place;
     JobPlace, "0:1", job_place;
     Time, "-2h", |text| Ok(Self { ms: time_of(text)? });
     Span, "10s", |text| Ok(Self { ms: span(text)?.as_millis().try_into().unwrap_or(u64::MAX) });
@@ -113,33 +112,25 @@ pub fn span(text: &str) -> Result<Duration, String> {
         .map_err(|error| format!("{error}: use a number with a unit, as in 500ms, 10s or 7d"))
 }
 
-impl FromStr for Age {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text == "forever" {
-            return Ok(Self { ms: 0 });
-        }
-        let ms = span(text)?.as_millis();
-        match u64::try_from(ms) {
-            Ok(0) | Err(_) => Err("use 1ms or more, or \"forever\"".into()),
-            Ok(ms) => Ok(Self { ms }),
-        }
+fn parse_age(text: &str) -> Result<Age, String> {
+    if text == "forever" {
+        return Ok(Age { ms: 0 });
+    }
+    let ms = span(text)?.as_millis();
+    match u64::try_from(ms) {
+        Ok(0) | Err(_) => Err("use 1ms or more, or \"forever\"".into()),
+        Ok(ms) => Ok(Age { ms }),
     }
 }
 
-impl FromStr for Bytes {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text == "unlimited" {
-            return Ok(Self { bytes: 0 });
-        }
-        match text.parse::<ByteSize>() {
-            Ok(ByteSize(0)) => Err("use 1 byte or more, or \"unlimited\"".into()),
-            Ok(ByteSize(bytes)) => Ok(Self { bytes }),
-            Err(_) => Err("use a number of bytes, as in 1048576, 500MiB or 10GiB".into()),
-        }
+fn parse_bytes(text: &str) -> Result<Bytes, String> {
+    if text == "unlimited" {
+        return Ok(Bytes { bytes: 0 });
+    }
+    match text.parse::<ByteSize>() {
+        Ok(ByteSize(0)) => Err("use 1 byte or more, or \"unlimited\"".into()),
+        Ok(ByteSize(bytes)) => Ok(Bytes { bytes }),
+        Err(_) => Err("use a number of bytes, as in 1048576, 500MiB or 10GiB".into()),
     }
 }
 

@@ -26,7 +26,7 @@ use table::Scan;
 pub use table::Scans;
 use tail::Tail;
 
-use super::http::HttpError;
+use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 use super::{Site, lock};
 
@@ -95,7 +95,7 @@ pub struct ScanStep {
 }
 
 /// Advances the scan that the parameter `scan` names, or starts one. The answer names the scan until it is complete.
-pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<ScanStep, HttpError> {
+pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<ScanStep> {
     let topic = query.topic.as_str();
     // This comes before the lookup, whose result would tell whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, topic)?;
@@ -139,7 +139,7 @@ enum Progress {
 }
 
 /// `count`: the number of the topic's partitions.
-fn start(query: &RecordsQuery, count: u32) -> Result<Reader, HttpError> {
+fn start(query: &RecordsQuery, count: u32) -> Result<Reader> {
     let topic = query.topic.as_str();
     let only = query.partition;
     let partitions = match only {

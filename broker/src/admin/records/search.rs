@@ -14,7 +14,7 @@ use corelog::{ConsumedRecord, FetchedRecord, Offset, Position};
 
 use super::{Filter, PAGE_RECORDS, Progress, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
 use crate::admin::clients::{OpenClient, PATIENCE};
-use crate::admin::http::HttpError;
+use crate::admin::http::{HttpError, Result};
 
 /// Target size of a window. A step cannot end within a window.
 const WINDOW_BYTES: u64 = 4 << 20;
@@ -148,7 +148,7 @@ impl Search {
     }
 
     /// Does one of three things for a partition: looks up its offsets, returns its next match, or reads a window.
-    fn advance(&mut self, source: &Source<'_>, partition: u32) -> Result<Option<u64>, HttpError> {
+    fn advance(&mut self, source: &Source<'_>, partition: u32) -> Result<Option<u64>> {
         let is_backward = self.from == Position::End;
         let partitions = (self.next.len() + 1) as u64;
         let Some(cursor) = self.cursors.get_mut(&partition) else {
@@ -206,7 +206,7 @@ impl Cursor {
         source: &Source<'_>,
         partition: u32,
         filter: &Filter,
-    ) -> Result<u64, HttpError> {
+    ) -> Result<u64> {
         let len = self.window_len.min(self.unread.end - self.unread.start);
         let window = self.unread.start..self.unread.start + len;
         let mut bytes = 0;
@@ -234,7 +234,7 @@ impl Cursor {
         source: &Source<'_>,
         partition: u32,
         filter: &Filter,
-    ) -> Result<u64, HttpError> {
+    ) -> Result<u64> {
         let len = self.window_len.min(self.unread.end - self.unread.start);
         let window = self.unread.end - len..self.unread.end;
         let (mut newest_first, mut first_ms, mut bytes) = (VecDeque::new(), None, 0);
@@ -292,7 +292,7 @@ impl Source<'_> {
         partition: u32,
         offsets: Range<u64>,
         mut visit: impl FnMut(&ConsumedRecord) -> ControlFlow<()>,
-    ) -> Result<u64, HttpError> {
+    ) -> Result<u64> {
         const POLL: Duration = Duration::from_millis(5);
         // A fetch that waits at the end of the partition would hold up those of the next read.
         let mut consumer = consumer(&self.session.client, 1);
