@@ -135,7 +135,7 @@ fn operate(
         Handler::Change { preview, .. } if is_preview => {
             admit_change(site, request, viewer)?;
             session = site.clients.open_for(viewer)?;
-            preview(&session, &request.body, route.command(site.broker_address()?))?
+            preview(&session, &request.body, route.name, site.broker_address()?)?
         }
         Handler::Change { carry_out, .. } => {
             admit_change(site, request, viewer)?;

@@ -5,7 +5,6 @@ use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::http::CommandLine;
 use crate::{Consent, Preview, Session};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -45,9 +44,9 @@ pub trait Change: Operation {
         self.run(session)
     }
 
-    /// Adds the input that is no argument to the equivalent command.
-    fn complete_command(&self, command: CommandLine) -> CommandLine {
-        command
+    /// The input that is no argument, as a line of JSON for the equivalent command.
+    fn standard_input(&self) -> Option<String> {
+        None
     }
 }
 

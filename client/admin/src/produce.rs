@@ -3,7 +3,6 @@
 use corelog::{Header, Record, Report};
 use serde_json::json;
 
-use crate::http::CommandLine;
 use crate::units::Pair;
 use crate::{Change, Operation, Preview, Result, Session, input, results};
 
@@ -63,8 +62,7 @@ impl Change for Produce {
         Ok(preview)
     }
 
-    fn complete_command(&self, command: CommandLine) -> CommandLine {
-        let line = json!({ "key": self.key, "value": self.value, "headers": self.headers });
-        command.input(&line.to_string()).option("format", "json")
+    fn standard_input(&self) -> Option<String> {
+        Some(json!({ "key": self.key, "value": self.value, "headers": self.headers }).to_string())
     }
 }

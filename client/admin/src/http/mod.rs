@@ -5,11 +5,11 @@ mod openapi;
 
 use std::net::SocketAddr;
 
-pub use command_line::CommandLine;
 pub use openapi::{OpenApi, Signature};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::shell::quoted;
 use crate::{
     Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Result, Session, results,
 };
@@ -27,17 +27,17 @@ pub struct Route {
 pub enum Handler {
     /// Takes the query of a GET.
     Report(fn(&Session, &str) -> Result<String>),
-    /// Both take the body of a POST.
+    /// Both take the body of a POST. A preview also takes the route's name and the broker's address, for its command.
     Change {
-        preview: fn(&Session, &[u8], CommandLine) -> Result<String>,
+        preview: fn(&Session, &[u8], &str, SocketAddr) -> Result<String>,
         carry_out: fn(&Session, &[u8], Consent) -> Result<String>,
     },
 }
 
 results! {
-    struct PreviewAnswer(preview: Preview, command: CommandLine) {
+    struct PreviewAnswer(preview: Preview, command: String) {
         /// The command of `corelog` that makes the same change.
-        command: String = command.flag("yes", !preview.destroys.is_empty()).text(),
+        command: String,
         #[serde(flatten)]
         dry_run: DryRun = DryRun::of(preview),
     }
@@ -65,13 +65,7 @@ impl Route {
 
     pub(crate) const fn change<C: Change>(name: &'static str) -> Self {
         let handler = Handler::Change {
-            preview: |session, body, command| {
-                let change: C = from_body(body)?;
-                let definition = C::augment_args(clap::Command::default());
-                let command =
-                    change.complete_command(command.fields(&definition, &from_body(body)?));
-                to_json(&PreviewAnswer::of(change.dry_run(session)?, command))
-            },
+            preview: preview::<C>,
             carry_out: |session, body, consent| {
                 let change: C = from_body(body)?;
                 answer(session, &change, &change.carry_out(session, consent)?)
@@ -79,11 +73,32 @@ impl Route {
         };
         Self { name, handler, signature: Signature::of::<C, C::Output>() }
     }
+}
 
-    /// The equivalent command, still without its arguments.
-    pub fn command(&self, broker: SocketAddr) -> CommandLine {
-        CommandLine::new(self.name.replace('/', " "), broker)
-    }
+fn preview<C: Change>(
+    session: &Session,
+    body: &[u8],
+    route: &str,
+    broker: SocketAddr,
+) -> Result<String> {
+    let change: C = from_body(body)?;
+    let preview = change.dry_run(session)?;
+
+    let (pipe, format) = match change.standard_input() {
+        Some(line) => (format!("printf '%s\\n' {} | ", quoted(&line)), "--format json "),
+        None => (String::new(), ""),
+    };
+    let yes = if preview.destroys.is_empty() { "" } else { "--yes " };
+    // The command names the broker, so that it cannot change another cluster when it is pasted.
+    let options = format!("{format}{yes}--broker {}", quoted(&broker.to_string()));
+    let arguments = command_line::arguments(
+        &C::augment_args(clap::Command::default()),
+        &from_body(body)?,
+        options,
+    );
+
+    let command = format!("{pipe}corelog {} {arguments}", route.replace('/', " "));
+    to_json(&PreviewAnswer::of(preview, command))
 }
 
 fn answer<O: Operation>(session: &Session, operation: &O, output: &O::Output) -> Result<String> {
