@@ -26,14 +26,13 @@ use crate::output::{Output, row};
 
 /// The connection and the output of one command. `plan` and `erase` add their commands to it.
 struct Cluster<'a> {
-    context: &'a Context,
     output: &'a mut Output,
     admin: &'a Admin,
 }
 
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<()> {
     let session = context.session()?;
-    let mut cluster = Cluster { context, output, admin: &session.admin };
+    let mut cluster = Cluster { output, admin: &session.admin };
     let (operation, how) = match command {
         ClusterCommand::Status { all } => return status(context, output, &session, all),
         ClusterCommand::Transfer { which, to, how } => {
@@ -98,7 +97,7 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
             return cluster.remove(BrokerId(number), &onto, &how, yes);
         }
         ClusterCommand::Restart { numbers, run, how } => {
-            return restart::restart(cluster, &numbers, run.as_deref(), &how);
+            return restart::restart(context, cluster, &numbers, run.as_deref(), &how);
         }
         ClusterCommand::Balance { how } => return cluster.balance(&how),
     };
@@ -311,14 +310,13 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
         ">REPLICAS",
     ];
     columns.extend(LOAD_COLUMNS);
-    let or_dash = |text: &str| if text.is_empty() { "-".into() } else { text.to_owned() };
     let rows = status.brokers.iter().map(|broker| {
         let has = |lane: &&LaneStatus| lane.replica(broker.id).is_some();
         let mut row = row![
             broker.id,
             broker.address,
-            or_dash(&broker.kafka),
-            or_dash(&broker.rack),
+            broker.kafka,
+            broker.rack,
             broker.shards,
             broker.cluster_version,
             disks_text(broker),
@@ -417,8 +415,7 @@ fn lane_state(lane: &LaneStatus) -> String {
         state += ", erasing";
     }
     if !lane.before.is_empty() {
-        let before: Vec<String> = lane.before.iter().map(ToString::to_string).collect();
-        state += &format!(", replacing {}", before.join(" "));
+        state += &format!(", replacing {}", brokers_text(&lane.before));
     }
     state
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure, Result};
 use crate::operation::{Guarded, Runner};
-use crate::output::{Output, cell, lines, table_of};
+use crate::output::{Output, cell, lines, shown, table_of};
 
 /// Groups that `corelog status` shows.
 const OVERVIEW_MAX: usize = 20;
@@ -66,7 +66,7 @@ fn description_text(description: &GroupDescription) -> String {
 
     let is_classic = kind != "incremental";
     let mut text = vec![if is_classic {
-        let [kind, protocol] = [kind, protocol].map(|name| cell(&json!(name)));
+        let [kind, protocol] = [kind, protocol].map(|name| shown(name));
         format!("group {group} is {state}, in generation {epoch} ({kind}, protocol {protocol})")
     } else {
         format!("group {group} is {state}, in epoch {epoch}")

@@ -84,7 +84,7 @@ impl Output {
         columns: &[impl AsRef<str>],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<()> {
-        table_lines(columns, rows).iter().try_for_each(|line| self.line(line))
+        self.line(&table(columns, rows))
     }
 
     pub fn progress(&self) -> Progress {
@@ -115,15 +115,12 @@ pub(crate) use row;
 /// Formats a table: the headings, then one line per row.
 ///
 /// As in `format!`, a `>` aligns to the right: `["TOPIC", ">PARTITIONS"]`.
-pub fn table_lines(
-    columns: &[impl AsRef<str>],
-    rows: impl IntoIterator<Item = Vec<String>>,
-) -> Vec<String> {
+pub fn table(columns: &[impl AsRef<str>], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_header(columns.iter().map(|heading| heading.as_ref().trim_start_matches('>')));
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|text| shown(text)));
     }
     for (column, heading) in table.column_iter_mut().zip(columns) {
         column.set_padding((0, 2));
@@ -131,7 +128,7 @@ pub fn table_lines(
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    table.lines().map(|line| line.trim_end().to_owned()).collect()
+    table.trim_fmt()
 }
 
 /// Formats results as a table. `fields` has the JSON names of its columns, separated by spaces. Empty without rows.
@@ -147,18 +144,20 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
 
     let columns: Vec<_> = fields.split(' ').map(heading).collect();
     let cells = rows.iter().map(|row| fields.split(' ').map(|field| cell(&row[field])).collect());
-    lines(table_lines(&columns, cells))
+    table(&columns, cells)
 }
 
-/// Names and texts come from other clients, so control characters are not passed to the terminal.
+/// Names and texts come from other clients, so control characters are not passed to the terminal. An empty one is `-`.
+pub fn shown(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { text.replace(char::is_control, "?") }
+}
+
 pub fn cell(value: &Value) -> String {
     match value {
-        Value::String(text) if !text.is_empty() => text.replace(char::is_control, "?"),
-        Value::Array(items) if !items.is_empty() => {
-            items.iter().map(cell).collect::<Vec<_>>().join(",")
-        }
+        Value::String(text) => shown(text),
+        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
         Value::Number(number) => number.to_string(),
-        _ => "-".into(),
+        _ => String::new(),
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::cluster::erase;
 use crate::failure::{Failure, Result, of_topic};
 use crate::operation::{Guarded, Runner};
-use crate::output::{cell, lines, row, table_lines};
+use crate::output::{cell, lines, row, table};
 
 #[derive(Subcommand, Debug)]
 pub enum TopicCommand {
@@ -75,7 +75,7 @@ fn list_text(topics: &[ListedTopic]) -> String {
         let size = if is_unknown { "-".into() } else { bytes(topic.disk_bytes) };
         row![topic.name, topic.partitions, topic.replicas, size]
     });
-    lines(table_lines(&columns, rows))
+    table(&columns, rows)
 }
 
 fn description_text(TopicDescription { topic, brokers, places }: &TopicDescription) -> String {
@@ -91,21 +91,21 @@ fn description_text(TopicDescription { topic, brokers, places }: &TopicDescripti
     columns.extend([">SHARD", ">LANE", ">START", ">END", unit]);
 
     let rows = places.iter().map(|place| {
-        let mut row = vec![place.partition.to_string()];
+        let mut row = row![place.partition];
         if is_cluster {
             let replication = json!(place.replication);
             row.extend(["leader", "replicas", "epoch"].map(|field| cell(&replication[field])));
         }
-        row.extend([place.shard.to_string(), place.lane.to_string()]);
+        row.extend(row![place.shard, place.lane]);
         row.extend(match place.log_start.zip(place.committed_end) {
             Some((start, end)) => {
-                [start.to_string(), end.to_string(), count(end.saturating_sub(start))]
+                row![start, end, count(end.saturating_sub(start))]
             }
-            None => ["?"; 3].map(String::from),
+            None => row!["?", "?", "?"],
         });
         row
     });
-    text.extend(table_lines(&columns, rows));
+    text.push(table(&columns, rows));
     lines(text)
 }
 

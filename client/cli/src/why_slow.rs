@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
-use crate::output::{Output, table_lines};
+use crate::output::{Output, table};
 use crate::status::micros;
 
 const TEXT_WIDTH: usize = 80;
@@ -82,9 +82,7 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         output.line(&textwrap::fill(&format!("{meaning}\nCure: {cure}"), &indented))?;
         output.line("")?;
     }
-    request_table(requests.iter().map(|(broker, it)| (*broker, it)))
-        .iter()
-        .try_for_each(|line| output.line(line))
+    output.line(&request_table(requests.iter().map(|(broker, request)| (*broker, request))))
 }
 
 /// The slowest requests of all brokers that answer, slowest first. Names the other brokers on stderr.
@@ -113,9 +111,7 @@ fn collect(
 }
 
 /// One line per request, with its longest stage and its main cause.
-pub fn request_table<'a>(
-    requests: impl Iterator<Item = (BrokerId, &'a SlowRequest)>,
-) -> Vec<String> {
+pub fn request_table<'a>(requests: impl Iterator<Item = (BrokerId, &'a SlowRequest)>) -> String {
     let columns = [">AGO", "SHARD", "PARTITION", ">TOOK", "LONGEST STAGE", "CAUSE"];
     let row = |(broker, request): (BrokerId, &SlowRequest)| {
         let longest = longest_stage(request);
@@ -135,5 +131,5 @@ pub fn request_table<'a>(
             },
         ]
     };
-    table_lines(&columns, requests.map(row))
+    table(&columns, requests.map(row))
 }

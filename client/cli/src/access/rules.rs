@@ -17,7 +17,7 @@ use super::rights::{Right, Rights};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::operation::Runner;
-use crate::output::{Output, lines, row, table_lines};
+use crate::output::{Output, row, table};
 
 #[derive(Args, Debug)]
 pub struct Change {
@@ -282,11 +282,9 @@ fn rules_text(rules: &[ListedRule]) -> String {
         let pattern = format!("{}{}", rule.name, if rule.prefixed { "*" } else { "" });
         let name = if rule.kind == ResourceKind::Cluster.name() { "-" } else { &pattern };
         let host = rule.host.as_deref().unwrap_or("any");
-        [&rule.principal, rule.permission, rule.operation, rule.kind, name, host]
-            .map(String::from)
-            .into()
+        row![rule.principal, rule.permission, rule.operation, rule.kind, name, host]
     });
-    lines(table_lines(&columns, rows))
+    table(&columns, rows)
 }
 
 fn explain(context: &Context, output: &mut Output, question: &AccessQuestion) -> Result<()> {

@@ -19,7 +19,7 @@ use super::rules::Entries;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::operation::Runner;
-use crate::output::{Output, lines, table_lines};
+use crate::output::{Output, table};
 
 const PASSWORD_RANDOM_BYTES: usize = 24;
 
@@ -164,11 +164,11 @@ fn list_text(users: &[User]) -> String {
             user.old_password_until_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         vec![
             user.name.clone(),
-            if user.roles.is_empty() { "-".into() } else { user.roles.join(", ") },
+            user.roles.join(", "),
             user.mechanisms.join(", "),
             old_until.map_or("-".into(), |time| format!("{time:.0}")),
         ]
     });
     let columns = ["USER", "ROLES", "MECHANISMS", "OLD PASSWORD UNTIL"];
-    lines(table_lines(&columns, rows))
+    table(&columns, rows)
 }

@@ -33,7 +33,7 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
     let topic = &delete.topic;
     let session = context.session()?;
     let admin = &session.admin;
-    let mut cluster = Cluster { context, output, admin };
+    let mut cluster = Cluster { output, admin };
     let lanes = lanes_of(admin, topic).map_err(|failure| match failure.exit {
         Exit::NotFound => {
             failure.fix("if it is deleted already, erase its bytes with `corelog cluster erase`")

@@ -28,7 +28,8 @@ struct Restart<'a> {
 }
 
 pub(super) fn restart(
-    Cluster { context, output, admin }: Cluster<'_>,
+    context: &Context,
+    Cluster { output, admin }: Cluster<'_>,
     numbers: &[u32],
     run: Option<&str>,
     how: &PlanOptions,

@@ -8,7 +8,7 @@ use corelog_admin::units::{bytes, count};
 use super::columns::bar;
 use super::readings::{Reading, Snapshot};
 use super::terminal::{Line, Style};
-use crate::output::{row, table_lines};
+use crate::output::{row, table};
 use crate::status::micros;
 use crate::why_slow::request_table;
 
@@ -25,11 +25,9 @@ pub fn lines(snapshot: &Snapshot, id: (u32, u16)) -> Option<Vec<Line>> {
     for table in
         [stages(shard), lanes(broker, own_lanes), request_table(slowest.map(|it| (broker, it)))]
     {
-        if let [headings, rows @ ..] = &table[..]
-            && !rows.is_empty()
-        {
+        if let Some((headings, rows)) = table.split_once('\n') {
             lines.extend([Line::default(), Style::Heading.of(headings)]);
-            lines.extend(rows.iter().map(|row| Style::Plain.of(row)));
+            lines.extend(rows.lines().map(|row| Style::Plain.of(row)));
         }
     }
     Some(lines)
@@ -53,17 +51,17 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
     ]
 }
 
-fn stages(shard: &ShardFigures) -> Vec<String> {
+fn stages(shard: &ShardFigures) -> String {
     let columns = ["STAGE", ">MEAN", ">P50", ">P99", "SHARE"];
     let rows = shard.stages.iter().chain([&shard.produce]).map(|it| {
         let [mean, p50, p99] =
             [it.mean_us, it.p50_us, it.p99_us].map(|us| format!("{:>8}", micros(us)));
         vec![it.stage.into(), mean, p50, p99, bar(percent(it.mean_us, shard.produce.mean_us), 20)]
     });
-    table_lines(&columns, rows)
+    table(&columns, rows)
 }
 
-fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> Vec<String> {
+fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> String {
     let columns = [">LANE", "ROLE", ">EPOCH", ">BEHIND", ">RECORDS/S"];
     let rows = lanes.filter_map(|lane| {
         let replica = lane.replica(broker)?;
@@ -76,5 +74,5 @@ fn lanes<'a>(broker: BrokerId, lanes: impl Iterator<Item = &'a LaneStatus>) -> V
             .map(|it| it.map_or("-".into(), count));
         Some(row![lane.lane, role, lane.epoch, behind, records])
     });
-    table_lines(&columns, rows)
+    table(&columns, rows)
 }
