@@ -324,11 +324,6 @@ impl Brokers {
         path.map_or(0, |path| os::field_bytes(&path, "Rss"))
     }
 
-    /// User and system time of all processes that run now.
-    pub fn cpu_seconds(&self) -> f64 {
-        (0..self.nodes.len()).filter_map(|at| self.process(at)).map(os::cpu_seconds_of).sum()
-    }
-
     /// Sends SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self, at: usize) -> Result<()> {
         if let Some(mut child) = self.nodes[at].child.take() {

@@ -146,7 +146,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             }
             let scenario = &sides[at].scenario;
             let measured = sessions[at].measure(scenario, Progress::Hidden)?;
-            is_clean &= measured.checked.is_clean();
+            is_clean &= measured.is_clean();
             disturbed += usize::from(is_disturbed(scenario, &measured.conditions));
             values[at] = figures.iter().map(|figure| (figure.of)(scenario, &measured)).collect();
         }

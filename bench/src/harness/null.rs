@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 
 use super::drivers::null::{Null, serve};
-use super::run::{self, Measured, Progress};
+use super::run::{self, Measured, Processes, Progress};
 use super::scenario::Scenario;
 use super::target::Cores;
 use crate::conditions::{self, Watch};
@@ -75,7 +75,8 @@ fn closed_loop(address: SocketAddr, in_flight: u32, seconds: f64) -> Result<Meas
     let mut scenario = Scenario::new(Plan::Closed { in_flight }, seconds);
     scenario.warm_up_seconds = seconds * 0.2;
     scenario.messages.bytes = BYTES;
-    let measured = run::measure(&scenario, &Null::connect(address), None, 1, Progress::Hidden)?;
+    let driver = Null::connect(address);
+    let measured = run::measure(&scenario, &driver, Processes::Given(&[]), 1, Progress::Hidden)?;
     let (result, counts) = (&measured.checked, measured.checked.total());
     if !result.is_clean() || counts.acknowledged == 0 || counts.unknown > 0 {
         bail!("the echoes differ: {result:?}");

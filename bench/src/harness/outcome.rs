@@ -48,6 +48,9 @@ pub struct Outcome {
     pub shards: Vec<Shard>,
     pub catch_up: Vec<CatchUp>,
     #[serde(default)]
+    pub fan_out: Vec<CatchUp>,
+    pub backlog: Option<CatchUp>,
+    #[serde(default)]
     pub resources: Vec<Resources>,
     pub floor: Option<Floor>,
     pub ratios: Vec<Ratio>,
@@ -92,6 +95,8 @@ pub struct Figures {
     pub megabytes_per_second: f64,
     /// Processor time of the brokers per million messages.
     pub cpu_seconds_per_million: Option<f64>,
+    /// See [`Measured::disk_read_per_byte`].
+    pub disk_read_per_byte: Option<f64>,
     /// Time from the intended send to the acknowledgment. `None` in a closed loop, which has no intended send times.
     pub response: Option<Spread>,
     /// Time from the actual send to the acknowledgment.
@@ -221,6 +226,8 @@ impl Outcome {
             stages: stages(measured),
             shards: shards(measured),
             catch_up: measured.catch_up.clone(),
+            fan_out: measured.fan_out.clone(),
+            backlog: measured.backlog,
             resources: measured.resources.clone(),
             ratios: ratios(scenario, &figures, &floor),
             figures,
@@ -317,6 +324,7 @@ fn figures(scenario: &Scenario, measured: &Measured) -> Figures {
         per_second: totals.acknowledged as f64 / seconds,
         megabytes_per_second: totals.bytes as f64 / seconds / 1e6,
         cpu_seconds_per_million: cpu.map(|cpu| cpu / millions),
+        disk_read_per_byte: measured.disk_read_per_byte,
         response: Spread::of(&totals.response).filter(|_| is_open),
         service: Spread::of(&totals.service).unwrap_or_default(),
         end_to_end: Spread::of(&totals.end_to_end).filter(|_| is_open),
@@ -328,8 +336,8 @@ fn checked(measured: &Measured) -> Checked {
     let (result, counts) = (&measured.checked, measured.checked.total());
     let mut anomalies: Vec<String> = result.anomalies.iter().map(ToString::to_string).collect();
     let mut found = result.anomalies_found();
-    for (number, reader) in (1..).zip(&measured.catch_up) {
-        if reader.anomalies > 0 || !reader.is_complete {
+    for (number, reader) in (1..).zip(measured.further_readers()) {
+        if !reader.is_clean() {
             found += reader.anomalies.max(1);
             anomalies.push(format!(
                 "reader {number} from the beginning: {} records damaged or out of order, {}",

@@ -118,7 +118,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         let scenario = at_rate(scenario, rate, arguments.seconds);
         let mut measure = || -> Result<_> {
             let measured = session.measure(&scenario, Progress::Hidden)?;
-            is_clean &= measured.checked.is_clean();
+            is_clean &= measured.is_clean();
             Ok((judge(&scenario, &measured, rate, arguments.objective), measured))
         };
         let (mut trial, mut measured) = measure()?;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::drivers::{self, Driver};
-use super::run::{self, Measured, Progress};
+use super::run::{self, Measured, Processes, Progress};
 use super::scenario::{FaultKind, Scenario};
 use crate::brokers::network::Network;
 use crate::brokers::{Brokers, Program, all_cores, io};
@@ -27,6 +27,9 @@ pub struct Target {
     /// Addresses of brokers that already run (default: start brokers as the scenario says)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
+    /// Process ids of these brokers, if they run on this machine: to measure processor time and reads from the disk
+    #[arg(long, value_delimiter = ',', requires = "broker")]
+    pub pid: Vec<u32>,
     /// Credentials for the brokers of --broker, if they are secured (default: CORELOG_PROFILE)
     #[arg(long, value_name = "FILE", requires = "broker")]
     pub profile: Option<PathBuf>,
@@ -153,6 +156,8 @@ pub struct Session {
     kind: Kind,
     /// `None`: they were already running.
     brokers: Option<Brokers>,
+    /// Process ids of brokers that were already running, as far as they are known.
+    given_pids: Vec<u32>,
     addresses: Vec<SocketAddr>,
     /// Empty if the brokers are not secured.
     profile: Profile,
@@ -170,6 +175,13 @@ pub struct Session {
 impl Session {
     pub fn start(target: &Target, scenario: &Scenario) -> Result<Self> {
         target.driver.check()?;
+        for pid in &target.pid {
+            ensure!(
+                Path::new(&format!("/proc/{pid}")).exists(),
+                "this machine has no process {pid}"
+            );
+        }
+
         let folder = place::temporary_folder(target.dir.as_deref())?;
         if matches!(target.driver, Kind::Nats | Kind::Redis) && target.broker.is_empty() {
             bail!("--driver needs a broker that runs already: --broker HOST:PORT");
@@ -212,6 +224,7 @@ impl Session {
         Ok(Self {
             kind: target.driver,
             brokers,
+            given_pids: target.pid.clone(),
             addresses,
             profile,
             label,
@@ -241,8 +254,11 @@ impl Session {
         self.seed += 1;
         os::pin_to_any(&self.load_cores)?;
         let driver = self.driver(scenario)?;
-        let measured =
-            run::measure(scenario, &*driver, self.brokers.as_mut(), self.seed, progress)?;
+        let processes = match &mut self.brokers {
+            Some(brokers) => Processes::Started(brokers),
+            None => Processes::Given(&self.given_pids),
+        };
+        let measured = run::measure(scenario, &*driver, processes, self.seed, progress)?;
         Ok((measured, driver))
     }
 

@@ -1,14 +1,22 @@
 //! A result in the terminal: first whether the machine was quiet, last whether every message was verified.
 
 use super::outcome::{Outcome, Ratio, Spread, Stages};
+use super::run::CatchUp;
 use super::scenario::Fault;
 use crate::latency::show;
 use crate::report::{Table, megabytes, thousands, with_two_digits};
+
+/// Name of the read amplification in all reports.
+pub const DISK_READ: &str = "bytes read from the disk per byte delivered";
 
 /// Part of every report of a closed loop.
 pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so a slow broker \
     gets less load. A pause is one slow answer, however many users would have waited for it. \
     Service time is no latency, and no latency is reported.";
+
+/// Part of a report with a backlog whose brokers' processes are unknown.
+pub const PERHAPS_CACHED: &str =
+    "Reads from the disk are unknown, so the backlog may have come from memory.";
 
 pub fn render(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "CLOSED LOOP" };
@@ -43,7 +51,7 @@ pub fn render(outcome: &Outcome) -> String {
         text += &format!("\n{table}");
     }
     longest_stages(outcome).iter().for_each(|sentence| text += &format!("{sentence}\n"));
-    catch_up(outcome).iter().for_each(|sentence| text += &format!("\n{sentence}"));
+    readers(outcome).iter().for_each(|sentence| text += &format!("\n{sentence}"));
     text + &format!("\n{}\n", verification(outcome))
 }
 
@@ -143,17 +151,35 @@ pub fn longest_stages(outcome: &Outcome) -> Vec<String> {
     outcome.stages.iter().filter_map(sentence).collect()
 }
 
-/// The records and the speed of each reader that started from the beginning.
-pub fn catch_up(outcome: &Outcome) -> Vec<String> {
-    let sentence = |(number, reader): (u32, &super::run::CatchUp)| {
+/// The results of the further readers, and the cost of reading.
+pub fn readers(outcome: &Outcome) -> Vec<String> {
+    let speed = |reader: &CatchUp| {
         format!(
-            "Reader {number} from the beginning: {} records in {:.2} s, {:.0} MB/s.",
+            "{} records in {:.2} s, {:.0} MB/s",
             thousands(reader.records as f64),
             reader.seconds,
             reader.bytes as f64 / reader.seconds.max(1e-9) / 1e6
         )
     };
-    (1..).zip(&outcome.catch_up).map(sentence).collect()
+
+    let mut sentences = Vec::new();
+    for (number, reader) in (1_u32..).zip(&outcome.catch_up) {
+        sentences.push(format!("Reader {number} from the beginning: {}.", speed(reader)));
+    }
+    if !outcome.fan_out.is_empty() {
+        let records: u64 = outcome.fan_out.iter().map(|reader| reader.records).sum();
+        sentences.push(format!("Fan-out: {} further deliveries.", thousands(records as f64)));
+    }
+    if let Some(reader) = &outcome.backlog {
+        sentences.push(format!("Backlog: {}.", speed(reader)));
+    }
+
+    match outcome.figures.disk_read_per_byte {
+        Some(ratio) => sentences.push(format!("{ratio:.2} {DISK_READ}.")),
+        None if outcome.backlog.is_some() => sentences.push(PERHAPS_CACHED.to_owned()),
+        None => {}
+    }
+    sentences
 }
 
 pub fn verification(outcome: &Outcome) -> String {

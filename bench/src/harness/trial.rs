@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             "is_disturbed": is_disturbed(scenario, &measured.conditions),
         });
         println!("{figures}");
-        is_clean &= measured.checked.is_clean();
+        is_clean &= measured.is_clean();
     }
     Ok(is_clean)
 }

@@ -44,6 +44,35 @@ fn a_run_fills_every_chart_of_its_page() {
 }
 
 #[test]
+fn further_consumers_get_every_record_and_the_backlog_comes_from_the_disk() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    if !std::path::Path::new("/proc/self/io").exists() {
+        return corelog_testhost::skip("the kernel does not count the reads of a process");
+    }
+
+    // These 200 KB fit into the broker's cache, so they come from the disk only if the bench empties it.
+    let text = "title = 'readers'\nseconds = 1\n[schedule]\nkind = 'constant'\nper_second = 200\n\
+                [messages]\nbytes = 1000\nkeys = 100\n[topics]\npartitions = 8\n\
+                [readers]\nfan_out = 2\nbacklog = true\n\
+                [broker.settings.log]\nscrub_bytes_per_second = 0\n";
+    let scenario = folder.path().join("readers.toml");
+    std::fs::write(&scenario, text).unwrap();
+    let printed = succeeds(&mut measuring(&["run", scenario.to_str().unwrap()], folder.path()));
+
+    let result = crate::support::result(folder.path());
+    for reader in [&result["fan_out"][0], &result["fan_out"][1], &result["backlog"]] {
+        assert_eq!(reader["records"], result["verdict"]["read"], "{printed}");
+    }
+    let ratio = result["figures"]["disk_read_per_byte"].as_f64().unwrap();
+    assert!(ratio >= 1.0, "{printed}");
+
+    let sentence = format!("{ratio:.2} bytes read from the disk per byte delivered");
+    let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
+    assert!(printed.contains(&sentence), "{printed}");
+    assert!(page.contains(&sentence));
+}
+
+#[test]
 fn run_with_a_kill_marks_the_fault_and_counts_the_work_of_the_killed_broker() {
     let Some((_machine, folder)) = machine::shared() else { return };
     succeeds(&mut measuring(&["run", "replicated-with-a-kill", "--scale", "0.2"], folder.path()));

@@ -11,6 +11,7 @@ use clap::Args;
 
 use super::{ONE_ROUND, RESULT_FILE, Report, Round};
 use crate::harness::page::escape;
+use crate::harness::text::DISK_READ;
 use crate::latency::{median, show};
 use crate::report::thousands;
 
@@ -74,6 +75,21 @@ const RATE: [Figure; 1] = [Figure {
     of: |round, bytes| Some(round.per_second * bytes as f64 / 1e6),
     show: |megabytes| format!("{} MB/s", thousands(megabytes)),
 }];
+
+const BACKLOG: [Figure; 2] = [
+    Figure {
+        name: "records read per second",
+        is_lower_better: false,
+        of: |round, _| round.backlog_per_second,
+        show: thousands,
+    },
+    Figure {
+        name: DISK_READ,
+        is_lower_better: true,
+        of: |round, _| round.disk_read_per_byte,
+        show: |ratio| format!("{ratio:.2}"),
+    },
+];
 
 const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Figure {
     Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
@@ -186,7 +202,14 @@ impl Picture {
             self.warnings.push(format!("{}: {warning}", report.scenario.title));
             marks_best = false;
         }
-        let figures = if report.scenario.schedule.is_open() { &LATENCIES[..] } else { &RATE };
+
+        let figures: &[Figure] = if report.scenario.readers.backlog {
+            &BACKLOG
+        } else if report.scenario.schedule.is_open() {
+            &LATENCIES
+        } else {
+            &RATE
+        };
         figures.iter().for_each(|figure| self.add_bars(report, figure, marks_best));
     }
 
@@ -236,6 +259,7 @@ impl Picture {
             );
             notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
         }
+        notes.extend(reports.iter().flat_map(Report::cache_warnings));
         let host = &reports[0].host;
         let kernel = host.kernel.split('-').next().unwrap_or_default();
         let kind = match host.hypervisor {
@@ -314,6 +338,24 @@ mod tests {
         let picture = Picture::of(&[report(7), report(0)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
         assert!(picture.warnings[1].contains("7 of 12 measurements"));
+    }
+
+    #[test]
+    fn backlog_is_shown_with_its_disk_reads_or_with_a_warning() {
+        let mut report = report(0);
+        report.scenario.readers.backlog = true;
+        for (index, side) in report.sides.iter_mut().enumerate() {
+            for round in &mut side.rounds {
+                round.backlog_per_second = Some(123_456.0);
+                round.disk_read_per_byte = (index > 0).then_some(7.25);
+            }
+        }
+
+        for shown in [report.page(), Picture::of(&[report]).body] {
+            assert_eq!(shown.matches(">123,456<").count(), 4);
+            assert_eq!(shown.matches(">7.25<").count(), 3);
+            assert_eq!(shown.matches(": Reads from the disk are unknown").count(), 1);
+        }
     }
 
     #[test]

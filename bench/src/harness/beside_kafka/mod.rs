@@ -19,6 +19,7 @@ use super::outcome::is_disturbed;
 use super::run::Measured;
 use super::scenario::{self, Scenario};
 use super::target::{Kind, Session, Target};
+use super::text::{CLOSED, DISK_READ, PERHAPS_CACHED};
 use super::{compare, floors, folder, page, results_folder, unix_seconds};
 use crate::latency::{median, show};
 use crate::report::{Table, thousands};
@@ -31,6 +32,8 @@ const ONE_ROUND: &str = "One round only, so it is unknown how much the figures v
 
 /// Time for a broker to remove the files of deleted topics.
 const DELETION_TIME: Duration = Duration::from_millis(500);
+/// Kafka has a folder for each partition.
+const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -39,6 +42,9 @@ pub struct Arguments {
     /// Addresses of the Kafka to compare with (default: only Corelog's two ports)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     kafka: Vec<String>,
+    /// Process ids of that Kafka, if it runs on this machine: to measure processor time and reads from the disk
+    #[arg(long, value_name = "PID", value_delimiter = ',', requires = "kafka")]
+    kafka_pid: Vec<u32>,
     /// Describes that Kafka in the report, as in "Kafka 4.4.0 on three hosts"
     #[arg(long, value_name = "TEXT", requires = "kafka")]
     kafka_label: Option<String>,
@@ -94,8 +100,12 @@ struct Round {
     p99_ns: u64,
     /// `None` in a closed loop.
     end_to_end_p50_ns: Option<u64>,
-    /// `None` for brokers that the bench has not started.
+    /// `None` for brokers whose processes are unknown.
     cpu_seconds_per_million: Option<f64>,
+    /// Records per second. `None` without a backlog.
+    backlog_per_second: Option<f64>,
+    /// See [`Measured::disk_read_per_byte`].
+    disk_read_per_byte: Option<f64>,
     /// Quantile and nanoseconds.
     curve: Vec<(f64, u64)>,
 }
@@ -135,9 +145,10 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let measured = session.measure_and_delete(scenario);
             let measured = measured.with_context(|| result.name.clone())?;
             // The next side must not pay for the deletion of these files, or for their dirty pages.
-            std::thread::sleep(DELETION_TIME);
+            let partitions = scenario.topics.count * scenario.topics.partitions;
+            std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
-            result.is_verified &= measured.checked.is_clean() && measured.totals.failed == 0;
+            result.is_verified &= measured.is_clean() && measured.totals.failed == 0;
             if round > 0 {
                 result.rounds.push(Round::of(scenario, &measured));
             }
@@ -159,10 +170,21 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 
 /// Corelog comes first: its start divides the cores, so that all sides have the same ones for their load.
 fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> {
-    let start = |name: &'static str, driver, addresses: &[String], level| -> Result<Side> {
+    let start = |name: &'static str,
+                 driver,
+                 addresses: &[String],
+                 pids: &[u32],
+                 level|
+     -> Result<Side> {
         let (dir, binary) = (arguments.dir.clone(), arguments.binary.clone());
-        let target =
-            Target { dir, binary, driver, broker: addresses.to_vec(), ..Target::default() };
+        let target = Target {
+            dir,
+            binary,
+            driver,
+            broker: addresses.to_vec(),
+            pid: pids.to_vec(),
+            ..Target::default()
+        };
         let mut scenario = scenario.clone();
         scenario.messages.level = level;
         let session = Session::start(&target, &scenario).context(name)?;
@@ -174,19 +196,21 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
     };
     let level = scenario.messages.level;
     let mut sides = vec![
-        start("Corelog, native port", Kind::Corelog, &arguments.corelog, level)?,
-        start("Corelog, Kafka port", Kind::Kafka, &arguments.corelog_kafka, level)?,
+        start("Corelog, native port", Kind::Corelog, &arguments.corelog, &[], level)?,
+        start("Corelog, Kafka port", Kind::Kafka, &arguments.corelog_kafka, &[], level)?,
     ];
     if arguments.kafka.is_empty() {
         return Ok(sides);
     }
+
+    let pids = arguments.kafka_pid.as_slice();
     // Kafka usually runs without flushes. So a durable scenario has one side with the same promise, and one as usual.
     if level.is_durable() {
-        sides.push(start("Kafka, flushing", Kind::Kafka, &arguments.kafka, level)?);
+        sides.push(start("Kafka, flushing", Kind::Kafka, &arguments.kafka, pids, level)?);
     }
     let in_memory =
         if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
-    sides.push(start(AS_CONFIGURED, Kind::Kafka, &arguments.kafka, in_memory)?);
+    sides.push(start(AS_CONFIGURED, Kind::Kafka, &arguments.kafka, pids, in_memory)?);
     if let Some(label) = &arguments.kafka_label {
         sides[2..].iter_mut().for_each(|side| side.result.brokers.clone_from(label));
     }
@@ -207,6 +231,8 @@ impl Round {
             p99_ns: times.at(0.99),
             end_to_end_p50_ns: is_open.then(|| totals.end_to_end.at(0.5)),
             cpu_seconds_per_million: measured.broker_cpu_seconds.map(|seconds| seconds / millions),
+            backlog_per_second: measured.backlog.map(|reader| reader.records_per_second()),
+            disk_read_per_byte: measured.disk_read_per_byte,
             curve: floors::curve(times),
         }
     }
@@ -269,6 +295,8 @@ impl Report {
             |round| round.cpu_seconds_per_million,
             |seconds| format!("{seconds:.1} s"),
         );
+        add("backlog, records per second", |round| round.backlog_per_second, thousands);
+        add(DISK_READ, |round| round.disk_read_per_byte, |ratio| format!("{ratio:.2}"));
         table
     }
 
@@ -287,10 +315,20 @@ impl Report {
                 about.name, about.version, about.ack
             ));
         }
+        notes.extend(self.cache_warnings());
         if !self.scenario.schedule.is_open() {
-            notes.push(super::text::CLOSED.to_owned());
+            notes.push(CLOSED.to_owned());
         }
         notes
+    }
+
+    /// Names the sides whose backlog is not known to be cold.
+    fn cache_warnings(&self) -> Vec<String> {
+        let is_unknown = |round: &Round| {
+            round.backlog_per_second.is_some() && round.disk_read_per_byte.is_none()
+        };
+        let sides = self.sides.iter().filter(|side| side.rounds.iter().any(is_unknown));
+        sides.map(|side| format!("{}: {PERHAPS_CACHED}", side.name)).collect()
     }
 
     fn verification(&self) -> String {

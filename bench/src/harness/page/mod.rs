@@ -68,6 +68,7 @@ pub fn body(outcome: &Outcome) -> String {
     body += &format!("<h2>Times</h2>{}", table(&text::times(outcome)));
     body = paragraphs(body, &[text::rates(outcome)]);
     body = paragraphs(body, &text::pauses(outcome));
+    body = paragraphs(body, &text::readers(outcome));
     body += "<h2>Curves</h2>\n<div class=\"charts\">\n";
     body += &percentiles(outcome).render();
     body += &over_time(outcome).render_with(&faults(outcome));
@@ -360,7 +361,7 @@ fn cores(outcome: &Outcome) -> String {
         }
         html += &table(&cores);
     }
-    paragraphs(html, &text::catch_up(outcome))
+    html
 }
 
 /// Adds a paragraph for each sentence.

@@ -4,6 +4,7 @@
 //! sender nor a client waits for the results. The caller's thread may do something to the brokers meanwhile.
 
 mod faults;
+mod processes;
 mod progress;
 mod reading;
 mod resources;
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+pub use processes::Processes;
 use progress::Meter;
 pub use progress::Progress;
 pub use reading::{Batches, CatchUp};
@@ -27,7 +29,6 @@ use super::mailbox::Mailbox;
 use super::outcome::Machine;
 use super::results::{Results, Sent, Series, ShardStages, Totals};
 use super::scenario::{FaultKind, Scenario};
-use crate::brokers::Brokers;
 use crate::conditions::Watch;
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
 use crate::os::{self, join};
@@ -56,6 +57,8 @@ pub struct Run<'a> {
     read_errors: Mailbox<anyhow::Error>,
     /// Messages in `sent` so far.
     sent_count: AtomicU64,
+    /// Records from `read` that were entered into the results.
+    read_count: AtomicU64,
     phase: AtomicU8,
 }
 
@@ -116,12 +119,14 @@ pub struct Prepared<'a> {
     /// Together they read every message.
     consumers: Vec<Box<dyn Reader>>,
     catch_up: Vec<Box<dyn Reader>>,
+    fan_out: Vec<Box<dyn Reader>>,
 }
 
 /// The results of a run, and its open connections.
 pub struct Finished {
     pub results: Results,
     pub catch_up: Vec<CatchUp>,
+    pub fan_out: Vec<CatchUp>,
     /// Errors of the consumer.
     pub read_errors: Vec<anyhow::Error>,
 }
@@ -129,14 +134,8 @@ pub struct Finished {
 impl<'a> Prepared<'a> {
     /// `history`: of the scenario's streams, see [`Scenario::streams`].
     pub fn new(scenario: &'a Scenario, driver: &'a dyn Driver, history: History) -> Result<Self> {
-        let (topics, content) = (&scenario.topics, history.content().clone());
-        let plan = TopicPlan {
-            prefix: format!("bench-{:x}", content.seed),
-            count: topics.count,
-            partitions: topics.partitions,
-            retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
-            retention_ms: topics.retention_seconds.map(|seconds| u64::from(seconds) * 1_000),
-        };
+        let content = history.content().clone();
+        let plan = topic_plan(scenario, &content);
         driver.make_topics(&plan)?;
         let consumers = match &scenario.readers.shared {
             None => vec![driver.reader(&plan)?],
@@ -146,6 +145,9 @@ impl<'a> Prepared<'a> {
         };
         let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader(&plan));
         let catch_up = catch_up.collect::<Result<_>>()?;
+        let fan_out = (0..scenario.readers.fan_out).map(|_| driver.reader(&plan));
+        let fan_out = fan_out.collect::<Result<_>>()?;
+
         let clock = Clock::starting_in(LEAD_TIME);
         let deliveries = Arc::new(Deliveries::new(clock));
         let producers = (0..scenario.messages.clients())
@@ -163,9 +165,10 @@ impl<'a> Prepared<'a> {
             unsent: Mailbox::default(),
             read_errors: Mailbox::default(),
             sent_count: AtomicU64::new(0),
+            read_count: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Sending as u8),
         };
-        Ok(Self { run, driver, producers, consumers, catch_up })
+        Ok(Self { run, driver, producers, consumers, catch_up, fan_out })
     }
 
     /// Sends, reads and verifies while `meanwhile` runs on this thread, and until everything is answered and read. An
@@ -175,8 +178,8 @@ impl<'a> Prepared<'a> {
         progress: Progress,
         meanwhile: impl FnOnce(&Run<'_>) -> Result<T>,
     ) -> Result<(T, Finished)> {
-        let Self { run, driver, producers, consumers, catch_up } = self;
-        let (value, catch_up) = std::thread::scope(|scope| -> Result<_> {
+        let Self { run, driver, producers, consumers, catch_up, fan_out } = self;
+        let (value, catch_up, fan_out) = std::thread::scope(|scope| -> Result<_> {
             let run = &run;
             // The other threads end in any case, also after a panic.
             let guard = EndOnDrop(run);
@@ -185,6 +188,8 @@ impl<'a> Prepared<'a> {
             }
             let spawn = |reader| scope.spawn(move || reading::catch_up(run, reader));
             let catch_up: Vec<_> = catch_up.into_iter().map(spawn).collect();
+            let spawn = |reader| scope.spawn(move || reading::follow(run, reader));
+            let fan_out: Vec<_> = fan_out.into_iter().map(spawn).collect();
             let sending = scope.spawn(move || {
                 let sent = send::send(run, producers);
                 run.advance(if sent.is_ok() { Phase::Draining } else { Phase::Over });
@@ -201,13 +206,25 @@ impl<'a> Prepared<'a> {
             let collected = join(collecting);
             drop(guard);
             let catch_up = catch_up.into_iter().map(join).collect::<Result<Vec<_>>>();
+            let fan_out = fan_out.into_iter().map(join).collect::<Result<Vec<_>>>();
             sent.and(collected)?;
-            Ok((value?, catch_up?))
+            Ok((value?, catch_up?, fan_out?))
         })?;
         let mut read_errors = Vec::new();
         run.read_errors.take(&mut read_errors);
         let results = run.results.into_inner().unwrap_or_else(PoisonError::into_inner);
-        Ok((value, Finished { results, catch_up, read_errors }))
+        Ok((value, Finished { results, catch_up, fan_out, read_errors }))
+    }
+}
+
+fn topic_plan(scenario: &Scenario, content: &Content) -> TopicPlan {
+    let topics = &scenario.topics;
+    TopicPlan {
+        prefix: format!("bench-{:x}", content.seed),
+        count: topics.count,
+        partitions: topics.partitions,
+        retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
+        retention_ms: topics.retention_seconds.map(|seconds| u64::from(seconds) * 1_000),
     }
 }
 
@@ -249,7 +266,10 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
             open -= u64::from(delivery.count);
             results.on_delivery(&delivery);
         }
-        read.drain(..).for_each(|(partition, batch)| results.on_read(partition, batch));
+        for (partition, batch) in read.drain(..) {
+            run.read_count.fetch_add(batch.records.len() as u64, Ordering::SeqCst);
+            results.on_read(partition, batch);
+        }
         if let Some(meter) = &mut meter {
             meter.update(run.now(), &results, driver);
         }
@@ -271,6 +291,11 @@ pub struct Measured {
     /// Stages of each core that acknowledged messages, with the name of the core.
     pub stages: Vec<(String, ShardStages)>,
     pub catch_up: Vec<CatchUp>,
+    pub fan_out: Vec<CatchUp>,
+    pub backlog: Option<CatchUp>,
+    /// Bytes that the brokers read from their disks, per byte of the values that all readers got. With a backlog, only
+    /// its reading counts. `None` if a process is unknown, or was killed meanwhile.
+    pub disk_read_per_byte: Option<f64>,
     pub conditions: Machine,
     /// Start of the run, seconds since 1970.
     pub began: u64,
@@ -284,6 +309,16 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// The results of all readers but those that `checked` covers.
+    pub fn further_readers(&self) -> impl Iterator<Item = &CatchUp> {
+        self.catch_up.iter().chain(&self.fan_out).chain(&self.backlog)
+    }
+
+    /// Whether every message was verified, and every reader was complete.
+    pub fn is_clean(&self) -> bool {
+        self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
+    }
+
     /// Length of the time in which the counted messages were acknowledged.
     pub fn seconds_of(&self, scenario: &Scenario) -> f64 {
         let end = (self.totals.last_at as f64 / 1e9).max(scenario.seconds);
@@ -296,31 +331,35 @@ impl Measured {
     }
 }
 
-/// Runs a scenario with its faults on new topics. `brokers`: `None` if the bench has not started them.
+/// Runs a scenario with its faults on new topics.
 pub fn measure(
     scenario: &Scenario,
     driver: &dyn Driver,
-    mut brokers: Option<&mut Brokers>,
+    mut processes: Processes<'_>,
     seed: u64,
     progress: Progress,
 ) -> Result<Measured> {
     let began = super::unix_seconds();
     let history = History::new(seed, &scenario.streams()).streaming();
+    let content = history.content().clone();
     let prepared = Prepared::new(scenario, driver, history)?;
+
     let mut work = work::WorkMeter::new(driver.shards()?);
-    let cpu_before = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
+    let cpu_before = processes.cpu_seconds();
+    let read_before = processes.disk_read_bytes();
     let watch = Watch::start();
     let own_cpu = os::cpu_seconds();
     let jitter = Jitter::start();
     let begin = Instant::now();
     let (resources, finished) = prepared
-        .run(progress, |run| faults::inflict(run, driver, brokers.as_deref_mut(), &mut work))?;
+        .run(progress, |run| faults::inflict(run, driver, processes.started(), &mut work))?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
     }
+
     let seconds = begin.elapsed().as_secs_f64();
     work.add(driver.shards()?);
-    let cpu = brokers.as_ref().map(|brokers| brokers.cpu_seconds());
+    let cpu = processes.cpu_seconds();
     let cpu = cpu_before.zip(cpu).map(|(before, after)| (after - before).max(0.0));
     let conditions = watch.stop();
     let own = os::cpu_seconds() - own_cpu + cpu.unwrap_or_default();
@@ -328,16 +367,42 @@ pub fn measure(
     let is_killed = scenario.faults.iter().any(|fault| fault.what == FaultKind::Kill);
     let Results { history, series, totals, stages, .. } = finished.results;
     let jitter = jitter.stop();
+    // The kernel writes back the page cache of other brokers, and that time would count as a disturbance.
+    let others_percent =
+        processes.started().map(|_| (conditions.busy_percent - own_percent).max(0.0));
+
+    let checked = history.check(&[]);
+    let further_readers = finished.catch_up.iter().chain(&finished.fan_out);
+    let further_bytes: u64 = further_readers.map(|reader| reader.bytes).sum();
+    let delivered_bytes = checked.held * scenario.messages.bytes as u64 + further_bytes;
+    let mut disk_read_per_byte =
+        processes.disk_read_per_byte(read_before, delivered_bytes).filter(|_| !is_killed);
+
+    // The backlog comes last, since emptying the caches may restart the brokers and so reset their counters.
+    let mut backlog = None;
+    if scenario.readers.backlog {
+        let plan = topic_plan(scenario, &content);
+        processes.empty_caches(&plan)?;
+
+        let read_before = processes.disk_read_bytes();
+        let reader = reading::backlog(driver, &plan, &content, checked.held)?;
+        disk_read_per_byte = processes.disk_read_per_byte(read_before, reader.bytes);
+        backlog = Some(reader);
+    }
+
     Ok(Measured {
-        checked: history.check(&[]),
+        checked,
         series,
         totals,
         stages: stages.into_iter().map(|(core, of)| (driver.core_name(core), of)).collect(),
         catch_up: finished.catch_up,
+        fan_out: finished.fan_out,
+        backlog,
+        disk_read_per_byte,
         conditions: Machine {
             steal_percent: conditions.steal_percent,
             busy_percent: conditions.busy_percent,
-            others_percent: cpu.map(|_| (conditions.busy_percent - own_percent).max(0.0)),
+            others_percent,
             load: conditions.load,
             jitter_p99_ns: jitter.p99,
             jitter_max_ns: jitter.max,

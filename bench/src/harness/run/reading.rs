@@ -1,12 +1,13 @@
-//! The reading threads. One verifies all messages during the run, and catch-up readers start from the beginning.
+//! The reading threads. One verifies all messages during the run, and further readers get them again.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-use super::{Phase, Run};
-use crate::harness::drivers::{Reader, Record};
+use super::{ANSWER_TIME_MAX, Phase, Run};
+use crate::harness::drivers::{Driver, Reader, Record, TopicPlan};
 use crate::history::{Content, Partition, ReadBatch};
 
 const POLL: Duration = Duration::from_millis(20);
@@ -95,7 +96,7 @@ pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
     }
 }
 
-/// The result of a catch-up reader, which started from the first message during the run.
+/// The result of a further reader, which started from the first message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct CatchUp {
     pub records: u64,
@@ -103,8 +104,67 @@ pub struct CatchUp {
     pub seconds: f64,
     /// Records that were damaged or at an unexpected offset.
     pub anomalies: u64,
-    /// Whether it got everything that had been acknowledged when it began.
+    /// Whether it got all the records that it was meant to read.
     pub is_complete: bool,
+}
+
+impl CatchUp {
+    pub fn is_clean(&self) -> bool {
+        self.anomalies == 0 && self.is_complete
+    }
+
+    pub fn records_per_second(&self) -> f64 {
+        self.records as f64 / self.seconds.max(1e-9)
+    }
+}
+
+/// Counts the records of a further reader, and checks their bytes and offsets.
+struct Pass<'a> {
+    content: &'a Content,
+    begin: Instant,
+    next_offsets: BTreeMap<Partition, u64>,
+    found: CatchUp,
+}
+
+impl<'a> Pass<'a> {
+    fn start(content: &'a Content) -> Self {
+        Self {
+            content,
+            begin: Instant::now(),
+            next_offsets: BTreeMap::new(),
+            found: CatchUp::default(),
+        }
+    }
+
+    fn poll(&mut self, reader: &mut dyn Reader) -> Result<()> {
+        reader.poll(POLL, &mut |record| {
+            self.found.records += 1;
+            self.found.bytes += record.value.map_or(0, <[u8]>::len) as u64;
+
+            let expected = self.next_offsets.entry((record.topic, record.partition)).or_default();
+            let id = self.content.identify(record.key, record.value);
+            self.found.anomalies += u64::from(*expected != record.offset || id.is_none());
+            *expected = record.offset + 1;
+        })
+    }
+
+    /// Reads until the pass has `wanted` records, or none has come for [`ANSWER_TIME_MAX`].
+    fn read_to_end(mut self, reader: &mut dyn Reader, wanted: u64) -> Result<CatchUp> {
+        let mut last_record_at = Instant::now();
+        while self.found.records < wanted && last_record_at.elapsed() < ANSWER_TIME_MAX {
+            let before = self.found.records;
+            self.poll(reader)?;
+            if self.found.records > before {
+                last_record_at = Instant::now();
+            }
+        }
+        Ok(self.finish(wanted))
+    }
+
+    fn finish(self, wanted: u64) -> CatchUp {
+        let seconds = self.begin.elapsed().as_secs_f64();
+        CatchUp { seconds, is_complete: self.found.records >= wanted, ..self.found }
+    }
 }
 
 /// Reads as many records as had been acknowledged when it began, or until the run is over.
@@ -112,23 +172,35 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     if !run.lasts_until(run.scenario.readers.catch_up_at_seconds) {
         return Ok(CatchUp::default());
     }
+
     let wanted = run.deliveries.count();
-    let begin = Instant::now();
-    let mut found = CatchUp::default();
-    let mut next: BTreeMap<Partition, u64> = BTreeMap::new();
-    while found.records < wanted && !run.has_reached(Phase::Over) {
-        reader.poll(POLL, &mut |record| {
-            found.records += 1;
-            found.bytes += record.value.map_or(0, <[u8]>::len) as u64;
-            let expected = next.entry((record.topic, record.partition)).or_default();
-            let id = run.content.identify(record.key, record.value);
-            found.anomalies += u64::from(*expected != record.offset || id.is_none());
-            *expected = record.offset + 1;
-        })?;
+    let mut pass = Pass::start(&run.content);
+    while pass.found.records < wanted && !run.has_reached(Phase::Over) {
+        pass.poll(&mut *reader)?;
     }
-    found.seconds = begin.elapsed().as_secs_f64();
-    found.is_complete = found.records >= wanted;
-    Ok(found)
+    Ok(pass.finish(wanted))
+}
+
+/// Follows all partitions during the run, and goes on until it has as many records as the consumer that verifies.
+pub fn follow(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
+    let mut pass = Pass::start(&run.content);
+    while !run.has_reached(Phase::Over) {
+        pass.poll(&mut *reader)?;
+    }
+    pass.read_to_end(&mut *reader, run.read_count.load(Ordering::SeqCst))
+}
+
+/// Reads the `wanted` records of a finished run with a new client.
+pub fn backlog(
+    driver: &dyn Driver,
+    plan: &TopicPlan,
+    content: &Content,
+    wanted: u64,
+) -> Result<CatchUp> {
+    // The time includes the client's start, since Corelog's client fetches before its first poll.
+    let pass = Pass::start(content);
+    let mut reader = driver.reader(plan)?;
+    pass.read_to_end(&mut *reader, wanted)
 }
 
 #[cfg(test)]

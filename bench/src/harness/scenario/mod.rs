@@ -102,6 +102,16 @@ pub struct Readers {
     pub catch_up: u32,
     /// When they start.
     pub catch_up_at_seconds: f64,
+    /// Consumers that each follow all partitions during the whole run, besides the one that verifies.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub fan_out: u32,
+    /// After the run the brokers' caches are emptied, and a new consumer reads everything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backlog: bool,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Readers that share the messages, each with a client of its own.
@@ -281,11 +291,16 @@ impl Scenario {
         self
     }
 
-    /// The same load for one of many short measurements: without faults and catch-up readers.
+    /// The same load for one of many short measurements: without faults, catch-up readers and backlog.
     #[must_use]
     pub fn as_trial(&self, seconds: f64) -> Self {
-        let (faults, readers) =
-            (Vec::new(), Readers { catch_up: 0, catch_up_at_seconds: 0.0, ..self.readers.clone() });
+        let faults = Vec::new();
+        let readers = Readers {
+            catch_up: 0,
+            catch_up_at_seconds: 0.0,
+            backlog: false,
+            ..self.readers.clone()
+        };
         Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() }
     }
 
@@ -316,6 +331,7 @@ impl Scenario {
         within("topics.count", self.topics.count.into(), 1.0, 100_000.0)?;
         within("topics.partitions", self.topics.partitions.into(), 1.0, 1_000.0)?;
         within("readers.catch_up", self.readers.catch_up.into(), 0.0, 16.0)?;
+        within("readers.fan_out", self.readers.fan_out.into(), 0.0, 1_000.0)?;
         if let Some(shared) = &self.readers.shared {
             within("readers.shared", shared.readers().into(), 1.0, 1_000.0)?;
             ensure!(
@@ -343,9 +359,10 @@ impl Scenario {
             );
         }
         let expires = self.topics.retention_mib > 0 || self.topics.retention_seconds.is_some();
-        if expires && self.readers.catch_up > 0 {
+        if expires && (self.readers.catch_up > 0 || self.readers.backlog) {
             bail!(
-                "`readers.catch_up` read from the beginning, which the retention in `topics` removes"
+                "`readers.catch_up` and `readers.backlog` read from the beginning, which the \
+                 retention in `topics` removes"
             );
         }
         Ok(())

@@ -102,6 +102,9 @@ class Cluster:
         with self.all_brokers_up:
             wire.create_topic(self.port(1), self.login, name, partitions, configs or {})
 
+    def pid(self, number):
+        return self._processes[number].pid()
+
     def processor_seconds(self):
         return sum(process.processor_seconds() for process in self._processes.values())
 

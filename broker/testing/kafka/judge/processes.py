@@ -69,6 +69,9 @@ class Process:
         with open(log, "ab") as file:
             self._child = _spawn(command, env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT)
 
+    def pid(self):
+        return self._child.pid
+
     def exit_code(self):
         return self._child.poll()
 
