@@ -42,7 +42,7 @@ impl Yes {
     }
 }
 
-/// In its methods, `of_cluster` converts an error of the cluster, and names the command's subject in it.
+/// Runs one operation. `of_cluster` converts an error of the cluster, and names the command's subject in it.
 pub struct Runner<'a> {
     pub context: &'a Context,
     pub output: &'a mut Output,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog::cluster::Operation;
-use corelog::{Admin, BrokerId, LaneId};
+use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews::erasure;
 use corelog_admin::topic::DeleteTopic;
 use corelog_admin::{Change, Preview};
@@ -19,27 +19,24 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const CONTINUE: &str = "the erasure goes on by itself once all replicas run and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
-/// The lanes of a topic, ascending.
-fn lanes_of(admin: &Admin, topic: &str) -> Result<Vec<LaneId>> {
-    let info = admin.describe_topic(topic).map_err(of_topic(topic))?;
-    let mut lanes: Vec<LaneId> = info.places.iter().map(|place| place.lane).collect();
-    lanes.sort();
-    lanes.dedup();
-    Ok(lanes)
-}
-
 /// Deletes a topic, and erases its lanes.
 pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTopic>) -> Result<()> {
     let topic = &delete.topic;
     let session = context.session()?;
     let admin = &session.admin;
     let mut cluster = Cluster { output, admin };
-    let lanes = lanes_of(admin, topic).map_err(|failure| match failure.exit {
-        Exit::NotFound => {
-            failure.fix("if it is deleted already, erase its bytes with `corelog cluster erase`")
-        }
-        _ => failure,
-    })?;
+    let info =
+        admin.describe_topic(topic).map_err(of_topic(topic)).map_err(|failure| {
+            match failure.exit {
+                Exit::NotFound => failure
+                    .fix("if it is deleted already, erase its bytes with `corelog cluster erase`"),
+                _ => failure,
+            }
+        })?;
+    let mut lanes: Vec<LaneId> = info.places.iter().map(|place| place.lane).collect();
+    lanes.sort();
+    lanes.dedup();
+
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
     // A user who may delete the topic but not erase it should know that before it is gone.
