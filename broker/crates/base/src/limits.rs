@@ -86,9 +86,11 @@ pub use corelog_protocol::message::BROKERS_MAX;
 
 /// The highest cluster version that this program supports. It grows with each release that writes a new format on disk
 /// or between brokers. Such a format is used only once the metadata has reached its version.
-pub const CLUSTER_VERSION: u16 = 2;
+pub const CLUSTER_VERSION: u16 = 3;
 /// The first cluster version with transactions.
 pub const TRANSACTIONS_VERSION: u16 = 2;
+/// The first cluster version whose segments have the exact index, in a footer with pages.
+pub const PAGED_FOOTERS_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;

@@ -241,6 +241,8 @@ pub enum Bug {
     LiveBatchCleaned,
     /// A rewrite skips the live batches between two points of the index.
     LiveStretchSkipped,
+    /// An index point ends with its first batch, although more belong to it.
+    PointTooShort,
     /// A rewritten segment replaces the old one before it is flushed.
     RewriteNotFlushed,
     /// A rewritten segment does not record the truncations of those that it replaces.

@@ -323,7 +323,7 @@ impl Log {
             let reserve = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
             let end = active.position + blocks(len as u64) + reserve + blocks(footer);
-            if end <= active.file_bytes {
+            if end <= active.file_bytes && !(has_next && active.is_index_full()) {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());
             }

@@ -18,7 +18,7 @@ impl Log {
     pub fn is_cleaning(&self) -> bool {
         self.common.purposes().any(|purpose| match purpose {
             Purpose::Rewrite | Purpose::Removal => true,
-            Purpose::Read(read) => {
+            Purpose::Read(read) | Purpose::Gather(read, _) => {
                 self.upkeep.compactor.is_scanning()
                     || self
                         .upkeep

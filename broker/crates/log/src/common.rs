@@ -30,6 +30,8 @@ pub enum Purpose {
     Recover,
     Manifest,
     Read(ReadId),
+    /// A planned read, and the number of the order within it.
+    Gather(ReadId, usize),
     Repair,
     /// An order of the copy to another disk, and its read from the segment with this sequence.
     Copy,

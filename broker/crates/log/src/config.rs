@@ -54,6 +54,8 @@ pub struct LogConfig {
     pub accepts_lost_files: bool,
     /// The log has run here before. Without a manifest and without segments it has lost both, and is not new.
     pub must_exist: bool,
+    /// False while the cluster version allows only footers of the old format. Both formats are always read.
+    pub writes_paged_footers: bool,
     /// Owner in the numbers of this log's disk orders ([`super::OpIds`]). Unique among the logs of a shard.
     pub owner: u16,
     /// Size of a segment file once the sizes have grown, in bytes.
@@ -87,6 +89,7 @@ pub struct LogConfig {
     /// Commits beyond `tail_cache_bytes` stay cached until the log's owner evicts them.
     pub keeps_cache_surplus: bool,
     /// Bytes of pool slots that all reads from the disk may fill at once. A single read is always allowed.
+    /// Cached index pages may take as much again.
     pub read_bytes_max: usize,
     /// Free bytes that a segment for batches must leave on the disk. 0 for the metadata lane.
     pub reserve_bytes: u64,
@@ -121,6 +124,7 @@ impl LogConfig {
             replicated: false,
             accepts_lost_files: false,
             must_exist: false,
+            writes_paged_footers: true,
             owner,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             segment_bytes_first: 4 << 20,

@@ -60,11 +60,14 @@ counters! {
     appends_busy,
     reads_cached,
     reads_cold,
-    /// Fetches of a partition that were served from read-ahead.
+    /// Fetches of a partition that were served from batches that were read for them, or read ahead.
     reads_ahead_served,
     /// Reads for followers from a commit that was still open.
     reads_open_commit,
     reads_cold_bytes,
+    /// Reads of a partition that walked through a segment, since its index is old, damaged or does not match.
+    reads_walked,
+    index_pages_read,
     reads_corrupt,
     /// Bytes that the scrub has read to verify their checksums.
     scrub_bytes,

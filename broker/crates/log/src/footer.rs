@@ -48,7 +48,9 @@ impl Segments {
         let due = lacking
             .find(|sealed| sealed.end_lsn <= durable_end && !pipeline.is_in_flight(sealed.file));
         let Some(sealed) = due else { return };
-        let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
+        let Some((trailer, slot, len)) =
+            footer_blocks(io.memory, sealed, common.config.writes_paged_footers)
+        else {
             sealed.index_location = IndexLocation::MemoryForGood;
             return;
         };
@@ -85,11 +87,13 @@ impl Segments {
 pub fn footer_blocks(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,
+    is_paged: bool,
 ) -> Option<(Trailer, Slot, u32)> {
-    let image = footer::encode(sealed.index.as_ref()?);
-    let disk_bytes = footer::disk_bytes(image.len() as u64);
+    let (image, pages) = footer::lay_out(sealed.index.as_ref()?, sealed.nonce, is_paged);
+    let index_bytes = image.len() + pages.len();
+    let disk_bytes = footer::disk_bytes(index_bytes as u64);
     let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
-    if image_position < sealed.commits_end || disk_bytes > 16 << 20 {
+    if image_position < sealed.commits_end || disk_bytes > footer::FOOTER_BYTES_MAX {
         return None;
     }
     let trailer = Trailer {
@@ -98,12 +102,14 @@ pub fn footer_blocks(
         image_position,
         image_bytes: image.len() as u64,
         image_crc: crc32c(&image),
+        pages_bytes: pages.len() as u32,
     };
     let slot = memory.allocate(disk_bytes as usize);
     let bytes = &mut memory.bytes_mut(slot)[..disk_bytes as usize];
     let trailer_start = bytes.len() - TRAILER_BYTES;
     bytes[..image.len()].copy_from_slice(&image);
-    bytes[image.len()..trailer_start].fill(0);
+    bytes[image.len()..index_bytes].copy_from_slice(&pages);
+    bytes[index_bytes..trailer_start].fill(0);
     bytes[trailer_start..].copy_from_slice(&trailer.encode());
     Some((trailer, slot, disk_bytes as u32))
 }

@@ -26,7 +26,7 @@
 //! | segments | `segments`, `prepare` (creates the next one ahead of time), `footer` |
 //! | space | `upkeep` (the log's side), `retention` (moves log starts), `compact`, `clean` (frees the space), `reserve` (a full disk), `clock` |
 //! | reads | `serve` (the log's side), `read`, `cache` (the newest commits in memory) |
-//! | restart | `recover`, `manifest` (which files must exist), `snapshot` (rebuilds a follower that is too far behind) |
+//! | restart | `last_segment` (keeps it short), `recover`, `manifest` (which files must exist), `snapshot` (rebuilds a follower that is too far behind) |
 //! | replication | `replica` (leader and follower, committed entries), `epochs` |
 //! | idempotent producers and transactions | `producers`, `transactions` |
 //! | corruption | `damage` (what is corrupt), `scrub` (finds it), `repair` (fetches the entries from another replica) |
@@ -54,6 +54,7 @@ mod footer;
 pub mod format;
 mod io;
 mod lane_log;
+mod last_segment;
 mod manifest;
 mod pace;
 mod part_reader;
@@ -102,12 +103,13 @@ pub use event::{
 };
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
 pub use io::{Io, OpIds};
+use last_segment::LastSegment;
 use manifest::ManifestFile;
 use partitions::Partitions;
 use producers::Producers;
 pub use producers::{DedupResult, KnownBatch, ProducerCounts, ProducerInfo};
 use read::Reads;
-pub use read::TimestampFilter;
+pub use read::{ColdFetch, ColdPartition, Prefetch, TimestampFilter};
 pub use recover::walk::{Item, WalkedCommit, Walker};
 use recover::{Recovered, Recovery, RecoveryContext};
 use refused::RefusedAppends;
@@ -141,6 +143,7 @@ enum State {
 pub struct Log {
     common: Common,
     state: State,
+    last_segment: LastSegment,
     tail: Tail,
     writer: Writer,
     segments: Segments,
@@ -170,6 +173,7 @@ impl Log {
         Self {
             common: Common::new(config),
             state: State::New,
+            last_segment: LastSegment::NotWanted,
             tail: Tail::new(),
             writer: Writer::new(),
             segments: Segments::new(random),
@@ -364,7 +368,8 @@ impl Log {
             Purpose::Close => {}
             Purpose::Recover => self.on_recovery_order_done(io, done),
             Purpose::Manifest => self.on_manifest_order_done(io, &done),
-            Purpose::Read(read) => self.on_read_done(io, read, &done),
+            Purpose::Read(read) => self.on_read_done(io, read, None, &done),
+            Purpose::Gather(read, number) => self.on_read_done(io, read, Some(number), &done),
             Purpose::Repair => self.on_repair_done(io, &done),
             Purpose::Copy | Purpose::CopyRead(_) => self.on_copy_done(io, &done),
         }
@@ -479,7 +484,7 @@ impl Log {
                 self.advance_manifest(io);
             }
         }
-        self.reads.ahead.expire(io.memory, io.now.monotonic);
+        self.reads.expire(io.memory, io.now.monotonic);
         if self.refused.take_retry(&self.common, &self.segments, self.is_writer_ready()) {
             self.common.events.push_back(LogEvent::Room);
             if self.upkeep.retention.has_wanted() {
@@ -664,6 +669,7 @@ impl Log {
                 return;
             }
             if can_write {
+                self.advance_last_segment(io);
                 self.write_last_manifest(io);
             }
             if self.common.has_orders() || !self.finish_copy(io) {
@@ -695,7 +701,7 @@ impl Log {
     fn close_files(&mut self, io: &mut Io<'_>) {
         self.damage.abandon_repair(io.memory);
         self.writer.clear(io.memory);
-        self.reads.ahead.expire(io.memory, Monotonic(u64::MAX));
+        self.reads.expire(io.memory, Monotonic(u64::MAX));
         for partition in &mut self.partitions.list {
             partition.cached.clear();
         }

@@ -40,8 +40,6 @@ pub struct ActivePart {
     pub bytes_since_point: u64,
     /// Append time of the batch at the latest point.
     pub point_time: i64,
-    /// File position of that batch.
-    pub point_position: u64,
 }
 
 /// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
@@ -49,6 +47,8 @@ pub struct ActivePart {
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     pub partition: PartitionId,
+    /// Number of index points of this part and of those before it.
+    pub point_end: u32,
     pub first: u64,
     pub next: u64,
     pub bytes: u64,

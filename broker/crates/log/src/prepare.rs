@@ -286,6 +286,14 @@ impl Preparer {
         }
     }
 
+    /// Discards the ready segment, and prepares one of `bytes` in its place.
+    pub fn replace_ready(&mut self, bytes: u64) {
+        assert_eq!(self.stage, Stage::Ready);
+        self.bytes_wanted = bytes;
+        self.bytes_least = bytes;
+        self.stage = Stage::DiscardClose(Monotonic(0));
+    }
+
     /// The next disk order, if one is due. At most one is in flight.
     pub fn advance(
         &mut self,

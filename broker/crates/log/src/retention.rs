@@ -166,7 +166,7 @@ impl Retainer {
             && let IndexLocation::Footer(trailer) = &sealed.index_location
         {
             let position = trailer.image_position;
-            let len = blocks(trailer.image_bytes) as u32;
+            let len = blocks(trailer.index_bytes()) as u32;
             let file = sealed.file;
             let slot = io.memory.allocate(len as usize);
             self.footers_read += usize::from(self.has_wanted());
@@ -185,10 +185,9 @@ impl Retainer {
         if let Some(sealed) = segments.find_sealed(sequence)
             && let IndexLocation::Footer(trailer) = &sealed.index_location
         {
-            let image = &memory.bytes(slot)[..trailer.image_bytes as usize];
             let index = match done {
                 DiskDone::Failed(_) => None,
-                _ => footer::decode(trailer, image, sealed.file_bytes),
+                _ => footer::decode_whole(trailer, memory.bytes(slot), sealed.file_bytes),
             };
             self.footer = Footer::Read { nonce: sealed.nonce, index: index.unwrap_or_default() };
         }
@@ -243,6 +242,7 @@ impl Retainer {
                 offset,
                 lsn,
                 position: 0,
+                length: 0,
                 time: part.time_max,
                 timestamp_max: part.timestamp_max,
             }];

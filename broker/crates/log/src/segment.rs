@@ -5,31 +5,31 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::FileId;
 use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{BLOCK_BYTES, SEGMENT_BYTES_MAX};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::epochs::Epochs;
-use super::format::COMMITS_START;
 use super::format::checkpoint::PartitionImage;
 use super::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
+use super::format::{COMMITS_START, pages};
 use super::partitions::{ActivePart, Part, Partition, Partitions};
 
-/// Bytes between two points of a partition in the index.
+/// A batch that begins this many bytes behind its partition's latest point gets a new one.
 pub const POINT_EVERY_BYTES: u64 = 64 << 10;
-/// Up to this number of points in a segment, all bytes of the file count as distance. So a reader of a small partition
-/// need not scan the large ones in between. Afterwards only the partition's own bytes count. 1.25 MiB of the footer.
-const DENSE_POINTS_MAX: usize = 32_768;
+/// Time between two points of a partition, in ms, which is the precision of retention by age.
+const POINT_EVERY_MS: u64 = 2_000;
+/// Segments are sized for this many points. Their 4 MB are laid out in one step, and fit a lane's cache of pages.
+pub const POINTS_TARGET: u64 = 100_000;
+/// The active segment is sealed at this number of points, if the next one is ready.
+const POINTS_FULL: usize = 125_000;
+/// A segment that cannot end gets coarse points from this number on, so that its footer stays below 16 MiB.
+const EXACT_POINTS_MAX: usize = 250_000;
 
-/// Time between two points of a partition, in ms, which is the precision of retention by age. It grows with the number
-/// of points in the segment, so that a footer stays below 16 MiB.
-const fn point_every_ms(points: usize) -> u64 {
-    match points {
-        0..100_000 => 2_000,
-        100_000..250_000 => 30_000,
-        _ => u64::MAX,
-    }
-}
+const _: () =
+    assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
 
 /// An index point that names the previous one of the same partition.
 #[derive(Clone, Copy, Debug)]
@@ -123,6 +123,10 @@ impl ActiveSegment {
         !self.touched.is_empty()
     }
 
+    pub fn is_index_full(&self) -> bool {
+        self.points.len() >= POINTS_FULL
+    }
+
     fn stamp(&self) -> u64 {
         self.sequence + 1
     }
@@ -134,9 +138,11 @@ impl ActiveSegment {
 
     /// Upper bound of the footer's bytes after one more entry.
     pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
+        let points = self.points.len() as u64 + 1;
+        let lane_points = points.min(self.file_bytes / pages::LANE_POINT_EVERY_BYTES + 1);
         footer::bytes_bound(
             self.touched.len() as u64 + 1,
-            self.points.len() as u64 + 1,
+            points + lane_points,
             states as u64 + 1,
             epochs as u64 + 1,
         )
@@ -166,17 +172,25 @@ impl ActiveSegment {
             self.touched.push(at);
         }
 
-        // Points by time let retention move a log start promptly. Points by distance bound the bytes that a read skips.
-        let is_later = entry.time.abs_diff(state.point_time) >= point_every_ms(self.points.len());
-        let distance = match self.points.len() < DENSE_POINTS_MAX {
-            true => entry.position - state.point_position,
-            false => state.bytes_since_point,
+        // A point has no block without a byte of its partition (I23). Points by time let retention move a log start
+        // promptly, and points by distance bound the bytes in front of a wanted offset.
+        let needs_point = match self.points.get(state.last_point as usize).filter(|_| !is_first) {
+            None => true,
+            Some(_) if self.points.len() >= EXACT_POINTS_MAX => {
+                state.bytes_since_point >= POINT_EVERY_BYTES
+            }
+            Some(ChainedPoint { point, .. }) => {
+                entry.position >= point.end() + BLOCK_BYTES as u64
+                    || entry.position >= u64::from(point.position) + POINT_EVERY_BYTES
+                    || entry.time.abs_diff(state.point_time) >= POINT_EVERY_MS
+            }
         };
-        if is_first || is_later || distance >= POINT_EVERY_BYTES {
+        if needs_point {
             let point = IndexPoint {
                 offset: entry.base,
                 lsn: entry.lsn,
-                position: entry.position,
+                position: entry.position as u32,
+                length: 0,
                 time: entry.time,
                 timestamp_max: entry.timestamp_max,
             };
@@ -185,7 +199,6 @@ impl ActiveSegment {
             state.points += 1;
             state.bytes_since_point = 0;
             state.point_time = entry.time;
-            state.point_position = entry.position;
             self.points.push(ChainedPoint { point, previous });
         }
 
@@ -195,6 +208,9 @@ impl ActiveSegment {
         state.time_max = state.time_max.max(entry.time);
         state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
         let point = &mut self.points[state.last_point as usize].point;
+        if needs_point || !is_planted(Bug::PointTooShort) {
+            point.length = (entry.position + entry.bytes - u64::from(point.position)) as u32;
+        }
         point.time = point.time.max(entry.time);
         point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
     }
@@ -357,7 +373,7 @@ pub struct SealedSegment {
     /// Partitions with data in this segment, sorted by id.
     pub parts: Vec<Part>,
     pub index_location: IndexLocation,
-    /// The index, if it is not on disk, or if a recent read has loaded it.
+    /// The index, if it is not on disk.
     pub index: Option<Rc<SegmentIndex>>,
     /// The segment was prepared and never used. It can be removed at any time.
     pub is_unused: bool,
@@ -384,6 +400,7 @@ impl SealedSegment {
     ) -> Self {
         let part = |entry: &IndexPartition| Part {
             partition: PartitionId(entry.partition),
+            point_end: entry.point_first + entry.point_count,
             first: entry.first_offset,
             next: entry.next_offset,
             bytes: entry.bytes,
@@ -458,7 +475,30 @@ impl SealedSegment {
     }
 
     pub fn find(&self, partition: PartitionId) -> Option<&Part> {
-        let at = self.parts.binary_search_by_key(&partition, |part| part.partition).ok()?;
-        self.parts.get(at)
+        self.parts.get(self.page_of(partition)?)
+    }
+
+    pub fn trailer(&self) -> Option<&Trailer> {
+        if let IndexLocation::Footer(trailer) = &self.index_location { Some(trailer) } else { None }
+    }
+
+    pub fn point_count(&self) -> u64 {
+        self.parts.last().map_or(0, |last| last.point_end.into())
+    }
+
+    /// Number of the index page with the points of a partition.
+    pub fn page_of(&self, partition: PartitionId) -> Option<usize> {
+        self.parts.binary_search_by_key(&partition, |part| part.partition).ok()
+    }
+
+    /// Number of the index page for searches by LSN.
+    pub fn lane_page(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// Position of a page, counted from the first one. `None` behind the lane page.
+    pub fn page_start(&self, number: usize) -> Option<usize> {
+        let before = self.parts.get(..number)?;
+        Some(pages::start_of(number, before.last().map_or(0, |last| last.point_end)))
     }
 }

@@ -17,7 +17,7 @@ use super::partitions::{Part, Partition, Partitions};
 use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
 use super::producers::Producers;
 use super::replica::ReplicaState;
-use super::segment::{ActiveSegment, SealedSegment, SparePoints};
+use super::segment::{ActiveSegment, POINTS_TARGET, SealedSegment, SparePoints};
 use super::tail::Tail;
 use super::{Io, LogConfig};
 
@@ -149,7 +149,13 @@ impl Segments {
             self.sealed.back().map_or(u64::MAX, |sealed| 2 * blocks(sealed.written_bytes()));
         let previous = self.active.as_ref().map(|active| active.file_bytes.min(needed));
         let least = sizes.min();
-        let wanted = sizes.config.next_segment_bytes(previous).max(least);
+
+        // Small batches of many partitions fill the index first. The rest of a larger file would stay empty.
+        let dense = self.sealed.back().filter(|sealed| sealed.point_count() >= POINTS_TARGET / 8);
+        let indexable = dense.map_or(u64::MAX, |sealed| {
+            blocks(sealed.written_bytes() * POINTS_TARGET / sealed.point_count())
+        });
+        let wanted = sizes.config.next_segment_bytes(previous).min(indexable).max(least);
         self.preparer.begin(sequence, wanted, least);
     }
 
@@ -273,7 +279,7 @@ impl<'a> SegmentSizes<'a> {
         // The checkpoint may share its commit or fill one. An epoch start follows it.
         let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
-        let footer = footer::bytes_bound(3, 3, self.partitions as u64 + 16, epochs as u64);
+        let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
         COMMITS_START
             + blocks(first as u64)
             + blocks((COMMIT_HEADER_BYTES + bytes) as u64)

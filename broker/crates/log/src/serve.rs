@@ -10,7 +10,7 @@ use super::compact::Compactor;
 use super::damage::GapState;
 use super::event::{LaneRead, LogEvent, Lookup, Read, ReadId};
 use super::format::name;
-use super::read::{ReadContext, ReadOutcome, Reads, TimestampFilter};
+use super::read::{ColdFetch, Prefetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_cold};
 use super::repair::{Repair, RepairContext};
 use super::scrub::SCRUB_READ_BYTES;
 use super::segment::{IndexLocation, SealedSegment};
@@ -55,22 +55,52 @@ impl Log {
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
-    /// As [`Self::read`], for a consumer that reads on from the disk. Starts reads of the following offsets, with at most
-    /// `room` bytes of new memory. Answers [`Read::Ready`] or [`Read::Busy`]. `None`: the consumer needs a read of its own.
-    pub fn read_ahead(
+    /// True if a fetch gets the batch with this offset through [`Self::prefetch`].
+    pub fn is_cold(&self, (partition, partition_at): (PartitionId, u32), offset: Offset) -> bool {
+        // Only a running log has the ticks at which unused batches expire.
+        let is_running = self.state == State::Running && self.common.failure.is_none();
+        let at = self.partitions.find_existing(partition, partition_at);
+        is_running && at.is_some_and(|at| is_cold(&self.partitions.list[at as usize], offset))
+    }
+
+    /// As [`Self::read`], from the batches that were prefetched. Returns their bytes, or 0 if [`Self::prefetch`] has yet
+    /// to bring them. `None`: only [`Self::read`] has the answer, since the offset is not cold, or the index misses it.
+    pub fn read_prefetched(
         &mut self,
         io: &mut Io<'_>,
         (partition, partition_at): (PartitionId, u32),
         offset: Offset,
         bytes_max: u32,
-        room: usize,
         pieces: &mut Vec<Piece>,
-    ) -> Option<Read> {
-        // Only a running log has the ticks at which unused read-ahead expires.
-        let is_running = self.state == super::State::Running && self.common.failure.is_none();
-        let at = self.partitions.find_existing(partition, partition_at).filter(|_| is_running)?;
+    ) -> Option<u32> {
+        if !self.is_cold((partition, partition_at), offset) {
+            return None;
+        }
+        let at = self.partitions.find_existing(partition, partition_at)?;
         let (reads, _, mut cx) = self.reading(io);
-        reads.read_ahead(&mut cx, at, offset, bytes_max, room, pieces)
+        reads.read_prefetched(&mut cx, at, offset, bytes_max, pieces)
+    }
+
+    /// Reads the batches of a fetch's [cold](Self::is_cold) partitions together, unless it has got some already.
+    pub fn prefetch(&mut self, io: &mut Io<'_>, fetch: &ColdFetch<'_>) -> Prefetch {
+        let (reads, _, mut cx) = self.reading(io);
+        reads.prefetch(&mut cx, fetch)
+    }
+
+    /// This fetch is answered now. Reads the batches of the next one, if its consumer reads on and on.
+    pub fn read_ahead(&mut self, io: &mut Io<'_>, fetch: &ColdFetch<'_>) {
+        let (reads, _, mut cx) = self.reading(io);
+        reads.read_ahead(&mut cx, fetch);
+    }
+
+    /// True if an earlier fetch went without the batches of this partition, and no later one found them prefetched.
+    pub fn is_overdue(&self, partition: PartitionId) -> bool {
+        self.reads.is_overdue(partition)
+    }
+
+    /// Sets whether the cluster version allows footers with pages.
+    pub fn set_paged_footers(&mut self, is_allowed: bool) {
+        self.common.config.writes_paged_footers = is_allowed;
     }
 
     /// Finds the first offset from `start` on whose append time is not earlier than `time`, in ms since the Unix epoch.
@@ -145,9 +175,22 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    pub(super) fn on_read_done(&mut self, io: &mut Io<'_>, read: ReadId, done: &DiskDone) {
+    /// `gather_order`: number of the disk order, if the read is a gather.
+    pub(super) fn on_read_done(
+        &mut self,
+        io: &mut Io<'_>,
+        read: ReadId,
+        gather_order: Option<usize>,
+        done: &DiskDone,
+    ) {
         let (reads, compactor, mut cx) = self.reading(io);
-        let outcome = reads.on_done(&mut cx, read, done);
+        let outcome = match gather_order {
+            Some(number) => {
+                reads.on_gather_done(&mut cx, read, number, done);
+                None
+            }
+            None => reads.on_done(&mut cx, read, done),
+        };
 
         let is_answer = |event: &mut LogEvent| {
             // The answer to a read of the compactor is not for the shard.

@@ -1,6 +1,6 @@
 //! Where the index of a segment has live batches. A rewrite reads only there.
 //!
-//! A point of the index says where a *stretch* of a partition's offsets begins, but not where it ends in the file. The
+//! A point of the index says where a *stretch* of a partition's offsets begins, but not at which LSN it ends. The
 //! reader finds that out: the stretch is open until its last offset has been read.
 
 use std::collections::BTreeMap;

@@ -112,7 +112,7 @@ impl CleanContext<'_, '_> {
         let sealed = self.segments.sealed.remove(at).expect("the index of a segment");
         self.manifest.on_segments_changed();
         self.damage.forget_segment(self.io.memory, &sealed);
-        self.reads.forget_places(sealed.sequence);
+        self.reads.forget_places(self.io.memory, sealed.sequence);
         self.compactor.on_cleaned(&sealed);
         sealed.parts.iter().for_each(|part| self.partitions.drop_part(part));
         sealed
@@ -254,6 +254,8 @@ impl Cleaner {
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
         let kept_bytes = kept_bytes(sealed, superseded.bytes);
+        let kept_points =
+            sealed.point_count() * kept_bytes.min(sealed.batch_bytes) / sealed.batch_bytes.max(1);
 
         let is_cheap = superseded.bytes > 0
             && !cx.compactor.is_scanning()
@@ -299,7 +301,7 @@ impl Cleaner {
         self.cleanable_bytes += if is_worthwhile && is_possible { file_bytes } else { 0 };
         cx.segments.sealed[at].cleaning = state;
         let is_adjacent = at > 0 && cx.segments.sealed[at - 1].end_lsn == first_lsn;
-        Candidate { file_bytes, kept_bytes, readiness, is_adjacent }
+        Candidate { file_bytes, kept_bytes, kept_points, readiness, is_adjacent }
     }
 
     fn begin_repair(&mut self, cx: &mut CleanContext<'_, '_>, lsn: Lsn, since: Monotonic) {

@@ -6,12 +6,16 @@
 
 use std::ops::Range;
 
+use crate::segment::POINTS_TARGET;
+
 /// A sealed segment, as the choice sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     pub file_bytes: u64,
     /// Estimate of the bytes that a rewrite would keep.
     pub kept_bytes: u64,
+    /// Estimate of their index points.
+    pub kept_points: u64,
     pub readiness: Readiness,
     /// The segment begins at the LSN where the one before ends.
     pub is_adjacent: bool,
@@ -41,6 +45,7 @@ pub fn choose_run(
     let (mut kept, mut total) = (first.kept_bytes, first.file_bytes);
     // Space comes back only at the end of a run, so a run reads a few segments at most.
     let mut read = 0;
+    let mut points = first.kept_points;
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
@@ -52,9 +57,13 @@ pub fn choose_run(
             Readiness::Idle => next.file_bytes <= tiny_bytes || is_paid_for,
             Readiness::Due => true,
         };
-        let fits = is_wanted && kept + next.kept_bytes <= kept_max && read < 2 * segment_bytes;
+        let fits = is_wanted
+            && kept + next.kept_bytes <= kept_max
+            && read < 2 * segment_bytes
+            && points + next.kept_points <= POINTS_TARGET;
         if fits {
             kept += next.kept_bytes;
+            points += next.kept_points;
             total += next.file_bytes;
             read += if next.kept_bytes > 0 { next.file_bytes } else { 0 };
         }

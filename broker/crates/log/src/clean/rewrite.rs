@@ -10,12 +10,13 @@ use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::Lsn;
 
 use super::CleanContext;
+use super::live_map::LiveMap;
 use super::output::{Blocks, Output};
 use super::source::Source;
 use crate::common::Purpose;
@@ -23,7 +24,7 @@ use crate::epochs::Epochs;
 use crate::footer::footer_blocks;
 use crate::format::footer::{self, SegmentIndex};
 use crate::format::segment_header::SegmentHeader;
-use crate::format::{COMMITS_START, is_possible, name};
+use crate::format::{COMMITS_START, blocks, is_possible, name};
 use crate::pace::{Pace, Priority};
 use crate::repair::RepairCounts;
 use crate::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
@@ -38,6 +39,10 @@ pub struct Rewrite {
     stage: Stage,
     wait: Wait,
     source: Source,
+    /// Sequence of the last segment whose footer the first pass has ordered.
+    mapped: Option<u64>,
+    /// Receives that footer.
+    footer_slot: Option<Slot>,
     output: Output,
     unflushed_bytes: u32,
     /// The new segment, once its footer is laid out.
@@ -143,6 +148,8 @@ impl Rewrite {
             stage: Stage::Measure,
             wait: Wait::Nothing,
             source: Source::new(unread, cleanable_end, cx.tail.upkeep.clone()),
+            mapped: None,
+            footer_slot: None,
             unflushed_bytes: 0,
             sealed: None,
             repair: None,
@@ -177,8 +184,11 @@ impl Rewrite {
         let temporary = || name::preparation(directory, lane, sequence);
         match self.stage {
             Stage::Measure => {
-                self.measure(cx);
-                None
+                let footer_read = self.map_segment(cx);
+                if footer_read.is_none() {
+                    self.measure(cx);
+                }
+                footer_read
             }
             Stage::Create => {
                 Some(DiskOrder::Create { file, place: temporary(), bytes: self.run.file_bytes })
@@ -194,14 +204,39 @@ impl Rewrite {
         }
     }
 
+    /// Gives the source the map of the segment that it reads next. Returns the order for the footer, if that comes first.
+    fn map_segment(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+        let sealed = cx.segments.sealed_with(self.source.next()?)?;
+        let trailer = sealed.trailer()?;
+        if let Some(slot) = self.footer_slot.take() {
+            // After a failed read the checksums do not match, and the whole segment is read.
+            if let Some(index) =
+                footer::decode_whole(trailer, cx.io.memory.bytes(slot), sealed.file_bytes)
+            {
+                self.source.set_live_map(LiveMap::new(&index, cx.partitions));
+            }
+            cx.io.memory.release(slot);
+        }
+        if self.mapped.replace(sealed.sequence) == Some(sealed.sequence) {
+            return None;
+        }
+
+        let len = blocks(trailer.index_bytes()) as u32;
+        let slot = *self.footer_slot.insert(cx.io.memory.allocate(len as usize));
+        cx.common.counters.reads_cold_bytes += u64::from(len);
+        Some(DiskOrder::Read { file: sealed.file, position: trailer.image_position, slot, len })
+    }
+
     fn measure(&mut self, cx: &mut CleanContext<'_, '_>) {
         self.output.drop_ready(cx.io.memory);
         if let Some(from) = self.source.next() {
             return self.read(cx, from);
         }
         let index = self.finish_output(cx);
+        let (image, pages) =
+            footer::lay_out(&index, self.run.nonce, cx.common.config.writes_paged_footers);
         self.run.file_bytes =
-            index.commits_end + footer::disk_bytes(footer::encode(&index).len() as u64);
+            index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
         self.output.release(cx.io.memory);
         self.output = self.run.output(cx);
         self.output.ready.push_front(self.run.header(cx));
@@ -254,7 +289,9 @@ impl Rewrite {
             index,
             IndexLocation::Memory,
         );
-        let Some((trailer, slot, len)) = footer_blocks(cx.io.memory, &sealed) else {
+        let Some((trailer, slot, len)) =
+            footer_blocks(cx.io.memory, &sealed, cx.common.config.writes_paged_footers)
+        else {
             return self.discard();
         };
         self.output.ready.push_back(Blocks { position: trailer.image_position, slot, len });
@@ -305,6 +342,7 @@ impl Rewrite {
         use DiskError::{Exists, Full, Resources};
         self.wait = Wait::Nothing;
         self.stage = match (self.stage, done) {
+            (Stage::Measure, _) => Stage::Measure,
             (Stage::DiscardClose, _) => Stage::DiscardRemove,
             (Stage::DiscardRemove, _) => Stage::Discarded,
             (Stage::Create, DiskDone::Failed(Full | Resources | Exists)) => Stage::DiscardRemove,
@@ -372,6 +410,9 @@ impl Rewrite {
     /// Releases the memory. Returns the new segment if the rewrite is done.
     pub fn finish(&mut self, memory: &mut dyn Memory) -> Option<SealedSegment> {
         self.output.release(memory);
+        if let Some(slot) = self.footer_slot.take() {
+            memory.release(slot);
+        }
         self.sealed.take().filter(|_| self.stage == Stage::Done)
     }
 }

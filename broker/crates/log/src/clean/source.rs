@@ -18,7 +18,7 @@ use super::live_map::LiveMap;
 use super::output::Output;
 use crate::Body;
 use crate::format::upkeep::UpkeepImage;
-use crate::segment::{IndexLocation, POINT_EVERY_BYTES};
+use crate::segment::POINT_EVERY_BYTES;
 
 /// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
 const READ_BYTES: u32 = 256 << 10;
@@ -49,7 +49,7 @@ pub struct Source {
 enum Pass {
     /// Searches for survivors. Each unread range is the rest of one segment.
     First {
-        /// Map of the segment that is being read. `None` until a read has loaded its index.
+        /// Map of the segment that is being read. `None` without an intact footer: only that is known to list every batch.
         live_map: Option<LiveMap>,
         /// The ranges with survivors so far.
         surviving: VecDeque<Range<Lsn>>,
@@ -91,6 +91,13 @@ impl Source {
         self.unread.front().map(|range| range.start)
     }
 
+    /// Supplies the map of the segment that the first pass reads next.
+    pub fn set_live_map(&mut self, map: LiveMap) {
+        if let Pass::First { live_map, .. } = &mut self.pass {
+            *live_map = Some(map);
+        }
+    }
+
     /// Bytes to ask for in the next read.
     pub fn read_bytes(&self) -> u32 {
         let is_sequential = self.unread.front().is_some_and(|range| range.start == self.read_end);
@@ -117,12 +124,6 @@ impl Source {
     /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
     pub fn sift(&mut self, cx: &mut CleanContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
         let Some(mut range) = self.unread.pop_front() else { return };
-        if let Pass::First { live_map: live_map @ None, .. } = &mut self.pass {
-            // Only a footer is known to list every batch.
-            *live_map = (cx.segments.sealed_with(range.start))
-                .filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
-                .and_then(|sealed| Some(LiveMap::new(sealed.index.as_ref()?, cx.partitions)));
-        }
 
         let mut survivors: Option<Range<Lsn>> = None;
         for piece in pieces {

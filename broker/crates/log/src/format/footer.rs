@@ -1,23 +1,26 @@
 //! The footer of a sealed segment: its index as an rkyv image, and a trailer in the last 64 bytes of the file. It is
 //! written when all commits of the segment are durable, so it also proves that they were.
 //!
-//! `image | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the trailer's
+//! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the trailer's
 //! CRC, the nonce and the image's CRC were verified. Then bytecheck validates it.
+//!
+//! The points lie in the [`pages`]. A footer of the old format has no pages: its points are in the image, without lengths.
 
 use corelog_protocol::checksum::crc32c;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::checkpoint::{self, CHECKPOINT_EPOCH_BYTES, EpochImage, PartitionImage};
-use super::{COMMITS_START, POSITION_MAX, blocks, put, u32_at, u64_at};
+use super::{COMMITS_START, POSITION_MAX, blocks, pages, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGFOOT");
-const VERSION: u32 = 3;
+const VERSION_UNPAGED: u32 = 3;
+const VERSION_PAGED: u32 = 4;
 pub const TRAILER_BYTES: usize = 64;
 const CRC_COVERED_BYTES: usize = 60;
 
-/// Largest footer that is accepted, in bytes. The index of a segment of 256 MiB never needs more.
-pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
+/// Largest footer that is written or accepted, in bytes.
+pub const FOOTER_BYTES_MAX: u64 = 16 << 20;
 
 /// A partition's data in a segment.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,17 +39,32 @@ pub struct IndexPartition {
     pub timestamp_max: i64,
 }
 
-/// An entry from which a reader can start. A partition gets a new one after 64 KiB of the file, or two seconds.
+/// Batches of one partition that lie close together in the file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPoint {
     pub offset: u64,
     pub lsn: u64,
-    /// File position of the entry's header.
-    pub position: u64,
+    /// File position of the first batch's entry header.
+    pub position: u32,
+    /// Bytes from there to the end of the last batch. 0: unknown, in the old format, whose position took these bytes too.
+    pub length: u32,
     /// Latest append time of the partition's batches from here up to its next point, in ms since the Unix epoch.
     pub time: i64,
     /// Highest timestamp of the records in these batches. `i64::MIN`: they have none.
     pub timestamp_max: i64,
+}
+
+impl IndexPoint {
+    /// File position behind the last batch.
+    pub fn end(&self) -> u64 {
+        u64::from(self.position) + u64::from(self.length)
+    }
+
+    pub(super) fn is_within(&self, commits_end: u64) -> bool {
+        (COMMITS_START..commits_end).contains(&self.position.into())
+            && self.position.is_multiple_of(8)
+            && self.end() <= commits_end
+    }
 }
 
 /// The index of a sealed segment, for readers, retention and recovery.
@@ -83,21 +101,20 @@ impl SegmentIndex {
         self.points.get(first..first + partition.point_count as usize).unwrap_or(&[])
     }
 
-    /// Checks the relations between fields, which bytecheck does not know.
-    fn is_sane(&self, file_bytes: u64) -> bool {
+    /// Checks the relations between fields, which bytecheck does not know. The footer has `point_count` points.
+    fn is_sane(&self, file_bytes: u64, point_count: usize) -> bool {
         let sorted = self.partitions.is_sorted_by(|a, b| a.partition < b.partition);
+        let mut end = 0;
         let ranges = self.partitions.iter().all(|entry| {
-            let end = u64::from(entry.point_first) + u64::from(entry.point_count);
-            entry.first_offset <= entry.next_offset
+            let is_adjacent = u64::from(entry.point_first) == end;
+            end += u64::from(entry.point_count);
+            is_adjacent
+                && entry.first_offset <= entry.next_offset
                 && entry.next_offset <= POSITION_MAX
                 && entry.bytes <= file_bytes
-                && end <= self.points.len() as u64
+                && end <= point_count as u64
         });
-        let positions = self.points.iter().all(|point| {
-            point.position >= COMMITS_START
-                && point.position < self.commits_end
-                && point.position.is_multiple_of(8)
-        });
+        let positions = self.points.iter().all(|point| point.is_within(self.commits_end));
         sorted
             && ranges
             && positions
@@ -113,9 +130,9 @@ impl SegmentIndex {
     }
 }
 
-/// Upper bound of a footer's size on disk, in bytes.
+/// Upper bound of a footer's size on disk, in bytes. `points` includes those of the lane page.
 pub const fn bytes_bound(partitions: u64, points: u64, states: u64, epochs: u64) -> u64 {
-    256 + 56 * partitions
+    256 + 64 * partitions
         + 40 * points
         + 24 * states
         + CHECKPOINT_EPOCH_BYTES as u64 * epochs
@@ -130,18 +147,34 @@ pub struct Trailer {
     pub image_position: u64,
     pub image_bytes: u64,
     pub image_crc: u32,
+    /// Bytes of the pages, which follow the image. 0 in the old format.
+    pub pages_bytes: u32,
 }
 
 impl Trailer {
+    pub fn is_paged(&self) -> bool {
+        self.pages_bytes > 0
+    }
+
+    fn version(&self) -> u32 {
+        if self.is_paged() { VERSION_PAGED } else { VERSION_UNPAGED }
+    }
+
+    /// Bytes of the image and the pages.
+    pub fn index_bytes(&self) -> u64 {
+        self.image_bytes.saturating_add(self.pages_bytes.into())
+    }
+
     pub fn encode(&self) -> [u8; TRAILER_BYTES] {
         let mut bytes = [0; TRAILER_BYTES];
         put(&mut bytes, 0, &MAGIC.to_le_bytes());
-        put(&mut bytes, 8, &VERSION.to_le_bytes());
+        put(&mut bytes, 8, &self.version().to_le_bytes());
         put(&mut bytes, 12, &self.image_crc.to_le_bytes());
         put(&mut bytes, 16, &self.nonce.to_le_bytes());
         put(&mut bytes, 24, &self.sequence.to_le_bytes());
         put(&mut bytes, 32, &self.image_position.to_le_bytes());
         put(&mut bytes, 40, &self.image_bytes.to_le_bytes());
+        put(&mut bytes, 48, &self.pages_bytes.to_le_bytes());
         let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
         put(&mut bytes, CRC_COVERED_BYTES, &crc.to_le_bytes());
         bytes
@@ -151,34 +184,54 @@ impl Trailer {
     pub fn decode(block: &[u8], file_bytes: u64) -> Option<Self> {
         let bytes = block.last_chunk::<TRAILER_BYTES>()?;
         let intact = u64_at(bytes, 0) == MAGIC
-            && u32_at(bytes, CRC_COVERED_BYTES) == crc32c(&bytes[..CRC_COVERED_BYTES])
-            && u32_at(bytes, 8) == VERSION;
+            && u32_at(bytes, CRC_COVERED_BYTES) == crc32c(&bytes[..CRC_COVERED_BYTES]);
         let trailer = Self {
             image_crc: u32_at(bytes, 12),
             nonce: u64_at(bytes, 16),
             sequence: u64_at(bytes, 24),
             image_position: u64_at(bytes, 32),
             image_bytes: u64_at(bytes, 40),
+            pages_bytes: u32_at(bytes, 48),
         };
-        let sane = (1..=FOOTER_BYTES_MAX).contains(&trailer.image_bytes)
+        let sane = u32_at(bytes, 8) == trailer.version()
+            && trailer.image_bytes > 0
+            && trailer.index_bytes() <= FOOTER_BYTES_MAX
             && trailer.image_position.is_multiple_of(corelog_base::limits::BLOCK_BYTES as u64)
             && trailer.image_position >= COMMITS_START
-            && trailer.image_position.checked_add(disk_bytes(trailer.image_bytes))
+            && trailer.image_position.checked_add(disk_bytes(trailer.index_bytes()))
                 == Some(file_bytes);
         (intact && sane).then_some(trailer)
     }
 }
 
-/// Size on disk of an image and its trailer, in bytes.
-pub const fn disk_bytes(image_bytes: u64) -> u64 {
-    blocks(image_bytes + TRAILER_BYTES as u64)
+/// Size on disk of an index and its trailer, in bytes.
+pub const fn disk_bytes(index_bytes: u64) -> u64 {
+    blocks(index_bytes + TRAILER_BYTES as u64)
+}
+
+/// Returns the image and the pages of a footer.
+pub fn lay_out(index: &SegmentIndex, nonce: u64, is_paged: bool) -> (AlignedVec, Vec<u8>) {
+    let mut table = SegmentIndex {
+        partitions: index.partitions.clone(),
+        points: Vec::new(),
+        states: index.states.clone(),
+        epochs: index.epochs.clone(),
+        ..*index
+    };
+    if is_paged {
+        return (encode(&table), pages::encode(index, nonce));
+    }
+
+    table.points.extend(index.points.iter().map(|point| IndexPoint { length: 0, ..*point }));
+    (encode(&table), Vec::new())
 }
 
 pub fn encode(index: &SegmentIndex) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(index).expect("an index in memory serialises")
 }
 
-/// Reads the index from an image. `None` if the image does not match the trailer, or has impossible values.
+/// Reads the index from an image, without the points in pages.
+/// `None` if the image does not match the trailer, or has impossible values.
 pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
     if image.len() as u64 != trailer.image_bytes || crc32c(image) != trailer.image_crc {
         return None;
@@ -186,7 +239,32 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     let mut aligned = AlignedVec::<16>::with_capacity(image.len());
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
-    index.is_sane(file_bytes).then_some(index)
+
+    let mut point_count = index.points.len();
+    if trailer.is_paged() {
+        let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
+        point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
+    }
+    index.is_sane(file_bytes, point_count).then_some(index)
+}
+
+/// As [`decode`], with all points. `bytes` begin with the image.
+pub fn decode_whole(trailer: &Trailer, bytes: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
+    let (image, mut rest) = bytes.split_at_checked(trailer.image_bytes as usize)?;
+    let mut index = decode(trailer, image, file_bytes)?;
+    if !trailer.is_paged() {
+        return Some(index);
+    }
+
+    index.points.clear();
+    for (number, partition) in index.partitions.iter().enumerate() {
+        let page = rest.split_off(..pages::start_of(1, partition.point_count))?;
+        if !pages::is_intact(page, trailer.nonce, number, index.commits_end) {
+            return None;
+        }
+        index.points.extend_from_slice(&pages::Points::of_page(page).decoded());
+    }
+    Some(index)
 }
 
 #[cfg(test)]
@@ -212,8 +290,22 @@ mod tests {
                 timestamp_max: 60,
             }],
             points: vec![
-                IndexPoint { offset: 100, lsn: 10, position: 8256, time: 70, timestamp_max: 60 },
-                IndexPoint { offset: 110, lsn: 20, position: 16_448, time: 75, timestamp_max: 50 },
+                IndexPoint {
+                    offset: 100,
+                    lsn: 10,
+                    position: 8256,
+                    length: 4_000,
+                    time: 70,
+                    timestamp_max: 60,
+                },
+                IndexPoint {
+                    offset: 110,
+                    lsn: 20,
+                    position: 16_448,
+                    length: 800,
+                    time: 75,
+                    timestamp_max: 50,
+                },
             ],
             states: vec![PartitionImage {
                 partition: 4,
@@ -239,6 +331,7 @@ mod tests {
             image_position: file_bytes - disk_bytes(image.len() as u64),
             image_bytes: image.len() as u64,
             image_crc: crc32c(&image),
+            pages_bytes: 0,
         };
         let mut block = vec![0; 4096];
         block[4096 - TRAILER_BYTES..].copy_from_slice(&trailer.encode());
@@ -259,11 +352,43 @@ mod tests {
     }
 
     #[test]
+    fn pages_reject_any_flipped_bit_and_the_nonce_of_another_segment() {
+        let (image, pages) = lay_out(&index(), 5, true);
+        let trailer = Trailer {
+            nonce: 5,
+            sequence: 17,
+            image_position: 61_440,
+            image_bytes: image.len() as u64,
+            image_crc: crc32c(&image),
+            pages_bytes: pages.len() as u32,
+        };
+        let bytes = [&image[..], &pages].concat();
+        assert!((bytes.len() + TRAILER_BYTES) as u64 <= bytes_bound(1, 3, 1, 2));
+        assert_eq!(Trailer::decode(&trailer.encode(), 65_536), Some(trailer));
+        assert_eq!(decode_whole(&trailer, &bytes, 65_536), Some(index()));
+        assert_eq!(decode_whole(&Trailer { nonce: 6, ..trailer }, &bytes, 65_536), None);
+
+        for bit in 0..8 * (image.len() + pages::start_of(1, 2)) {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_whole(&trailer, &damaged, 65_536), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn old_format_stores_a_point_as_five_numbers_of_64_bits() {
+        let (image, pages) = lay_out(&index(), 5, false);
+        let point = [110_u64, 20, 16_448, 75, 50].map(u64::to_le_bytes).concat();
+        assert!(image.windows(point.len()).any(|window| window == point));
+        assert!(pages.is_empty());
+    }
+
+    #[test]
     fn index_that_points_outside_its_segment_is_rejected() {
         let wrong: [fn(&mut SegmentIndex); 7] = [
             |index| index.epochs[1].first_lsn = 30,
             |index| index.epochs[1].epoch = 1,
-            |index| index.points[1].position = 1 << 40,
+            |index| index.points[1].length = 1 << 20,
             |index| index.partitions[0].point_count = 3,
             |index| index.commits_end = 1 << 50,
             |index| index.end_lsn = 9,
@@ -272,7 +397,7 @@ mod tests {
         for change in wrong {
             let mut index = index();
             change(&mut index);
-            assert!(!index.is_sane(65_536), "{index:?}");
+            assert!(!index.is_sane(65_536, 2), "{index:?}");
         }
     }
 }

@@ -1,273 +1,262 @@
-//! Read-ahead for consumers that catch up from the disk.
+//! Cold reads for fetches: divides the partitions of a fetch among gathers, whose batches go to the shelf.
 //!
-//! A fetch that begins where a read has ended is sequential. The index divides the following offsets into *spans*, and
-//! several spans are read at once, each by an ordinary read. So the disk works while the consumer receives.
-//!
-//! A span holds only committed entries with verified checksums. After an error the consumer needs a read of its own.
+//! A fetch first takes the batches that the shelf has. Then it names all its partitions that are behind in one
+//! [`ColdFetch`]. If it has got nothing, their batches are read. If it continues a recent fetch, the batches of the next
+//! one are read ahead. So the disk works while the consumer receives.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::collections::BTreeMap;
 
-use corelog_base::io::memory::{Memory, Piece, slot_bytes};
-use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_protocol::entry::EntryHeader;
+use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::cursor::READ_BYTES_MAX;
-use super::partition::{PartitionSelection, Question};
-use super::place::locate;
-use super::span::SpanPlan;
-use super::{READS_MAX, ReadContext, Reads, Target, hand_out, reads_max, release_all};
-use crate::event::{Read, ReadId};
+use super::gather::{Gather, Receiver};
+use super::place::{ReadableSegment, locate_want};
+use super::plan::Want;
+use super::{ReadContext, Reads, reads_max};
 use crate::partitions::Partition;
 
-/// Spans in front of one consumer, and in one log.
-const DEPTH: usize = 6;
-const SPANS_MAX: usize = 64;
-/// Time after which a span is dropped, whether it was fetched or not.
-const LIFETIME: Nanos = Nanos::from_secs(1);
+/// Fetches that are read ahead for a consumer of a single partition. One alone would not keep the disk busy.
+const DEPTH: u32 = 4;
+/// Segments that are read for one fetch.
+const SEGMENTS_MAX: usize = 8;
+/// With less memory than this, no gather is started for a fetch.
+const FREE_BYTES_MIN: usize = 32 << 10;
 
-#[derive(Debug, Default)]
-pub struct ReadAhead {
-    spans: Vec<Span>,
-    /// Where and when the latest reads of partitions have ended, latest last.
-    read_ends: VecDeque<(PartitionId, Offset, Monotonic)>,
-}
-
+/// The partitions of one lane in which a fetch is behind.
 #[derive(Debug)]
-struct Span {
-    partition: PartitionId,
-    offsets: Range<Offset>,
-    /// Size of the slot that the span is read into.
-    slot_bytes: usize,
-    /// Whole entries. Empty if the read has failed.
-    pieces: Vec<Piece>,
-    state: SpanState,
+pub struct ColdFetch<'a> {
+    /// In the order of the request.
+    pub partitions: &'a [ColdPartition],
+    /// The lane's share of the reply.
+    pub bytes_max: u32,
+    /// Memory that the shard can spare, in bytes.
+    pub room: usize,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub struct ColdPartition {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    pub bytes_max: u32,
+    /// Bytes that the fetch has got already.
+    pub found_bytes: u32,
+}
+
+/// The answer to [`crate::Log::prefetch`]. After all but `Idle`, [`crate::LogEvent::ReadRoom`] says when to look again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum SpanState {
-    Reading(ReadId),
-    Read {
-        expires: Monotonic,
-    },
-    /// The last entry was handed out. The span stays until the next fetch, since the reply may have had no room for it.
-    Served {
-        expires: Monotonic,
-    },
+pub enum Prefetch {
+    /// Waiting would bring no more batches.
+    Idle,
+    Started,
+    /// Batches of the fetch are on their way.
+    Reading,
+    /// Other reads have to end first.
+    Busy,
+}
+
+/// The wants of a fetch in one segment.
+struct Group {
+    segment: ReadableSegment,
+    wants: Vec<Want>,
+}
+
+/// True if the batch with this offset is readable, but only from the disk.
+pub fn is_cold(partition: &Partition, offset: Offset) -> bool {
+    partition.cached.front().is_none_or(|oldest| offset < oldest.base)
+        && (partition.log_start..partition.committed_end).contains(&offset)
 }
 
 impl Reads {
-    /// See [`crate::Log::read_ahead`]. `at`: index of the partition.
-    pub fn read_ahead(
+    /// See [`crate::Log::read_prefetched`]. `at`: index of the partition, which [`is_cold`] at `offset`.
+    pub fn read_prefetched(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         at: u32,
         offset: Offset,
         bytes_max: u32,
-        mut room: usize,
         pieces: &mut Vec<Piece>,
-    ) -> Option<Read> {
+    ) -> Option<u32> {
         let partition = &cx.partitions.list[at as usize];
-        let cached_from = partition.cached.front().map_or(Offset(u64::MAX), |oldest| oldest.base);
-        let cold = partition.log_start..cached_from.min(partition.committed_end);
-        let id = partition.id;
-        // A span must not bring back a record that compaction has removed.
-        if !cold.contains(&offset)
-            || offset.0 < cx.tail.upkeep.compacted_end(id)
-            || cx.is_closing
-            || !self.ahead.is_sequential(id, offset, cx.io.now.monotonic)
-        {
-            return None;
+        let bytes = self.shelf.serve(cx.io.memory, partition.id, offset, bytes_max, pieces);
+        if bytes > 0 {
+            cx.common.counters.reads_ahead_served += 1;
+            return Some(bytes);
         }
 
-        let is_passed = |span: &Span| {
-            span.partition == id
-                && span.offsets.end <= offset
-                && matches!(span.state, SpanState::Served { .. })
-        };
-        self.ahead.drop_spans(cx.io.memory, is_passed);
-
-        // Several spans are in flight, so that the disk works while the consumer receives.
-        let mut next = offset;
-        for _ in 0..DEPTH {
-            let known = self.ahead.find(id, next).map(|span| span.offsets.end);
-            match known
-                .or_else(|| self.start_span(cx, partition, next..cold.end, bytes_max, &mut room))
-            {
-                Some(end) if end < cold.end => next = end,
-                _ => break,
-            }
-        }
-
-        if let SpanState::Reading(_) = self.ahead.find(id, offset)?.state {
-            self.has_refused = true;
-            return Some(Read::Busy);
-        }
-
-        let bytes = self.ahead.serve(cx.io.memory, id, offset, bytes_max, pieces);
-        cx.common.counters.reads_ahead_served += u64::from(bytes > 0);
-        (bytes > 0).then_some(Read::Ready { bytes })
+        let needs_cursor = self.shelf.stock(partition.id, offset).needs_cursor;
+        (!needs_cursor && locate_want(cx, partition, offset, bytes_max).is_ok()).then_some(0)
     }
 
-    /// Starts to read the first span of `offsets`, and returns its end. Spans take at most half of a log's reads.
-    fn start_span(
+    pub fn is_overdue(&self, partition: PartitionId) -> bool {
+        self.shelf.is_overdue(partition)
+    }
+
+    /// See [`crate::Log::prefetch`].
+    pub fn prefetch(&mut self, cx: &mut ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Prefetch {
+        let lacks_more = |cold: &&ColdPartition| cold.found_bytes <= cold.bytes_max / 2;
+        let answer =
+            if fetch.partitions.iter().filter(lacks_more).any(|cold| self.is_on_its_way(cold)) {
+                Prefetch::Reading
+            } else if fetch.partitions.iter().any(|cold| cold.found_bytes > 0) {
+                Prefetch::Idle
+            } else {
+                // A gather may end at once, and must then announce that.
+                self.has_refused = true;
+                self.start_gathers(cx, fetch, 1, Receiver::Fetch)
+            };
+        self.has_refused |= answer != Prefetch::Idle;
+        answer
+    }
+
+    /// See [`crate::Log::read_ahead`].
+    pub fn read_ahead(&mut self, cx: &mut ReadContext<'_, '_>, fetch: &ColdFetch<'_>) {
+        if fetch.partitions.iter().any(|cold| self.is_on_its_way(cold)) {
+            return;
+        }
+
+        if fetch.partitions.iter().all(|cold| cold.found_bytes == 0) {
+            // The fetch is answered without these partitions, and no read could be started for them.
+            let lacks_all = |cold: &&ColdPartition| {
+                self.shelf.stock(cold.partition, cold.offset).end == cold.offset
+            };
+            if let Some(first) = fetch.partitions.first().filter(lacks_all) {
+                self.shelf.set_overdue(first.partition);
+            }
+        } else if fetch
+            .partitions
+            .iter()
+            .any(|cold| self.shelf.is_continued_at(cold.partition, cold.offset))
+        {
+            let depth = if fetch.partitions.len() == 1 { DEPTH } else { 1 };
+            self.start_gathers(cx, fetch, depth, Receiver::NextFetch);
+        }
+    }
+
+    /// True if a gather reads the batches behind those on the shelf.
+    fn is_on_its_way(&self, cold: &ColdPartition) -> bool {
+        !self.gathers.is_empty() && {
+            let end = self.shelf.stock(cold.partition, cold.offset).end;
+            self.gathers.iter().any(|gather| gather.is_for_shelf(cold.partition, end))
+        }
+    }
+
+    /// Reads so much that the shelf has the batches of `depth` such fetches.
+    fn start_gathers(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
-        partition: &Partition,
-        offsets: Range<Offset>,
-        bytes_max: u32,
-        room: &mut usize,
-    ) -> Option<Offset> {
-        let config = &cx.common.config;
-        let spans = &self.ahead.spans;
-        let held: usize = spans.iter().map(|span| span.slot_bytes).sum();
-        let free = (config.read_bytes_max / 2).saturating_sub(held).min(*room);
-        if free == 0 || spans.len() == SPANS_MAX || 2 * self.jobs.len() >= reads_max(config) {
-            return None;
-        }
-
-        let (segment, end) = locate(cx.segments, partition, offsets.start).ok()?;
-
-        // The new span ends where the partition's next one begins, so that no offset is read twice.
-        let mut end = end.min(offsets.end);
-        for span in spans {
-            if span.partition == partition.id && span.offsets.start > offsets.start {
-                end = end.min(span.offsets.start);
+        fetch: &ColdFetch<'_>,
+        depth: u32,
+        receiver: Receiver,
+    ) -> Prefetch {
+        let mut groups = BTreeMap::new();
+        let mut first = None;
+        let mut missing_bytes = fetch.bytes_max.saturating_mul(depth);
+        for cold in fetch.partitions {
+            let stock = self.shelf.stock(cold.partition, cold.offset);
+            missing_bytes = missing_bytes.saturating_sub(stock.unserved_bytes);
+            let bytes_max =
+                cold.bytes_max.saturating_mul(depth).saturating_sub(stock.unserved_bytes);
+            if !stock.needs_cursor && bytes_max > cold.bytes_max / 2 {
+                first = first.or(join_group(cx, &mut groups, cold.partition, stock.end, bytes_max));
             }
         }
+        let Some(first) = first.filter(|_| missing_bytes > 0) else { return Prefetch::Idle };
 
-        let bytes_wanted = u64::from(bytes_max).next_power_of_two().min(READ_BYTES_MAX);
-        let plan =
-            SpanPlan::new(cx.segments, segment, partition, offsets.start..end, bytes_wanted)?;
-        let slot_bytes = slot_bytes(plan.file_bytes as usize);
-        if slot_bytes > free {
+        // The first partition chooses the segment, so a client that rotates its partitions starves none. But partitions
+        // in the segment before catch up first. Otherwise they would need the same blocks again, a little later.
+        let before = cx.segments.sealed.iter().rev().find(|sealed| sealed.sequence < first);
+        let from = before.map_or(first, |sealed| sealed.sequence);
+
+        let mut answer = if self.count() == 0 { Prefetch::Idle } else { Prefetch::Busy };
+        for _ in 0..SEGMENTS_MAX {
+            let next = groups.range(from..).chain(&groups).map(|(sequence, _)| *sequence).next();
+            let Some(Group { segment, wants }) = next.and_then(|sequence| groups.remove(&sequence))
+            else {
+                break;
+            };
+
+            let stored_bytes: u64 =
+                wants.iter().map(|want| want.part_bytes.min(want.bytes_max.into())).sum();
+            let wanted_bytes = stored_bytes.min(missing_bytes.into()) as u32;
+            let Some(bytes_max) = self.find_memory(cx, fetch.room, wanted_bytes, receiver) else {
+                break;
+            };
+            let Some(id) = self.admit(cx, segment) else { break };
+
+            // A partition that ends in this segment before it has enough goes on in its next one.
+            let mut expected_bytes = 0;
+            for want in &wants {
+                let bytes = want.bytes_of(&want.offsets).min(want.bytes_max.into()) as u32;
+                expected_bytes = bytes.saturating_add(expected_bytes);
+                if bytes < want.bytes_max && expected_bytes <= bytes_max {
+                    join_group(
+                        cx,
+                        &mut groups,
+                        want.partition,
+                        want.offsets.end,
+                        want.bytes_max - bytes,
+                    );
+                }
+            }
+
+            self.start_gather(cx, id, segment, wants, bytes_max, receiver);
+            answer = Prefetch::Started;
+            missing_bytes = missing_bytes.saturating_sub(expected_bytes);
+            if missing_bytes == 0 || expected_bytes > bytes_max {
+                break;
+            }
+        }
+        answer
+    }
+
+    /// Returns how many of `wanted_bytes` a new gather may bring. `None` if there is no room for one.
+    fn find_memory(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        room: usize,
+        wanted_bytes: u32,
+        receiver: Receiver,
+    ) -> Option<u32> {
+        // A quarter of the reads is left to followers, queues, replay and the cleaner.
+        if 4 * self.count() >= 3 * reads_max(&cx.common.config) {
             return None;
         }
 
-        let question = Question::Records { bytes_max: u32::MAX, compacted_end: Offset(0) };
-        let selection = PartitionSelection::new(partition.id, offsets.start, plan.end, question);
-        let read = self.start(cx, segment, Target::Partition(selection), plan.file_bytes)?;
-        *room -= slot_bytes;
-        self.ahead.spans.push(Span {
-            partition: partition.id,
-            offsets: offsets.start..plan.end,
-            slot_bytes,
-            pieces: Vec::new(),
-            state: SpanState::Reading(read),
-        });
-        Some(plan.end)
+        // A gather needs memory for its blocks too, hence the factor of two.
+        let reserved_bytes: usize = self.gathers.iter().map(Gather::reserved_bytes).sum();
+        let limit = cx
+            .common
+            .config
+            .read_bytes_max
+            .min(room + self.shelf.memory_bytes())
+            .saturating_sub(reserved_bytes);
+        let needed_bytes = (2 * wanted_bytes as usize).max(FREE_BYTES_MIN);
+        self.shelf.make_room(cx.io.memory, limit.saturating_sub(needed_bytes), false);
+
+        // A smaller reply is better than the loss of another consumer's read-ahead, down to a quarter.
+        let least_bytes = (needed_bytes.min(limit) / 4).max(FREE_BYTES_MIN);
+        let has_place = self.shelf.make_room(
+            cx.io.memory,
+            limit.saturating_sub(least_bytes),
+            receiver == Receiver::Fetch,
+        );
+        let free_bytes = limit.saturating_sub(self.shelf.memory_bytes());
+        (has_place && free_bytes >= FREE_BYTES_MIN)
+            .then(|| (wanted_bytes as usize).min(free_bytes / 2) as u32)
     }
 }
 
-impl ReadAhead {
-    fn is_sequential(&self, partition: PartitionId, offset: Offset, now: Monotonic) -> bool {
-        let reaches = |span: &Span| {
-            span.partition == partition && (span.offsets.start..=span.offsets.end).contains(&offset)
-        };
-        // A slower consumer would let most of its spans expire.
-        let is_recent = |at: Monotonic| now < at + Nanos(LIFETIME.0 / DEPTH as u64);
-        self.spans.iter().any(reaches)
-            || self
-                .read_ends
-                .iter()
-                .any(|&(id, end, at)| (id, end) == (partition, offset) && is_recent(at))
-    }
-
-    pub fn is_reading(&self, read: ReadId) -> bool {
-        self.spans.iter().any(|span| span.state == SpanState::Reading(read))
-    }
-
-    fn find(&mut self, partition: PartitionId, offset: Offset) -> Option<&mut Span> {
-        self.spans
-            .iter_mut()
-            .find(|span| span.partition == partition && span.offsets.contains(&offset))
-    }
-
-    /// A read of a partition is done. Keeps the pieces if they are those of a span, and else returns them.
-    pub fn on_read(
-        &mut self,
-        now: Monotonic,
-        read: ReadId,
-        selection: &PartitionSelection,
-        pieces: Vec<Piece>,
-    ) -> Option<Vec<Piece>> {
-        let Some(span) = self.spans.iter_mut().find(|span| span.state == SpanState::Reading(read))
-        else {
-            if self.read_ends.len() == READS_MAX {
-                self.read_ends.pop_front();
-            }
-            self.read_ends
-                .extend(pieces.first().map(|_| (selection.partition(), selection.wanted(), now)));
-            return Some(pieces);
-        };
-        if !pieces.is_empty() {
-            span.offsets.end = selection.wanted();
-        }
-        (span.pieces, span.state) = (pieces, SpanState::Read { expires: now + LIFETIME });
-        None
-    }
-
-    /// Hands out the entries from the one with offset `next` on: up to `bytes_max`, or one entry. Returns their bytes.
-    fn serve(
-        &mut self,
-        memory: &mut dyn Memory,
-        partition: PartitionId,
-        mut next: Offset,
-        bytes_max: u32,
-        pieces: &mut Vec<Piece>,
-    ) -> u32 {
-        let mut bytes = 0;
-        while let Some(span) = self.find(partition, next) {
-            for piece in &span.pieces {
-                // The wanted entries of a piece are adjacent. `run` moves past the earlier ones, and then grows over
-                // them.
-                let mut run = Piece { len: 0, ..*piece };
-                let mut rest = memory.piece(*piece);
-                while let Ok(header) = EntryHeader::decode(rest) {
-                    let len = header.entry_bytes() as u32;
-                    if header.next_offset() <= next {
-                        run.start += len;
-                    } else if header.base_offset > next || bytes > 0 && bytes + len > bytes_max {
-                        break;
-                    } else {
-                        run.len += len;
-                        bytes += len;
-                        next = header.next_offset();
-                    }
-                    rest = rest.get(len as usize..).unwrap_or_default();
-                }
-                if run.len > 0 {
-                    hand_out(memory, run, pieces);
-                }
-            }
-
-            if next < span.offsets.end {
-                break;
-            }
-            if let SpanState::Read { expires } = span.state {
-                span.state = SpanState::Served { expires };
-            }
-        }
-        bytes
-    }
-
-    /// Drops the spans whose lifetime is over at `now`.
-    pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
-        self.drop_spans(memory, |span| match span.state {
-            SpanState::Read { expires } | SpanState::Served { expires } => expires <= now,
-            _ => false,
-        });
-    }
-
-    fn drop_spans(&mut self, memory: &mut dyn Memory, is_unwanted: impl Fn(&Span) -> bool) {
-        for mut span in self.spans.extract_if(.., |span| is_unwanted(span)) {
-            release_all(memory, &mut span.pieces);
-        }
-    }
-
-    /// Upper bound of the bytes of the spans that have been read.
-    pub fn memory_bytes(&self) -> usize {
-        self.spans.iter().filter(|span| !span.pieces.is_empty()).map(|span| span.slot_bytes).sum()
-    }
+/// Adds a partition to the group of the segment that has this offset, if that is cold. Returns the segment's sequence.
+fn join_group(
+    cx: &ReadContext<'_, '_>,
+    groups: &mut BTreeMap<u64, Group>,
+    partition: PartitionId,
+    offset: Offset,
+    bytes_max: u32,
+) -> Option<u64> {
+    let partition = cx.partitions.get(partition).filter(|partition| is_cold(partition, offset))?;
+    let (segment, want) = locate_want(cx, partition, offset, bytes_max).ok()?;
+    let group = groups.entry(segment.sequence).or_insert(Group { segment, wants: Vec::new() });
+    group.wants.push(want);
+    Some(segment.sequence)
 }

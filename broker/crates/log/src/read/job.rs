@@ -1,6 +1,4 @@
-//! One read from the disk: finds its start in the index, orders the pieces of the file, and ends with its answer.
-
-use std::rc::Rc;
+//! One walk: finds its start in the index, orders the pieces of the file, and ends with its answer.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::limits::BLOCK_BYTES;
@@ -8,19 +6,20 @@ use corelog_protocol::ids::Lsn;
 
 use super::cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
 use super::entries::Scope;
+use super::page_cache::blocks_of;
 use super::partition::{Finding, Question};
-use super::place::{ReadableSegment, locate_time, point_in_active, point_in_index};
+use super::place::{
+    ReadableSegment, locate_time, page_for, point_in_active, point_in_index, point_in_page,
+};
 use super::{
-    INDEXES_MAX, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
-    reads_max, release_all,
+    Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target, release_all,
 };
 use crate::clock::corrected_time;
 use crate::common::Purpose;
 use crate::event::{LaneRead, Located, LogEvent, Lookup, Read, ReadId};
 use crate::format::blocks;
-use crate::format::footer::{self, IndexPoint};
-use crate::segment::IndexLocation;
-use crate::segments::Segments;
+use crate::format::footer::IndexPoint;
+use crate::format::pages::Points;
 
 impl Reads {
     /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
@@ -31,17 +30,20 @@ impl Reads {
         target: Target,
         piece_bytes: u64,
     ) -> Option<ReadId> {
-        let reads_max = reads_max(&cx.common.config);
-        let is_held_back =
-            self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence));
-        if self.jobs.len() >= reads_max || is_held_back && cx.common.failure.is_none() {
-            self.has_refused = true;
-            return None;
-        }
+        let id = self.admit(cx, segment)?;
+        self.start_walk(cx, id, segment, target, piece_bytes);
+        Some(id)
+    }
 
-        self.issued += 1;
-        let id = ReadId(self.issued);
-        cx.common.counters.reads_cold += 1;
+    /// As [`Self::start`], for a read that is admitted already.
+    pub(super) fn start_walk(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        id: ReadId,
+        segment: ReadableSegment,
+        target: Target,
+        piece_bytes: u64,
+    ) {
         let slot = cx.io.memory.allocate(BLOCK_BYTES);
         self.jobs.push(Job {
             id,
@@ -57,10 +59,9 @@ impl Reads {
             is_canceled: false,
         });
         self.begin(cx, self.jobs.len() - 1);
-        Some(id)
     }
 
-    /// Finds the position at which the cursor starts. Reads the footer first if the index is not in memory.
+    /// Finds the position at which the cursor starts. Reads a page of the index first if that is not in memory.
     fn begin(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
@@ -88,13 +89,23 @@ impl Reads {
                 let Some(sealed) = cx.segments.find_sealed(sequence) else {
                     unreachable!("a segment that is read stays");
                 };
-                match (&sealed.index, &sealed.index_location) {
+                match (&sealed.index, page_for(sealed, &job.target)) {
                     (Some(index), _) => point_in_index(index, &job.target),
-                    (None, IndexLocation::Footer(trailer)) => {
-                        let (position, bytes) = (trailer.image_position, trailer.image_bytes);
-                        return self.order_part(cx, at, position, blocks(bytes));
+                    (None, Some(number)) => {
+                        let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
+                            let Some(blocks) = blocks_of(sealed, number..number + 1) else {
+                                unreachable!("an index without a footer stays in memory");
+                            };
+                            return self.order_part(
+                                cx,
+                                at,
+                                blocks.start,
+                                blocks.end - blocks.start,
+                            );
+                        };
+                        point_in_page(Points::of_page(cx.io.memory.piece(page)), &job.target)
                     }
-                    (None, _) => unreachable!("an index without a footer stays in memory"),
+                    (None, None) => None,
                 }
             }
         };
@@ -107,7 +118,9 @@ impl Reads {
         job.needs_index = false;
         let first_lsn = job.segment.first_lsn;
         match point {
-            Some(point) => job.cursor.start_at_point(point.position, Lsn(point.lsn), first_lsn),
+            Some(point) => {
+                job.cursor.start_at_point(point.position.into(), Lsn(point.lsn), first_lsn)
+            }
             None => job.cursor.start_at_first_commit(first_lsn),
         }
         self.order_next_part(cx, at);
@@ -169,10 +182,6 @@ impl Reads {
             Target::Partition(selection) => {
                 let pieces = &mut job.pieces;
                 match job.cursor.feed(selection, cx.io.memory, job.part, pieces) {
-                    // A span has memory for one piece only.
-                    Progress::More if self.ahead.is_reading(read) => {
-                        return self.finish_failed(cx, at);
-                    }
                     Progress::More => self.order_next_part(cx, at),
                     Progress::Ready => {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
@@ -209,17 +218,21 @@ impl Reads {
     ) -> Option<ReadOutcome> {
         let job = &mut self.jobs[at];
         match &job.target {
+            Target::Index(filter) => {
+                let answer = filter.skip_nothing();
+                self.finish_lookup(cx, at, answer);
+                None
+            }
+            _ if job.needs_index => {
+                job.is_retried = false;
+                self.start_at(cx, at, None);
+                None
+            }
             Target::Partition(_) => {
                 // Another replica may still have the data that the device cannot read.
                 let sequence = job.segment.sequence;
                 self.finish_failed(cx, at);
                 Some(ReadOutcome::Damage { sequence })
-            }
-            Target::Index(_) => self.finish_failed(cx, at),
-            Target::Lane(_) if job.needs_index => {
-                job.is_retried = false;
-                self.start_at(cx, at, None);
-                None
             }
             Target::Lane(selection) => {
                 let lsn = selection.on_end(job.cursor.next_lsn());
@@ -228,46 +241,29 @@ impl Reads {
         }
     }
 
-    /// A footer was read: its index tells where to start.
+    /// A page of the index was read, and tells where to start.
     fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
-        let job = &self.jobs[at];
+        let job = &mut self.jobs[at];
         let sequence = job.segment.sequence;
-        let mut segments = cx.segments.sealed.iter_mut();
-        let Some(sealed) = segments.find(|sealed| sealed.sequence == sequence) else {
-            unreachable!("a segment that is read stays");
-        };
-        if let IndexLocation::Footer(trailer) = &sealed.index_location {
-            let image = &cx.io.memory.bytes(job.part.slot)[..trailer.image_bytes as usize];
-            sealed.index = footer::decode(trailer, image, sealed.file_bytes).map(Rc::new);
-        }
-        let index = sealed.index.clone();
-        match index {
-            Some(_) => self.keep_index(cx.segments, sequence),
-            // The footer was damaged after it was written.
-            None => cx.common.counters.footers_unreadable += 1,
-        }
-        if let Target::Index(filter) = &mut self.jobs[at].target {
-            let answer = filter.skip_in_index(index.as_deref());
+        let number =
+            cx.segments.find_sealed(sequence).and_then(|sealed| page_for(sealed, &job.target));
+        let is_intact = number.is_some_and(|number| {
+            self.pages.insert(cx, sequence, number..number + 1, job.part.slot)
+        });
+
+        // The cache may share the slot now, so the next part needs another one.
+        job.slot_bytes = 0;
+
+        if let Target::Index(filter) = &mut job.target {
+            let sealed = cx.segments.find_sealed(sequence);
+            let answer =
+                sealed.and_then(|sealed| filter.skip_in_index(cx.io, &mut self.pages, sealed));
+            let answer = answer.unwrap_or(filter.skip_nothing());
             self.finish_lookup(cx, at, answer);
-        } else if index.is_some() {
+        } else if is_intact {
             self.begin(cx, at);
         } else {
             self.start_at(cx, at, None);
-        }
-    }
-
-    /// Keeps the indexes that were loaded last, and drops older ones.
-    fn keep_index(&mut self, segments: &mut Segments, sequence: u64) {
-        self.loaded.retain(|loaded| *loaded != sequence);
-        self.loaded.push(sequence);
-        if self.loaded.len() > INDEXES_MAX {
-            let oldest = self.loaded.remove(0);
-            let oldest = segments.sealed.iter_mut().find(|sealed| sealed.sequence == oldest);
-            if let Some(sealed) =
-                oldest.filter(|sealed| matches!(sealed.index_location, IndexLocation::Footer(_)))
-            {
-                sealed.index = None;
-            }
         }
     }
 
@@ -375,12 +371,7 @@ impl Reads {
         if let Read::Corrupt { .. } | Read::MarkedLost { .. } = answer {
             cx.common.counters.reads_corrupt += 1;
         }
-        let Job { id: read, target: Target::Partition(selection), pieces, .. } = job else {
-            unreachable!("only a read of a partition ends here")
-        };
-        if let Some(pieces) = self.ahead.on_read(cx.io.now.monotonic, read, &selection, pieces) {
-            cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
-        }
+        cx.common.events.push_back(LogEvent::ReadDone { read: job.id, answer, pieces: job.pieces });
     }
 
     fn finish_lookup(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Lookup) {
@@ -411,9 +402,7 @@ impl Reads {
     fn remove(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<Job> {
         let mut job = self.jobs.swap_remove(at);
         // Sent even if this read was canceled: there may be no other event for the refused reads.
-        if std::mem::take(&mut self.has_refused) {
-            cx.common.events.push_back(LogEvent::ReadRoom);
-        }
+        self.announce_room(cx.common);
         cx.io.memory.release(job.part.slot);
         job.cursor.release(cx.io.memory);
         if job.is_canceled {

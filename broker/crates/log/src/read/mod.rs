@@ -2,32 +2,45 @@
 //! entry from the disk is served only if its header is intact and of this lane, its LSN follows the previous one, and
 //! its body is intact.
 //!
-//! There are two kinds of reads: of one partition, for consumers, and of the whole lane in the order of LSNs, for
-//! followers, repairs and the scrub. Both use the same [`cursor`] and differ in their selection of entries. One read
-//! stays in one segment, and starts at a point of the segment's index. [`job`] takes it from there to its answer.
+//! A read from the disk stays in one segment, and takes one of two ways:
+//!
+//! - A [`gather`] reads batches of partitions, and only the blocks that the index names. It gets the points from the
+//!   [`page_cache`], makes a [`plan`], and passes the blocks through a [`sieve`]. For fetches, [`ahead`] starts gathers of
+//!   many partitions, whose batches wait on the [`shelf`].
+//! - A *walk* ([`job`]) moves a [`cursor`] over all entries from some point on. It serves followers, repairs, the scrub
+//!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
 
 mod ahead;
 mod cached;
 mod cursor;
 mod entries;
+mod gather;
 mod job;
 mod large;
+mod page_cache;
 mod partition;
 mod place;
+mod plan;
 mod seek;
-mod span;
+mod shelf;
+mod sieve;
 mod timestamps;
 
 use std::ops::RangeInclusive;
 
-use ahead::ReadAhead;
+pub use ahead::{ColdFetch, ColdPartition, Prefetch, is_cold};
 use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset};
 use cursor::{FilePart, SegmentCursor};
 use entries::{EntrySelection, Scope};
-use partition::{PartitionSelection, Question};
-use place::{ReadableSegment, locate, locate_time, segment_with, skip_compacted};
+use gather::{Gather, Receiver};
+use page_cache::PageCache;
+use partition::PartitionSelection;
+use place::{ReadableSegment, locate_time, locate_want, segment_with};
+use shelf::Shelf;
 pub use timestamps::TimestampFilter;
 
 use super::common::Common;
@@ -44,8 +57,6 @@ use super::{Io, LogConfig, clock};
 const READS_MAX: usize = 64;
 /// Bytes that are read and checked in one step, unless a single entry is larger: 25 µs of CRC.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Segment indexes that stay in memory after a read has loaded them from footers.
-const INDEXES_MAX: usize = 8;
 /// Ends of reads that are remembered: one for each follower that is far behind.
 const READ_ENDS_MAX: usize = 4;
 
@@ -53,11 +64,11 @@ const READ_ENDS_MAX: usize = 4;
 enum Target {
     Partition(PartitionSelection),
     Lane(EntrySelection),
-    /// Only the footer is read.
+    /// Only a page of the index is read.
     Index(TimestampFilter),
 }
 
-/// A read that waits for the disk.
+/// A walk that waits for the disk.
 #[derive(Debug)]
 struct Job {
     id: ReadId,
@@ -109,45 +120,89 @@ pub struct ReadContext<'a, 'i> {
 #[derive(Debug, Default)]
 pub struct Reads {
     jobs: Vec<Job>,
+    gathers: Vec<Gather>,
     issued: u64,
     /// A read was refused because too many waited. [`LogEvent::ReadRoom`] is sent when one of them is done.
     has_refused: bool,
-    /// Sequences of sealed segments whose index was loaded, oldest first.
-    loaded: Vec<u64>,
     /// Latest last.
     lane_read_ends: Vec<ReadEnd>,
     /// Sequences of segments that are replaced as soon as their last read is done.
     held_back: Option<RangeInclusive<u64>>,
-    pub ahead: ReadAhead,
+    pages: PageCache,
+    shelf: Shelf,
 }
 
 impl Reads {
     pub fn is_reading(&self, sequence: u64) -> bool {
         self.jobs.iter().any(|job| job.segment.sequence == sequence)
+            || self.gathers.iter().any(|gather| gather.sequence() == sequence)
+    }
+
+    fn count(&self) -> usize {
+        self.jobs.len() + self.gathers.len()
+    }
+
+    /// Returns the id for a new read of this segment. `None` if it has to wait for others.
+    fn admit(&mut self, cx: &mut ReadContext<'_, '_>, segment: ReadableSegment) -> Option<ReadId> {
+        let config = &cx.common.config;
+        let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).sum();
+        let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
+        let is_held_back =
+            self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence));
+        if is_full || is_held_back && cx.common.failure.is_none() {
+            self.has_refused = true;
+            return None;
+        }
+
+        self.issued += 1;
+        cx.common.counters.reads_cold += 1;
+        Some(ReadId(self.issued))
+    }
+
+    /// Tells the refused readers, and the fetches that wait for the shelf, to try again.
+    fn announce_room(&mut self, common: &mut Common) {
+        if std::mem::take(&mut self.has_refused) {
+            common.events.push_back(LogEvent::ReadRoom);
+        }
+    }
+
+    /// Drops the prefetched batches and the index pages whose lifetime is over at `now`.
+    #[inline]
+    pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
+        self.shelf.expire(memory, now);
+        self.pages.expire(memory, now);
     }
 
     /// Refuses new reads of these segments as busy, or of none any more.
     pub fn hold_back(&mut self, common: &mut Common, sequences: Option<RangeInclusive<u64>>) {
         self.held_back = sequences;
-        if self.held_back.is_none() && std::mem::take(&mut self.has_refused) {
-            common.events.push_back(LogEvent::ReadRoom);
+        if self.held_back.is_none() {
+            self.announce_room(common);
         }
     }
 
-    /// Forgets positions in this segment: a repair may have moved its entries.
-    pub fn forget_places(&mut self, sequence: u64) {
+    /// Forgets all that was read from this segment: it has left the log, or a repair may have moved its entries.
+    pub fn forget_places(&mut self, memory: &mut dyn Memory, sequence: u64) {
+        self.shelf.forget_segment(memory, sequence);
+        self.pages.remove_pages(memory, sequence, 0..usize::MAX);
         self.lane_read_ends.retain(|end| end.sequence != sequence);
     }
 
     pub fn memory_bytes(&self) -> usize {
         let job_bytes = |job: &Job| job.slot_bytes as usize + job.cursor.held_bytes();
-        self.jobs.iter().map(job_bytes).sum::<usize>() + self.ahead.memory_bytes()
+        self.jobs.iter().map(job_bytes).sum::<usize>()
+            + self.gathers.iter().map(Gather::reserved_bytes).sum::<usize>()
+            + self.shelf.memory_bytes()
+            + self.pages.memory_bytes()
     }
 
     /// Cancels a waiting read. No event is sent for it.
     pub fn cancel(&mut self, read: ReadId) {
         if let Some(job) = self.jobs.iter_mut().find(|job| job.id == read) {
             job.is_canceled = true;
+        }
+        for gather in &mut self.gathers {
+            gather.cancel_if(read);
         }
     }
 
@@ -197,23 +252,16 @@ impl Reads {
             return Read::Failed;
         }
 
-        // Compaction leaves jumps in the offsets below its point. Any other missing offset is corruption.
-        let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
-            true => Offset(0),
-            false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
-        };
-        let offset = skip_compacted(cx.segments, partition, offset, compacted_end.min(served_end));
-        match locate(cx.segments, partition, offset) {
-            Ok((segment, end)) => {
-                let question = Question::Records { bytes_max, compacted_end };
-                let selection = PartitionSelection::new(partition.id, offset, end, question);
-                let target = Target::Partition(selection);
-                self.start(cx, segment, target, first_piece(bytes_max))
-                    .map_or(Read::Busy, Read::Waiting)
+        let bytes_max = bytes_max.min(PIECE_BYTES as u32);
+        match locate_want(cx, partition, offset, bytes_max) {
+            Ok((segment, want)) => {
+                let Some(id) = self.admit(cx, segment) else { return Read::Busy };
+                self.start_gather(cx, id, segment, vec![want], bytes_max, Receiver::Reader);
+                Read::Waiting(id)
             }
-            Err(to) => {
+            Err(lost) => {
                 cx.common.counters.reads_corrupt += 1;
-                Read::Corrupt { from: offset, to }
+                Read::Corrupt { from: lost.start, to: lost.end }
             }
         }
     }
@@ -319,6 +367,11 @@ impl Reads {
 /// Bytes of the first piece of a read for `bytes_max`. It covers at least the distance between two points of the index.
 fn first_piece(bytes_max: u32) -> u64 {
     blocks(bytes_max.into()).clamp(POINT_EVERY_BYTES, PIECE_BYTES)
+}
+
+/// Rounds a position down to the start of its block.
+fn block_start(position: u64) -> u64 {
+    position - position % BLOCK_BYTES as u64
 }
 
 fn reads_max(config: &LogConfig) -> usize {

@@ -1,12 +1,18 @@
 //! Finds the place on disk at which a read starts: the segment, and a point in its index.
 
+use std::borrow::Cow;
+use std::ops::Range;
+
 use corelog_base::io::disk::FileId;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset};
 
-use super::Target;
 use super::partition::{PartitionSelection, Question};
+use super::plan::Want;
+use super::{ReadContext, Target};
 use crate::event::LaneRead;
 use crate::format::footer::{IndexPoint, SegmentIndex};
+use crate::format::pages::Points;
 use crate::partitions::{Partition, Partitions};
 use crate::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::segments::Segments;
@@ -36,21 +42,85 @@ impl From<&SealedSegment> for ReadableSegment {
     }
 }
 
-/// Finds the segment that has an offset which is not cached, and the end of the offsets that may be served from it.
+/// A partition's data in one segment.
+struct Stored {
+    segment: ReadableSegment,
+    offsets: Range<u64>,
+    bytes: u64,
+}
+
+/// Finds the segment with the batch that a reader at the offset `asked` gets next.
+///
+/// # Errors
+/// No segment has the batch. The returned offsets are lost.
+pub fn locate_want(
+    cx: &ReadContext<'_, '_>,
+    partition: &Partition,
+    asked: Offset,
+    bytes_max: u32,
+) -> Result<(ReadableSegment, Want), Range<Offset>> {
+    // Compaction leaves jumps in the offsets below its point. Any other missing offset is corruption.
+    let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
+        true => Offset(0),
+        false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
+    };
+    let start =
+        skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
+    let Stored { segment, offsets, bytes } =
+        locate(cx.segments, partition, start).map_err(|end| start..end)?;
+
+    let want = Want {
+        partition: partition.id,
+        asked,
+        offsets: start..partition.committed_end.min(Offset(offsets.end)),
+        compacted_end,
+        bytes_max,
+        part_bytes: bytes,
+        offset_bytes: bytes.div_ceil(offsets.end.saturating_sub(offsets.start).max(1)),
+    };
+    Ok((segment, want))
+}
+
+/// The points that a want needs, if the segment's index is in memory and lists every batch.
+pub fn points_in_memory<'a>(
+    cx: &'a ReadContext<'_, '_>,
+    sequence: u64,
+    want: &Want,
+) -> Option<Cow<'a, [IndexPoint]>> {
+    if let Some(active) = cx.segments.active.as_ref().filter(|active| active.sequence == sequence) {
+        let part = active.active_part(cx.partitions.get(want.partition)?)?;
+        let mut points = Vec::new();
+        for point in active.points_back(&part) {
+            points.push(point);
+            if point.offset <= want.offsets.start.0 {
+                break;
+            }
+        }
+        points.reverse();
+        return Some(points.into());
+    }
+
+    // With an incomplete index, only the LSNs that a walk sees can tell compaction from loss.
+    let sealed = cx.segments.find_sealed(sequence)?;
+    let index = sealed
+        .index
+        .as_ref()
+        .filter(|_| !matches!(sealed.index_location, IndexLocation::Incomplete))?;
+    Some(index.points_of(index.find(want.partition.0)?).into())
+}
+
+/// Finds the segment that has an offset which is not cached.
 ///
 /// # Errors
 /// No segment has the offset. Offsets up to the returned one are lost.
-pub fn locate(
-    segments: &Segments,
-    partition: &Partition,
-    offset: Offset,
-) -> Result<(ReadableSegment, Offset), Offset> {
+fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<Stored, Offset> {
     let mut lost_to = partition.committed_end;
     if let Some(active) = &segments.active
         && let Some(part) = active.active_part(partition)
     {
         if part.first_offset <= offset.0 {
-            return Ok((active.into(), partition.committed_end));
+            let offsets = part.first_offset..part.next_offset.max(partition.committed_end.0);
+            return Ok(Stored { segment: active.into(), offsets, bytes: part.bytes });
         }
         lost_to = lost_to.min(Offset(part.first_offset));
     }
@@ -71,12 +141,16 @@ pub fn locate(
     }
 
     let (at, part) = last.filter(|(_, part)| offset.0 < part.next).ok_or(lost_to)?;
-    Ok(((&segments.sealed[at]).into(), Offset(part.next).min(partition.committed_end)))
+    Ok(Stored {
+        segment: (&segments.sealed[at]).into(),
+        offsets: part.first..part.next,
+        bytes: part.bytes,
+    })
 }
 
 /// The first offset from `offset` on that compaction has not removed together with all others of its segment. Never
 /// skips a segment that has lost entries.
-pub fn skip_compacted(
+fn skip_compacted(
     segments: &Segments,
     partition: &Partition,
     offset: Offset,
@@ -170,7 +244,7 @@ pub fn point_in_active(
             near.or_else(|| {
                 // A search by time may be for a batch that is not on the disk yet.
                 let mut points = active.points_of(&part);
-                points.retain(|point| point.position < active.durable_position);
+                points.retain(|point| u64::from(point.position) < active.durable_position);
                 selection.start_point(&points)
             })
         }
@@ -189,6 +263,26 @@ pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoin
         Target::Lane(selection) => {
             let points = index.points.iter().filter(|point| point.lsn <= selection.from().0);
             points.max_by_key(|point| point.lsn).copied()
+        }
+        Target::Index(_) => None,
+    }
+}
+
+/// Number of the index page that a walk needs.
+pub fn page_for(sealed: &SealedSegment, target: &Target) -> Option<usize> {
+    match target {
+        Target::Partition(selection) => sealed.page_of(selection.partition()),
+        Target::Index(filter) => sealed.page_of(filter.partition),
+        Target::Lane(_) => Some(sealed.lane_page()),
+    }
+}
+
+/// The point of that page at which the walk starts.
+pub fn point_in_page(points: Points<'_>, target: &Target) -> Option<IndexPoint> {
+    match target {
+        Target::Partition(selection) => selection.start_point(&points.decoded()),
+        Target::Lane(selection) => {
+            points.get(points.last_reached(|point| point.lsn <= selection.from().0)?)
         }
         Target::Index(_) => None,
     }

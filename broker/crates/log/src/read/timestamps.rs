@@ -9,10 +9,14 @@ use std::ops::Range;
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
+use super::page_cache::PageCache;
 use super::place::ReadableSegment;
 use super::{ReadContext, Reads, Target};
+use crate::Io;
 use crate::event::{Located, Lookup};
-use crate::format::footer::{IndexPoint, SegmentIndex};
+use crate::format::footer::IndexPoint;
+use crate::format::pages::Points;
+use crate::segment::SealedSegment;
 
 /// The records that a search by timestamp is interested in.
 #[derive(Clone, Debug)]
@@ -63,13 +67,26 @@ impl TimestampFilter {
         Offset(first.map_or(end, |stretch| stretch.offsets.start)).max(self.offsets.start)
     }
 
-    /// Answers from the index of a sealed segment. Skips nothing if the index is unreadable.
-    pub(super) fn skip_in_index(&mut self, index: Option<&SegmentIndex>) -> Lookup {
-        let skipped = index.and_then(|index| {
-            let part = index.find(self.partition.0)?;
-            Some(self.skip_points(index.points_of(part), part.next_offset))
-        });
-        read_from(skipped.unwrap_or(self.offsets.start))
+    /// Answers from the index of a sealed segment. `None` if the partition's points are not in memory.
+    pub(super) fn skip_in_index(
+        &mut self,
+        io: &Io<'_>,
+        pages: &mut PageCache,
+        sealed: &SealedSegment,
+    ) -> Option<Lookup> {
+        let points = match &sealed.index {
+            Some(index) => index.points_of(index.find(self.partition.0)?).into(),
+            None => {
+                let page = pages.get(io.now.monotonic, sealed, sealed.page_of(self.partition)?)?;
+                Points::of_page(io.memory.piece(page)).decoded()
+            }
+        };
+        Some(read_from(self.skip_points(&points, sealed.find(self.partition)?.next)))
+    }
+
+    /// The answer if the index is unreadable.
+    pub(super) fn skip_nothing(&self) -> Lookup {
+        read_from(self.offsets.start)
     }
 }
 
@@ -108,8 +125,8 @@ impl Reads {
 
         // The index narrows the segment down to the batches between two points. It may have to be read from the footer.
         filter.offsets.start = filter.offsets.start.max(Offset(stretch.offsets.start));
-        if let Some(index) = &segment.index {
-            return filter.skip_in_index(Some(index));
+        if let Some(answer) = filter.skip_in_index(cx.io, &mut self.pages, segment) {
+            return answer;
         }
         let segment = ReadableSegment::from(segment);
         self.start(cx, segment, Target::Index(filter), 0).map_or(Lookup::Busy, Lookup::Waiting)

@@ -9,9 +9,6 @@ use crate::format::manifest::Manifest;
 use crate::format::name::{self, Name};
 use crate::format::segment_header::{SegmentHeader, SegmentHeaderError};
 
-/// Largest image of a footer that recovery reads, in bytes.
-const IMAGE_BYTES_MAX: u64 = 16 << 20;
-
 impl Recovery {
     pub(super) fn on_listed(&mut self, cx: &mut RecoveryContext<'_, '_>, files: Vec<ListedFile>) {
         for ListedFile { name: file_name, bytes } in files {
@@ -97,9 +94,7 @@ impl Recovery {
         let segment = &mut self.segments[at];
         let trailer = Trailer::decode(self.reader.part(cx.io.memory), segment.file_bytes);
         segment.trailer = trailer.filter(|trailer| {
-            trailer.sequence == segment.sequence
-                && trailer.nonce == segment.nonce()
-                && trailer.image_bytes <= IMAGE_BYTES_MAX
+            trailer.sequence == segment.sequence && trailer.nonce == segment.nonce()
         });
         self.order_step(cx, Step::Image(at));
     }

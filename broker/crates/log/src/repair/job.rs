@@ -155,7 +155,7 @@ impl Repair {
                 self.new = None;
                 self.new_bytes = 0;
                 cx.common.counters.bytes_repaired += bytes;
-                cx.reads.forget_places(self.target.sequence);
+                cx.reads.forget_places(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
                 let order = DiskOrder::Write { file, position, slot: new, len: bytes as u32 };

@@ -1,5 +1,6 @@
 //! Wall clocks that are wrong for a while: append times, retention and searches by time recover.
 
+use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::Offset;
 
 use super::cleaning::settle;
@@ -53,12 +54,14 @@ pub fn clock_that_jumps_by_a_century_changes_no_age() {
 #[test]
 pub fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
     let mut rig = started(Disk::new(), TODAY);
-    rig.commit(P, &body(0, 100));
+    // The batches share a commit, since a block between them would end the point.
+    rig.append(P, &body(0, 100)).unwrap();
     for jump in [CENTURY + 900, -CENTURY] {
         rig.now.wall.0 += jump;
-        rig.commit(Q, &body(1, 100));
+        rig.append(Q, &body(1, 100)).unwrap();
     }
-    rig.pass(900);
+    rig.now.monotonic = rig.now.monotonic + Nanos::from_millis(900);
+    rig.now.wall.0 += 900;
     rig.commit(P, &body(2, 100));
     rig.log.open_partition(P, Retention { age_ms: Some(800), bytes: None });
     // Deletes nothing, but has retention run at once.

@@ -87,10 +87,11 @@ fn damaged_entry_is_skipped_and_its_neighbors_are_served() {
     let name = rig.disk.segments()[1].to_owned();
     let bytes = rig.disk.files[&name].live.clone();
     // Finds the body of any entry of `P` in this segment.
-    let tag = (0..60)
-        .find(|tag| bytes.windows(16).any(|window| *window == body(*tag, 3_000)[..16]))
-        .unwrap();
-    let at = bytes.windows(16).position(|window| *window == body(tag, 3_000)[..16]).unwrap();
+    let position_of = |tag| {
+        let body = body(tag, 3_000);
+        bytes.windows(16).position(|window| *window == body[..16])
+    };
+    let (tag, at) = (0..60).find_map(|tag| Some((tag, position_of(tag)?))).unwrap();
     rig.disk.flip(&name, at + 2_000);
     let (found, lost) = rig.read_all(P, 0);
     assert_eq!(lost, [(u64::from(tag), u64::from(tag) + 1)]);
@@ -111,7 +112,9 @@ fn damaged_footers_lose_no_record() {
     assert!(rig.log.counters().footers_written >= 4);
     for name in rig.disk.segments().into_iter().map(str::to_owned).collect::<Vec<_>>() {
         rig.disk.flip(&name, 65_535);
-        rig.disk.flip(&name, 61_440);
+        for at in 61_440..63_000 {
+            rig.disk.flip(&name, at);
+        }
     }
     assert_eq!(rig.read_all(P, 0), (expected(0, 0..60), vec![]));
     assert!(rig.log.counters().footers_unreadable > 0);

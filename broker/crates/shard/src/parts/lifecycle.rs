@@ -17,6 +17,7 @@ use corelog_controller::view::View;
 use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::Parts;
+use super::placement::allows_paged_footers;
 use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
@@ -84,6 +85,9 @@ impl Parts {
             && own.life == cx.config.life
         {
             cx.counters.age_registered = u64::from(own.age);
+        }
+        for lane in self.lanes.data_lanes() {
+            self.lanes[lane].log_mut().set_paged_footers(allows_paged_footers(cx));
         }
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {
             self.place_lanes(cx);
@@ -160,7 +164,7 @@ impl Parts {
         for lane in self.lanes.iter_mut() {
             // Producers that wait for space are refused now.
             lane.clear_busy();
-            lane.log_mut().stop(&mut cx.io());
+            lane.log_mut().stop_for_restart(&mut cx.io());
         }
     }
 

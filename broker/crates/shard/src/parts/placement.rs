@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use corelog_base::io::disk::{DirectoryId, DiskDone};
 use corelog_base::io::random::Random;
-use corelog_base::limits::{CLUSTER_VERSION, REPLICA_TICK_MS};
+use corelog_base::limits::{CLUSTER_VERSION, PAGED_FOOTERS_VERSION, REPLICA_TICK_MS};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::{LaneRecord, Placement};
 use corelog_log::Log;
@@ -54,6 +54,10 @@ fn may_open_lanes(cx: &Cx<'_>) -> bool {
     is_current
         && !cx.view.state().lanes().is_empty()
         && cx.view.state().settings().version <= CLUSTER_VERSION
+}
+
+pub(super) fn allows_paged_footers(cx: &Cx<'_>) -> bool {
+    cx.view.state().settings().version >= PAGED_FOOTERS_VERSION
 }
 
 fn placement_here(cx: &Cx<'_>, record: &LaneRecord) -> Option<Placement> {
@@ -200,6 +204,7 @@ impl Parts {
         let hosted_lanes = cx.view.lanes_of(cx.config.shard, cx.config.shards).count();
         let mut config = log_config(cx.config, id, directory, index.0, hosted_lanes);
         config.replicated = is_replicated;
+        config.writes_paged_footers = allows_paged_footers(cx);
         // A single broker takes its first topic only when its first lanes have started.
         config.must_exist = !cx.config.is_clustered()
             && state.is_first_lane(id)

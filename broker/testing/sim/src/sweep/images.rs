@@ -4,10 +4,10 @@
 use corelog_log::format::checkpoint::{self, CheckpointImage, EpochImage, PartitionImage};
 use corelog_log::format::commit_header::CommitHeader;
 use corelog_log::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
-use corelog_log::format::log_start;
 use corelog_log::format::producers::{ForgottenImage, KnownBatch, Pair, ProducersImage};
 use corelog_log::format::segment_header::SegmentHeader;
 use corelog_log::format::upkeep::{ClockStep, CompactionPoint, UpkeepImage};
+use corelog_log::format::{log_start, pages};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_testkit::sealed;
@@ -20,15 +20,29 @@ pub fn footer(image: &[u8]) -> bool {
     let trailer = |image: &[u8]| {
         let image_bytes = image.len() as u64;
         let image_crc = crc32c(image);
-        Trailer { nonce: 1, sequence: 2, image_position: 8192, image_bytes, image_crc }
+        Trailer {
+            nonce: 1,
+            sequence: 2,
+            image_position: 8192,
+            image_bytes,
+            image_crc,
+            pages_bytes: 0,
+        }
     };
     let file_bytes = 1 << 20;
+    pages::is_intact(image, 1, 0, file_bytes);
     let Some(index) = footer::decode(&trailer(image), image, file_bytes) else { return false };
     for partition in &index.partitions {
         assert!(index.points_of(partition).len() == partition.point_count as usize);
         let found = index.find(partition.partition).expect("the list is sorted");
         assert!(found == partition);
     }
+
+    let (table, pages) = footer::lay_out(&index, 1, true);
+    let paged = Trailer { pages_bytes: pages.len() as u32, ..trailer(&table) };
+    let whole = footer::decode_whole(&paged, &[&table[..], &pages].concat(), file_bytes);
+    assert!(whole.is_some_and(|whole| index.points.starts_with(&whole.points)));
+
     let again = footer::encode(&index);
     assert!(footer::decode(&trailer(&again), &again, file_bytes) == Some(index));
     true
@@ -40,7 +54,7 @@ pub fn footer(image: &[u8]) -> bool {
 /// If a trailer that was believed points outside of its file.
 pub fn trailer(block: &[u8], file_bytes: u64) -> bool {
     let Some(trailer) = Trailer::decode(block, file_bytes) else { return false };
-    assert!(trailer.image_position + trailer.image_bytes <= file_bytes);
+    assert!(trailer.image_position + trailer.index_bytes() <= file_bytes);
     true
 }
 
@@ -91,7 +105,8 @@ pub fn samples() -> [Vec<u8>; 3] {
     let point = |number: u64| IndexPoint {
         offset: 1 + number,
         lsn: 10 + number,
-        position: 8192 + 64 * number,
+        position: 8192 + 64 * number as u32,
+        length: 0,
         time: 70,
         timestamp_max: 60,
     };

@@ -1,7 +1,9 @@
 //! Fetch requests: return stored entries from the log, without a copy.
 //!
-//! A fetch makes a pass over its partitions and reads each from its log. If a read needs the disk, the pass resumes
-//! when the data is there. If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
+//! A fetch makes a pass over its partitions and reads each from its log. [`cold`] reads those that need the disk
+//! together. If one needs a read of its own, the pass resumes when the data is there.
+//!
+//! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
 //! list of each partition, and costs nothing until one of them grows or the deadline passes.
 //!
 //! ```text
@@ -11,6 +13,7 @@
 //!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
 //! ```
 
+mod cold;
 mod committed;
 mod waking;
 
@@ -82,6 +85,7 @@ struct FetchJob {
     held_bytes: usize,
     /// Part of `held_bytes`: upper bound for the read in flight.
     read_bytes: usize,
+    cold: cold::ColdReads,
 }
 
 /// Fetches in flight on this shard.
@@ -193,7 +197,9 @@ impl FetchHandler<'_> {
                 },
             }
         }
-        self.end_pass(cx, id);
+        if self.read_cold_partitions(cx, id) {
+            self.end_pass(cx, id);
+        }
         None
     }
 
@@ -267,23 +273,9 @@ impl FetchHandler<'_> {
         let &PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes } = planned;
         let job = self.fetches.jobs.get_mut(id)?;
         let target = &mut self.lanes[lane];
-        let read_ahead_bytes = cx.room().saturating_sub(buffer_bytes) / 4;
         let first_piece = job.pieces.len();
-        let io = &mut cx.io();
         let partition = (wanted.partition, log_index);
-        let ahead = target.log_mut().read_ahead(
-            io,
-            partition,
-            wanted.offset,
-            bytes_max,
-            read_ahead_bytes,
-            &mut job.pieces,
-        );
-        // A client that reads from the disk is behind, so it does not wait for new records.
-        job.is_forced |= matches!(ahead, Some(Read::Ready { .. }));
-        let read = ahead.unwrap_or_else(|| {
-            target.log_mut().read(io, partition, wanted.offset, bytes_max, &mut job.pieces)
-        });
+        let read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
 
         match read {
             Read::Waiting(read) => {
@@ -664,6 +656,7 @@ impl Fetches {
             is_forced: wait == Nanos(0),
             held_bytes,
             read_bytes: 0,
+            cold: cold::ColdReads::default(),
             fetch,
             dialect,
         };

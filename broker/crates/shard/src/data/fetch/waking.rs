@@ -60,6 +60,10 @@ impl Fetches {
     /// Makes the fetches of these callers answer now.
     pub fn force_complete_for(&mut self, callers: Callers) {
         for id in self.by_caller.jobs_of(callers) {
+            if let Some(job) = self.jobs.get_mut(id) {
+                job.cold.on_records_elsewhere();
+            }
+            self.retry_fetch(id);
             self.force_complete_fetch(id);
         }
     }
@@ -86,11 +90,14 @@ impl Fetches {
         }
     }
 
-    /// The log has capacity for a read that it refused before.
+    /// The log has capacity for a read that it refused before, or has prefetched batches.
     pub(crate) fn retry_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if matches!(job.waiting, FetchWait::Disk(_, None)) {
             job.waiting = FetchWait::No;
+            self.ready.push_back(id);
+        } else if job.waiting == FetchWait::Commit && job.cold.is_prefetching() {
+            self.unpark(id);
             self.ready.push_back(id);
         }
     }

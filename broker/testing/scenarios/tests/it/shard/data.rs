@@ -445,13 +445,13 @@ fn fetch_reads_no_further_partitions_once_a_batch_has_not_fitted_into_its_reply(
         world.commit(client, *partition, &batch(&"a".repeat(100_000), 1));
     }
     world.crash_and_restart(1);
-    let reads = |world: &World| -> u64 {
+    let read_bytes = |world: &World| -> u64 {
         let lanes = world.nodes[0].shard.lane_counters();
-        lanes.map(|(_, counters)| counters.reads_cold + counters.reads_cached).sum()
+        lanes.map(|(_, counters)| counters.reads_cold_bytes).sum()
     };
-    let (client, before) = (world.client(0), reads(&world));
+    let (client, before) = (world.client(0), read_bytes(&world));
     let wanted: Vec<_> = partitions.iter().map(|partition| (*partition, 0)).collect();
     let fetched = records(&world.call(client, 1, &fetch_of(&wanted, 0, 0)));
     assert_eq!(fetched.iter().filter(|(_, records)| !records.is_empty()).count(), 2);
-    assert_eq!(reads(&world) - before, 3);
+    assert_eq!((read_bytes(&world) - before) / 100_000, 2, "batches read from the disk");
 }

@@ -5,6 +5,7 @@ mod bad_input;
 mod balancing;
 mod batch_rules;
 mod classic_groups;
+mod cold_fetch;
 mod controller;
 mod conversation;
 mod data;

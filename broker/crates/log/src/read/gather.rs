@@ -1,0 +1,388 @@
+//! A *gather* is a planned read of one or many partitions from one segment. It has many disk orders in flight.
+//!
+//! ```text
+//! load the missing index pages ─ plan ─ read the blocks, and sieve them ─ answer
+//! ```
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::memory::Piece;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::cursor::{FilePart, READ_BYTES_MAX};
+use super::page_cache::{PageCache, blocks_of};
+use super::partition::{PartitionSelection, Question};
+use super::place::{ReadableSegment, points_in_memory};
+use super::plan::{Plan, Want};
+use super::sieve::{Batches, Halt, Sieve};
+use super::{PIECE_BYTES, ReadContext, Reads, Target, first_piece, hand_out};
+use crate::common::Purpose;
+use crate::event::{LogEvent, Read, ReadId};
+use crate::format::pages::Points;
+use crate::segment::{IndexLocation, SealedSegment};
+
+/// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
+const ORDERS_MAX: usize = 16;
+/// Bytes that a gather may have in flight, however little it wants.
+const WINDOW_BYTES_MIN: u64 = 128 << 10;
+
+#[derive(Debug)]
+pub struct Gather {
+    id: ReadId,
+    segment: ReadableSegment,
+    receiver: Receiver,
+    /// Sorted by partition, each partition once.
+    wants: Vec<Want>,
+    bytes_max: u32,
+    /// Bytes of the index pages that it had to load.
+    page_bytes: u64,
+    stage: Stage,
+    /// The blocks that this stage has yet to order, and its orders. Both are in the order of the file.
+    unordered: VecDeque<Range<u64>>,
+    orders: VecDeque<Order>,
+    /// Number of the first of `orders`.
+    first_order: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Receiver {
+    /// The reader of one partition gets [`LogEvent::ReadDone`].
+    Reader,
+    /// The batches wait on the shelf for a fetch that has asked for them.
+    Fetch,
+    /// As `Fetch`, but that fetch is only expected.
+    NextFetch,
+    Canceled,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Loading {
+        /// The page of each want, with a reference to its slot. So the cache may drop it before the last one is loaded.
+        pages: Vec<Option<Piece>>,
+        /// One for each disk order.
+        reads: VecDeque<PageRead>,
+    },
+    Sieving(Box<Sieve>),
+}
+
+#[derive(Debug)]
+struct PageRead {
+    numbers: Range<usize>,
+    /// Indexes of the wants that these pages are for.
+    wants: Range<usize>,
+}
+
+#[derive(Debug)]
+struct Order {
+    part: FilePart,
+    state: OrderState,
+    /// False once the gather only waits for the slot.
+    is_needed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OrderState {
+    InFlight,
+    Done,
+    Failed,
+}
+
+impl Gather {
+    pub fn sequence(&self) -> u64 {
+        self.segment.sequence
+    }
+
+    /// The memory that the gather may come to hold, unless a single batch is larger.
+    pub fn reserved_bytes(&self) -> usize {
+        (u64::from(self.bytes_max) + self.window_bytes() + self.page_bytes) as usize
+    }
+
+    pub fn page_bytes(&self) -> usize {
+        self.page_bytes as usize
+    }
+
+    fn window_bytes(&self) -> u64 {
+        u64::from(self.bytes_max).clamp(WINDOW_BYTES_MIN, READ_BYTES_MAX)
+    }
+
+    /// True if the gather may bring this offset to the shelf.
+    pub fn is_for_shelf(&self, partition: PartitionId, offset: Offset) -> bool {
+        let at = self.wants.binary_search_by_key(&partition, |want| want.partition);
+        matches!(self.receiver, Receiver::Fetch | Receiver::NextFetch)
+            && at.is_ok_and(|at| self.wants[at].asked == offset)
+    }
+
+    pub fn cancel_if(&mut self, read: ReadId) {
+        if self.id == read {
+            self.receiver = Receiver::Canceled;
+            self.stop_reading();
+        }
+    }
+
+    fn stop_reading(&mut self) {
+        self.unordered.clear();
+        for order in &mut self.orders {
+            order.is_needed = false;
+        }
+    }
+
+    /// Takes the pages of these wants from the cache.
+    fn take_pages(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        cache: &mut PageCache,
+        wants: Range<usize>,
+    ) {
+        let Stage::Loading { pages, .. } = &mut self.stage else { return };
+        let Some(sealed) = cx.segments.find_sealed(self.segment.sequence) else { return };
+        for at in wants {
+            if pages[at].is_none()
+                && let Some(number) = sealed.page_of(self.wants[at].partition)
+                && let Some(page) = cache.get(cx.io.now.monotonic, sealed, number)
+            {
+                cx.io.memory.retain(page.slot);
+                pages[at] = Some(page);
+            }
+        }
+    }
+
+    /// Lists the reads for the missing pages. Pages in neighboring blocks share a read.
+    fn list_page_reads(&mut self, sealed: &SealedSegment) {
+        let Stage::Loading { pages, reads } = &mut self.stage else { return };
+        for (at, want) in self.wants.iter().enumerate().filter(|(at, _)| pages[*at].is_none()) {
+            let Some(number) = sealed.page_of(want.partition) else { continue };
+            let Some(blocks) = blocks_of(sealed, number..number + 1) else { continue };
+
+            if let Some((previous, read)) = self.unordered.back_mut().zip(reads.back_mut())
+                && blocks.start <= previous.end
+                && blocks.end <= previous.end.max(previous.start + READ_BYTES_MAX)
+            {
+                previous.end = blocks.end;
+                read.numbers.end = number + 1;
+                read.wants.end = at + 1;
+            } else {
+                self.unordered.push_back(blocks);
+                reads.push_back(PageRead { numbers: number..number + 1, wants: at..at + 1 });
+            }
+        }
+        self.page_bytes = self.unordered.iter().map(|blocks| blocks.end - blocks.start).sum();
+    }
+
+    /// Ends the loading of pages. A want whose page is damaged has no points, and so gets no batch.
+    fn plan(&mut self, cx: &mut ReadContext<'_, '_>) {
+        let Stage::Loading { pages, .. } = &self.stage else { return };
+        let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
+        let points_of = |(want, page): (&Want, &Option<Piece>)| match page {
+            Some(page) => Points::of_page(cx.io.memory.piece(*page)),
+            None => {
+                Points::Decoded(points_in_memory(cx, sequence, want).unwrap_or(Cow::Borrowed(&[])))
+            }
+        };
+        let points: Vec<_> = self.wants.iter().zip(pages).map(points_of).collect();
+        let plan = Plan::new(&self.wants, &points, self.bytes_max, end_position);
+
+        for page in pages.iter().flatten() {
+            cx.io.memory.release(page.slot);
+        }
+        self.unordered = plan.blocks();
+        let sieve = Sieve::new(cx.common.config.lane, nonce, &self.wants, plan, self.bytes_max);
+        self.stage = Stage::Sieving(Box::new(sieve));
+    }
+
+    /// Uses the completed orders, as far as no earlier one is in flight.
+    fn take_completed(&mut self, cx: &mut ReadContext<'_, '_>, cache: &mut PageCache) {
+        while let Some(order) =
+            self.orders.pop_front_if(|order| order.state != OrderState::InFlight)
+        {
+            self.first_order += 1;
+            let is_usable = order.is_needed && order.state == OrderState::Done;
+            match &mut self.stage {
+                Stage::Loading { reads, .. } => {
+                    if let Some(read) = reads.pop_front().filter(|_| is_usable)
+                        && cache.insert(cx, self.segment.sequence, read.numbers, order.part.slot)
+                    {
+                        self.take_pages(cx, cache, read.wants);
+                    }
+                }
+                Stage::Sieving(sieve) => {
+                    if !is_usable || sieve.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
+                        self.stop_reading();
+                    }
+                }
+            }
+            cx.io.memory.release(order.part.slot);
+        }
+    }
+
+    fn give_orders(&mut self, cx: &mut ReadContext<'_, '_>, orders_max: usize) {
+        let mut ordered_bytes: u64 = self.orders.iter().map(|order| order.part.bytes).sum();
+        while self.orders.len() < orders_max
+            && ordered_bytes < self.window_bytes()
+            && let Some(blocks) = self.unordered.pop_front()
+        {
+            let position = blocks.start;
+            let end = match self.stage {
+                Stage::Loading { .. } => blocks.end,
+                Stage::Sieving(_) => blocks.end.min(position + PIECE_BYTES),
+            };
+            if end < blocks.end {
+                self.unordered.push_front(end..blocks.end);
+            }
+
+            let bytes = end - position;
+            let slot = cx.io.memory.allocate(bytes as usize);
+            let purpose = Purpose::Gather(self.id, self.first_order + self.orders.len());
+            let order =
+                DiskOrder::Read { file: self.segment.file, position, slot, len: bytes as u32 };
+            cx.common.order(cx.io, purpose, order);
+            cx.common.counters.reads_cold_bytes += bytes;
+
+            let part = FilePart { slot, position, bytes };
+            self.orders.push_back(Order { part, state: OrderState::InFlight, is_needed: true });
+            ordered_bytes += bytes;
+        }
+    }
+}
+
+impl Reads {
+    /// Starts a gather that [`Self::admit`] has allowed.
+    pub(super) fn start_gather(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        id: ReadId,
+        segment: ReadableSegment,
+        mut wants: Vec<Want>,
+        bytes_max: u32,
+        receiver: Receiver,
+    ) {
+        wants.sort_by_key(|want| want.partition);
+        wants.dedup_by_key(|want| want.partition);
+        let count = wants.len();
+        let mut gather = Gather {
+            id,
+            segment,
+            receiver,
+            wants,
+            bytes_max,
+            page_bytes: 0,
+            stage: Stage::Loading { pages: vec![None; count], reads: VecDeque::new() },
+            unordered: VecDeque::new(),
+            orders: VecDeque::new(),
+            first_order: 0,
+        };
+
+        let sealed = cx.segments.find_sealed(segment.sequence);
+        if sealed.is_some_and(|sealed| is_footer_useful(sealed, &gather.wants)) {
+            gather.take_pages(cx, &mut self.pages, 0..count);
+            if let Some(sealed) = cx.segments.find_sealed(segment.sequence) {
+                gather.list_page_reads(sealed);
+            }
+        }
+        self.advance_gather(cx, gather);
+    }
+
+    /// The disk order with this number is complete.
+    pub fn on_gather_done(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        read: ReadId,
+        number: usize,
+        done: &DiskDone,
+    ) {
+        let Some(at) = self.gathers.iter().position(|gather| gather.id == read) else { return };
+        let mut gather = self.gathers.swap_remove(at);
+        gather.orders[number - gather.first_order].state = match done {
+            DiskDone::Failed(_) => OrderState::Failed,
+            _ => OrderState::Done,
+        };
+
+        gather.take_completed(cx, &mut self.pages);
+        self.advance_gather(cx, gather);
+    }
+
+    fn advance_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
+        if cx.is_closing {
+            gather.stop_reading();
+        }
+        if gather.orders.is_empty() && gather.unordered.is_empty() {
+            gather.plan(cx);
+        }
+        if !cx.is_closing && gather.receiver != Receiver::Canceled {
+            gather.give_orders(cx, ORDERS_MAX.div_ceil(self.gathers.len() + 1));
+        }
+        if !gather.orders.is_empty() {
+            return self.gathers.push(gather);
+        }
+
+        let Stage::Sieving(sieve) = gather.stage else {
+            unreachable!("the plan follows the last page")
+        };
+        let (found, output) = sieve.finish(cx.io.memory);
+        self.announce_room(cx.common);
+        match gather.receiver {
+            Receiver::Reader => {
+                self.answer_reader(cx, gather.id, gather.segment, &gather.wants[0], &found)
+            }
+            Receiver::Canceled => {}
+            Receiver::Fetch | Receiver::NextFetch => {
+                let is_asked_for = gather.receiver == Receiver::Fetch;
+                return self.shelf.put(
+                    cx.io.now.monotonic,
+                    gather.segment.sequence,
+                    found,
+                    output,
+                    is_asked_for,
+                );
+            }
+        }
+        output.release(cx.io.memory);
+    }
+
+    /// Hands the batches to their reader. Without any, the cursor takes the read over, and finds them or the damage.
+    fn answer_reader(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        read: ReadId,
+        segment: ReadableSegment,
+        want: &Want,
+        found: &[Batches],
+    ) {
+        let mut pieces = Vec::new();
+        let answer = match found.first().filter(|batches| batches.bytes > 0) {
+            _ if cx.is_closing => Read::Failed,
+            Some(batches) => {
+                for piece in &batches.pieces {
+                    hand_out(cx.io.memory, *piece, &mut pieces);
+                }
+                Read::Ready { bytes: batches.bytes }
+            }
+            None => {
+                cx.common.counters.reads_walked += 1;
+                let Want { partition, ref offsets, bytes_max, compacted_end, .. } = *want;
+                let question = Question::Records { bytes_max, compacted_end };
+                let selection =
+                    PartitionSelection::new(partition, offsets.start, offsets.end, question);
+                return self.start_walk(
+                    cx,
+                    read,
+                    segment,
+                    Target::Partition(selection),
+                    first_piece(bytes_max),
+                );
+            }
+        };
+        cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
+    }
+}
+
+/// With a footer of the old format, a plan covers all bytes between the points. That pays only for a reader that wants a
+/// good share of the segment. For any other, the cursor skips more.
+fn is_footer_useful(sealed: &SealedSegment, wants: &[Want]) -> bool {
+    let IndexLocation::Footer(trailer) = &sealed.index_location else { return false };
+    let wanted_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
+    trailer.is_paged() || 4 * wanted_bytes >= sealed.batch_bytes
+}

@@ -1,0 +1,177 @@
+//! The index pages that reads have loaded from footers. They lie in slots of the pool, so they count against the shard's
+//! budget. A footer of the old format is loaded whole, and turned into pages here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::time::{Monotonic, Nanos};
+
+use super::{ReadContext, block_start};
+use crate::format::{blocks, footer, pages};
+use crate::segment::SealedSegment;
+
+/// Pages that no read has used for this long give their memory back.
+const LIFETIME: Nanos = Nanos::from_secs(2);
+
+#[derive(Debug, Default)]
+pub struct PageCache {
+    /// No two extents have the same page.
+    extents: BTreeMap<Key, Extent>,
+    by_expiry: BTreeSet<(Monotonic, Key)>,
+    slot_bytes: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Key {
+    sequence: u64,
+    first_page: usize,
+}
+
+/// Neighboring pages that were read together, and verified.
+#[derive(Debug)]
+struct Extent {
+    end_page: usize,
+    piece: Piece,
+    expires: Monotonic,
+}
+
+impl PageCache {
+    pub fn memory_bytes(&self) -> usize {
+        self.slot_bytes
+    }
+
+    /// Returns a page if it is cached. The caller gets no reference to its slot.
+    pub fn get(&mut self, now: Monotonic, sealed: &SealedSegment, number: usize) -> Option<Piece> {
+        let (&key, extent) =
+            self.extents.range_mut(keys_below(sealed.sequence, number + 1)).next_back()?;
+        if number >= extent.end_page {
+            return None;
+        }
+
+        if extent.expires != now + LIFETIME {
+            self.by_expiry.remove(&(extent.expires, key));
+            extent.expires = now + LIFETIME;
+            self.by_expiry.insert((extent.expires, key));
+        }
+        Some(page_in(extent.piece, sealed, key.first_page, number))
+    }
+
+    /// Takes the pages that were read into `slot` from their [`blocks_of`]. False if one is damaged. Otherwise they
+    /// stay at least until the next call, whatever their size.
+    pub fn insert(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        sequence: u64,
+        numbers: Range<usize>,
+        slot: Slot,
+    ) -> bool {
+        let sealed = cx.segments.find_sealed(sequence);
+        let verified = sealed.and_then(|sealed| verify(cx.io.memory, sealed, numbers, slot));
+        let Some((numbers, piece)) = verified else {
+            cx.common.counters.footers_unreadable += 1;
+            return false;
+        };
+        cx.common.counters.index_pages_read += numbers.len() as u64;
+
+        self.remove_pages(cx.io.memory, sequence, numbers.clone());
+        self.slot_bytes += cx.io.memory.capacity(piece.slot);
+        while self.slot_bytes > cx.common.config.read_bytes_max
+            && let Some(&(_, oldest)) = self.by_expiry.first()
+        {
+            self.remove(cx.io.memory, oldest);
+        }
+
+        let key = Key { sequence, first_page: numbers.start };
+        let expires = cx.io.now.monotonic + LIFETIME;
+        self.extents.insert(key, Extent { end_page: numbers.end, piece, expires });
+        self.by_expiry.insert((expires, key));
+        true
+    }
+
+    #[inline]
+    pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
+        while self.slot_bytes > 0
+            && let Some(&(expires, key)) = self.by_expiry.first()
+            && expires <= now
+        {
+            self.remove(memory, key);
+        }
+    }
+
+    /// Removes the extents that have any of these pages.
+    pub fn remove_pages(&mut self, memory: &mut dyn Memory, sequence: u64, numbers: Range<usize>) {
+        while let Some((&key, extent)) =
+            self.extents.range(keys_below(sequence, numbers.end)).next_back()
+            && extent.end_page > numbers.start
+        {
+            self.remove(memory, key);
+        }
+    }
+
+    fn remove(&mut self, memory: &mut dyn Memory, key: Key) {
+        let Some(extent) = self.extents.remove(&key) else { return };
+        self.by_expiry.remove(&(extent.expires, key));
+        self.slot_bytes -= memory.capacity(extent.piece.slot);
+        memory.release(extent.piece.slot);
+    }
+}
+
+fn keys_below(sequence: u64, end_page: usize) -> Range<Key> {
+    Key { sequence, first_page: 0 }..Key { sequence, first_page: end_page }
+}
+
+/// The blocks of the file that must be read for these pages. `None` if the segment has no footer.
+pub fn blocks_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<u64>> {
+    let bytes = bytes_of(sealed, numbers)?;
+    Some(block_start(bytes.start)..blocks(bytes.end))
+}
+
+fn bytes_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<u64>> {
+    let trailer = sealed.trailer()?;
+    let image_end = trailer.image_position + trailer.image_bytes;
+    if !trailer.is_paged() {
+        return Some(trailer.image_position..image_end);
+    }
+
+    let start = sealed.page_start(numbers.start)?;
+    let end = sealed.page_start(numbers.end).unwrap_or(trailer.pages_bytes as usize);
+    Some(image_end + start as u64..image_end + end as u64)
+}
+
+/// Returns the pages that a read has brought, with a new reference to their slot.
+fn verify(
+    memory: &mut dyn Memory,
+    sealed: &SealedSegment,
+    numbers: Range<usize>,
+    slot: Slot,
+) -> Option<(Range<usize>, Piece)> {
+    let trailer = sealed.trailer()?;
+    let bytes = bytes_of(sealed, numbers.clone())?;
+    let start = bytes.start - block_start(bytes.start);
+    let piece = Piece::new(slot, start as usize, (bytes.end - bytes.start) as usize);
+
+    if !trailer.is_paged() {
+        let index = footer::decode(trailer, memory.piece(piece), sealed.file_bytes)?;
+        let all = memory.copy_in(&pages::encode(&index, sealed.nonce));
+        return Some((0..sealed.lane_page() + 1, all));
+    }
+
+    for number in numbers.clone() {
+        let page = memory.piece(page_in(piece, sealed, numbers.start, number));
+        if !pages::is_intact(page, sealed.nonce, number, sealed.commits_end) {
+            return None;
+        }
+    }
+    memory.retain(slot);
+    Some((numbers, piece))
+}
+
+/// One page of an extent that begins with `first_page`.
+fn page_in(extent: Piece, sealed: &SealedSegment, first_page: usize, number: usize) -> Piece {
+    let base = sealed.page_start(first_page).unwrap_or_default();
+    let start_of =
+        |number| sealed.page_start(number).map_or(extent.len as usize, |start| start - base);
+    let start = start_of(number);
+    Piece::new(extent.slot, extent.start as usize + start, start_of(number + 1) - start)
+}

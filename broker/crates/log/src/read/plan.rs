@@ -1,0 +1,188 @@
+//! The planner: turns the index points of some partitions into the parts of one segment that a read needs (I23).
+//! Pure arithmetic.
+//!
+//! ```text
+//! file      │ a . . │ . . . │ . b a │ b . . │ . . . │ . a . │       a and b are wanted
+//! runs        ─                 ───────                 ─
+//! blocks    ─────────       ─────────────────       ─────────
+//! ```
+//! Points are taken in the order of the file. So the partitions of a reader advance together, and its next read does not
+//! need the same blocks again.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Range;
+
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::block_start;
+use crate::format::blocks;
+use crate::format::pages::Points;
+
+/// A plan takes no further point once it has this many bytes of the file. That bounds the time of one read.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The batches that a read wants of one partition, in one segment.
+#[derive(Clone, Debug)]
+pub struct Want {
+    pub partition: PartitionId,
+    /// The offset that the reader has named. Compaction has removed those from here up to `offsets`.
+    pub asked: Offset,
+    pub offsets: Range<Offset>,
+    /// Offsets below this one may have been removed.
+    pub compacted_end: Offset,
+    pub bytes_max: u32,
+    /// Stored bytes of the partition in the segment, and their average per offset.
+    pub part_bytes: u64,
+    pub offset_bytes: u64,
+}
+
+/// Consecutive entries of the file, among which are wanted ones.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Run {
+    pub bytes: Range<u64>,
+    pub first_lsn: Lsn,
+    /// Partition of the last entry, if the index knows it.
+    pub last: Option<PartitionId>,
+}
+
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// In the order of the file, without overlaps.
+    pub runs: VecDeque<Run>,
+    /// For each want: the runs have all its batches below this offset. `None`: the plan was full before its turn.
+    pub ends: Vec<Option<Offset>>,
+    /// Estimate of the wanted bytes in the runs.
+    pub wanted_bytes: u64,
+}
+
+/// The next point of a want.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Next {
+    position: u32,
+    want: usize,
+    point: usize,
+    /// Estimate of the want's bytes in its earlier points.
+    planned_bytes: u64,
+}
+
+impl Want {
+    /// Estimates the stored bytes of these offsets.
+    pub fn bytes_of(&self, offsets: &Range<Offset>) -> u64 {
+        let count = offsets.end.0.saturating_sub(offsets.start.0);
+        count.saturating_mul(self.offset_bytes).min(self.part_bytes)
+    }
+}
+
+impl Plan {
+    /// Plans about `bytes_max` wanted bytes. `points` has a page for each want. The file is readable below `file_end`.
+    pub fn new(wants: &[Want], points: &[Points<'_>], bytes_max: u32, file_end: u64) -> Self {
+        let mut plan = Self::default();
+        let mut queue = BinaryHeap::with_capacity(wants.len());
+        for (at, (want, points)) in wants.iter().zip(points).enumerate() {
+            let first = points.last_reached(|point| point.offset <= want.offsets.start.0);
+            let next = first.and_then(|point| {
+                Some(Next {
+                    position: points.get(point)?.position,
+                    want: at,
+                    point,
+                    planned_bytes: 0,
+                })
+            });
+            // A want without a point has had its turn, and gets nothing.
+            plan.ends.push(next.is_none().then_some(want.offsets.start));
+            queue.extend(next.map(Reverse));
+        }
+
+        let mut file_bytes = 0;
+        while let Some(Reverse(next)) = queue.pop() {
+            let want = &wants[next.want];
+            let Some(point) = points[next.want].get(next.point) else { continue };
+            let following = points[next.want].get(next.point + 1);
+            let end_offset = following.map_or(want.offsets.end, |following| {
+                want.offsets.end.min(Offset(following.offset))
+            });
+
+            // A point of the old format has no length. Its batches end somewhere before the following point.
+            let start = u64::from(point.position);
+            let end = match point.length {
+                0 => following.map_or(file_end, |following| following.position.into()),
+                _ => point.end(),
+            };
+            let last = (point.length > 0 && end <= file_end).then_some(want.partition);
+
+            let offsets = want.offsets.start.max(Offset(point.offset))..end_offset;
+            let bytes = if point.offset < offsets.start.0 && offsets.start < want.compacted_end {
+                // Compaction may have removed the rest of this point, so the next one is needed too.
+                0
+            } else if point.length > 0 && end_offset.0.saturating_sub(point.offset) == 1 {
+                point.length.into()
+            } else {
+                want.bytes_of(&offsets).min(end.saturating_sub(start))
+            };
+
+            // A point that does not fit is left to the next read, so that no block is read in vain.
+            if plan.wanted_bytes > 0 && plan.wanted_bytes + bytes > bytes_max.into()
+                || file_bytes >= FILE_BYTES_MAX
+            {
+                break;
+            }
+            let planned_bytes = next.planned_bytes + bytes;
+            if next.planned_bytes > 0 && planned_bytes > want.bytes_max.into() {
+                continue;
+            }
+
+            plan.wanted_bytes += bytes;
+            plan.ends[next.want] = Some(end_offset);
+            let further_bytes =
+                plan.add(Run { bytes: start..end.min(file_end), first_lsn: Lsn(point.lsn), last });
+            // Without a length the run is mostly too long, and the read ends early.
+            file_bytes += if point.length > 0 { further_bytes } else { 0 };
+
+            if let Some(following) = following
+                && end_offset < want.offsets.end
+                && following.position > point.position
+            {
+                let position = following.position;
+                queue.push(Reverse(Next {
+                    position,
+                    point: next.point + 1,
+                    planned_bytes,
+                    ..next
+                }));
+            }
+        }
+        plan
+    }
+
+    /// Adds a run, or joins it to the previous one. Returns the bytes of the further blocks that it needs.
+    fn add(&mut self, run: Run) -> u64 {
+        let end = self.runs.back().map_or(0, |previous| previous.bytes.end);
+        if run.bytes.is_empty() || run.bytes.end <= end {
+            return 0;
+        }
+
+        let further_bytes = blocks(run.bytes.end) - blocks(end).max(block_start(run.bytes.start));
+        match self.runs.back_mut() {
+            Some(previous) if run.bytes.start <= end => {
+                previous.bytes.end = run.bytes.end;
+                previous.last = run.last;
+            }
+            _ => self.runs.push_back(run),
+        }
+        further_bytes
+    }
+
+    /// The blocks of the runs. Neighbors are merged, and no block is listed twice.
+    pub fn blocks(&self) -> VecDeque<Range<u64>> {
+        let mut merged = VecDeque::<Range<u64>>::new();
+        for run in &self.runs {
+            let next = block_start(run.bytes.start)..blocks(run.bytes.end);
+            match merged.back_mut() {
+                Some(previous) if next.start <= previous.end => previous.end = next.end,
+                _ => merged.push_back(next),
+            }
+        }
+        merged
+    }
+}

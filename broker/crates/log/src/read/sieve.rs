@@ -1,0 +1,331 @@
+//! Takes the wanted batches out of the blocks of a [`Plan`], which arrive in the order of the file. The batches are
+//! copied, so that a reply does not pin the bytes of other partitions.
+//!
+//! The sieve never judges damage. It stops at the first byte that is not as the index says, and keeps the batches that
+//! it has verified. A partition without any is then read by the cursor, which needs no index.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::limits::{BLOCK_BYTES, FRAME_BYTES_HARD};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use super::cursor::{FilePart, READ_BYTES_MAX};
+use super::plan::{Plan, Run, Want};
+use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::{blocks, is_possible};
+
+const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
+const _: () = assert!(COMMIT_HEADER_BYTES == ENTRY_HEADER_BYTES);
+
+#[derive(Debug)]
+pub struct Sieve {
+    lane: LaneId,
+    nonce: u64,
+    /// The rest of the plan. The start of the first run moves with the sieve, and so does its LSN.
+    runs: VecDeque<Run>,
+    /// Partition of the entry in front of that start.
+    previous: Option<PartitionId>,
+    /// The last bytes of the previous part of the file, since a header may lie in two parts.
+    carry: [u8; ENTRY_HEADER_BYTES],
+    copy: Option<BatchCopy>,
+    /// Sorted by partition.
+    found: Vec<Batches>,
+    /// Number of partitions that take more batches.
+    open_count: usize,
+    bytes: u32,
+    bytes_max: u32,
+    output: Output,
+}
+
+/// The batches that were found for one want.
+#[derive(Debug)]
+pub struct Batches {
+    /// Its offsets are those that are planned, and not found yet.
+    pub want: Want,
+    /// Whole entries, in slots of the [`Output`].
+    pub pieces: Vec<Piece>,
+    pub bytes: u32,
+}
+
+/// The slots into which batches are copied, with one reference to each.
+#[derive(Debug, Default)]
+pub struct Output {
+    slots: Vec<Slot>,
+    slot_bytes: usize,
+    /// Unused end of the last slot.
+    free: Option<Piece>,
+    /// Bytes that are still expected, which decide the size of the next slot.
+    expected_bytes: usize,
+}
+
+/// A batch whose body is being copied.
+#[derive(Debug)]
+struct BatchCopy {
+    header: EntryHeader,
+    /// Index in `Sieve::found`.
+    at: usize,
+    target: Piece,
+    copied_bytes: usize,
+}
+
+/// Why the sieve does not go on in a part of the file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Halt {
+    NeedsNextPart,
+    /// The read has as many bytes as it may have.
+    Full,
+    /// The plan is carried out, or the file does not match it.
+    Ended,
+}
+
+impl Sieve {
+    /// `wants`: those of the plan, sorted by partition.
+    pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
+        let mut found = Vec::new();
+        for (want, end) in wants.iter().zip(plan.ends) {
+            let Some(end) = end else { continue };
+            let want = Want { offsets: want.offsets.start..end, ..*want };
+            found.push(Batches { want, pieces: Vec::new(), bytes: 0 });
+        }
+
+        let expected_bytes = plan.wanted_bytes.min(bytes_max.into()) as usize;
+        Self {
+            lane,
+            nonce,
+            runs: plan.runs,
+            previous: None,
+            carry: [0; ENTRY_HEADER_BYTES],
+            copy: None,
+            open_count: found.iter().filter(|batches| !batches.want.offsets.is_empty()).count(),
+            found,
+            bytes: 0,
+            bytes_max,
+            output: Output { expected_bytes, ..Output::default() },
+        }
+    }
+
+    /// Goes through the next blocks of the plan.
+    pub fn feed(&mut self, memory: &mut dyn Memory, part: FilePart) -> Halt {
+        let halt = loop {
+            if let Err(halt) =
+                self.continue_copy(memory, part).and_then(|()| self.step(memory, part))
+            {
+                break halt;
+            }
+        };
+
+        if let Some(last) = memory.bytes(part.slot)[..part.bytes as usize].last_chunk() {
+            self.carry = *last;
+        }
+        if halt == Halt::Full {
+            // The index has not failed the partitions whose turn has not come.
+            self.found.retain(|batches| batches.bytes > 0);
+        }
+        halt
+    }
+
+    /// Handles the next header, or the end of a run.
+    fn step(&mut self, memory: &mut dyn Memory, part: FilePart) -> Result<(), Halt> {
+        let run = self.runs.front_mut().filter(|_| self.open_count > 0).ok_or(Halt::Ended)?;
+        let position = run.bytes.start;
+        if position + HEADER > run.bytes.end {
+            // If the run ends otherwise than the index says, a batch may lie behind it. Its offsets could pass for compacted.
+            if position != run.bytes.end || run.last.is_none() || run.last != self.previous {
+                return Err(Halt::Ended);
+            }
+            self.runs.pop_front();
+            return Ok(());
+        }
+        if position + HEADER > part.position + part.bytes {
+            return Err(Halt::NeedsNextPart);
+        }
+
+        let bytes = header_at(&self.carry, memory.bytes(part.slot), part.position, position)
+            .ok_or(Halt::Ended)?;
+        let is_next = |header: &EntryHeader| {
+            header.lane == self.lane && header.lsn == run.first_lsn && is_possible(header)
+        };
+        let Some(header) = EntryHeader::decode(&bytes).ok().filter(is_next) else {
+            self.previous = None;
+            run.bytes.start = skip_between_commits(&bytes, self.nonce, position, run.first_lsn)?;
+            return Ok(());
+        };
+
+        run.bytes.start += header.entry_bytes() as u64;
+        run.first_lsn = header.next_lsn();
+        self.previous = Some(header.partition);
+        if run.bytes.start > run.bytes.end || header.body_len as usize > FRAME_BYTES_HARD {
+            return Err(Halt::Ended);
+        }
+
+        if let Some(at) = self.choose(&header)? {
+            let target = self.output.take(memory, header.entry_bytes());
+            memory.bytes_mut(target.slot)[target.range()][..ENTRY_HEADER_BYTES]
+                .copy_from_slice(&bytes);
+            self.copy = Some(BatchCopy { header, at, target, copied_bytes: ENTRY_HEADER_BYTES });
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the partition that takes this entry, if one does.
+    fn choose(&mut self, header: &EntryHeader) -> Result<Option<usize>, Halt> {
+        let at =
+            self.found.binary_search_by_key(&header.partition, |batches| batches.want.partition);
+        let (EntryKind::Batch, Ok(at)) = (header.kind, at) else { return Ok(None) };
+        let Batches { want, bytes, .. } = &mut self.found[at];
+        if want.offsets.is_empty() || header.next_offset() <= want.offsets.start {
+            return Ok(None);
+        }
+
+        // The first batch is taken whatever its size. Otherwise a reader would never get past a large one.
+        let overflows = |taken: u32, max: u32| {
+            taken > 0 && taken as usize + header.entry_bytes() > max as usize
+        };
+        let is_unexplained_jump = header.base_offset > want.offsets.start.max(want.compacted_end);
+        if is_unexplained_jump
+            || header.next_offset() > want.offsets.end
+            || overflows(*bytes, want.bytes_max)
+        {
+            want.offsets.end = want.offsets.start;
+            self.open_count -= 1;
+            return Ok(None);
+        }
+        if overflows(self.bytes, self.bytes_max) { Err(Halt::Full) } else { Ok(Some(at)) }
+    }
+
+    /// Copies the bytes that this part has of the current batch. Verifies the batch once it is whole.
+    fn continue_copy(&mut self, memory: &mut dyn Memory, part: FilePart) -> Result<(), Halt> {
+        let (Some(copy), Some(run)) = (&mut self.copy, self.runs.front()) else { return Ok(()) };
+        let missing_bytes = copy.target.len as usize - copy.copied_bytes;
+        let position = run.bytes.start - missing_bytes as u64;
+        let start = position.checked_sub(part.position).ok_or(Halt::Ended)?;
+
+        let (source, target) = memory.pair(part.slot, copy.target.slot);
+        let source = source.get(start as usize..part.bytes as usize).ok_or(Halt::Ended)?;
+        let entry = &mut target[copy.target.range()];
+        let len = missing_bytes.min(source.len());
+        entry[copy.copied_bytes..][..len].copy_from_slice(&source[..len]);
+        copy.copied_bytes += len;
+        if len < missing_bytes {
+            return Err(Halt::NeedsNextPart);
+        }
+
+        // No checksum covers the padding, and readers expect zeros there.
+        let (body, padding) =
+            entry[ENTRY_HEADER_BYTES..].split_at_mut(copy.header.body_len as usize);
+        copy.header.check_body(body).map_err(|_| Halt::Ended)?;
+        padding.fill(0);
+
+        let batches = &mut self.found[copy.at];
+        push_joined(&mut batches.pieces, copy.target);
+        batches.bytes += copy.target.len;
+        batches.want.offsets.start = copy.header.next_offset();
+        self.open_count -= usize::from(batches.want.offsets.is_empty());
+        self.bytes += copy.target.len;
+        self.copy = None;
+        Ok(())
+    }
+
+    /// Returns the batches by partition, and their slots. A partition that is listed without any needs the cursor.
+    pub fn finish(mut self, memory: &mut dyn Memory) -> (Vec<Batches>, Output) {
+        let piece_count: usize = self.found.iter().map(|batches| batches.pieces.len()).sum();
+        if piece_count <= 2 * self.found.len() || piece_count * BLOCK_BYTES <= self.bytes as usize {
+            return (self.found, self.output);
+        }
+
+        // Thousands of small pieces would cost the socket more than a second copy, which sorts them by partition.
+        let mut sorted = Output { expected_bytes: self.bytes as usize, ..Output::default() };
+        for batches in &mut self.found {
+            for piece in std::mem::take(&mut batches.pieces) {
+                let copy = sorted.take(memory, piece.len as usize);
+                let (source, target) = memory.pair(piece.slot, copy.slot);
+                target[copy.range()].copy_from_slice(&source[piece.range()]);
+                push_joined(&mut batches.pieces, copy);
+            }
+        }
+        self.output.release(memory);
+        (self.found, sorted)
+    }
+}
+
+impl Output {
+    pub fn slot_bytes(&self) -> usize {
+        self.slot_bytes
+    }
+
+    /// Returns room for `bytes`, in one piece.
+    fn take(&mut self, memory: &mut dyn Memory, bytes: usize) -> Piece {
+        let free = self.free.filter(|free| free.len as usize >= bytes).unwrap_or_else(|| {
+            let slot = memory.allocate(self.expected_bytes.min(READ_BYTES_MAX as usize).max(bytes));
+            self.slots.push(slot);
+            self.slot_bytes += memory.capacity(slot);
+            Piece::new(slot, 0, memory.capacity(slot))
+        });
+
+        let len = bytes as u32;
+        self.free = Some(Piece { start: free.start + len, len: free.len - len, ..free });
+        self.expected_bytes = self.expected_bytes.saturating_sub(bytes);
+        Piece { len, ..free }
+    }
+
+    pub fn release(self, memory: &mut dyn Memory) {
+        for slot in self.slots {
+            memory.release(slot);
+        }
+    }
+}
+
+/// The bytes of a header at `position`, which may lie shortly before the part.
+fn header_at(
+    carry: &[u8],
+    part: &[u8],
+    part_position: u64,
+    position: u64,
+) -> Option<[u8; ENTRY_HEADER_BYTES]> {
+    if let Some(start) = position.checked_sub(part_position) {
+        return part.get(start as usize..)?.first_chunk().copied();
+    }
+
+    let mut bytes = [0; ENTRY_HEADER_BYTES];
+    let (before, within) = bytes.split_at_mut_checked((part_position - position) as usize)?;
+    before.copy_from_slice(carry.get(within.len()..)?);
+    within.copy_from_slice(part.get(..within.len())?);
+    Some(bytes)
+}
+
+/// Returns the position behind the padding of a commit, or behind the header of the next one. A damaged entry passes for
+/// padding at first. But then the next commit does not begin with the expected LSN.
+fn skip_between_commits(
+    bytes: &[u8],
+    nonce: u64,
+    position: u64,
+    next_lsn: Lsn,
+) -> Result<u64, Halt> {
+    if position < blocks(position) {
+        return Ok(blocks(position));
+    }
+
+    let commit = CommitHeader::decode(bytes).ok_or(Halt::Ended)?;
+    let is_next =
+        commit.nonce == nonce && commit.position == position && commit.first_lsn == next_lsn;
+    if is_next { Ok(position + HEADER) } else { Err(Halt::Ended) }
+}
+
+fn push_joined(pieces: &mut Vec<Piece>, next: Piece) {
+    match pieces.last_mut() {
+        Some(last) if last.slot == next.slot && last.start + last.len == next.start => {
+            last.len += next.len
+        }
+        _ => pieces.push(next),
+    }
+}
+
+impl Batches {
+    /// Offset behind the last batch.
+    #[expect(clippy::misnamed_getters, reason = "the offsets that are still wanted start there")]
+    pub fn end(&self) -> Offset {
+        self.want.offsets.start
+    }
+}

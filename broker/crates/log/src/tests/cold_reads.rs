@@ -1,0 +1,332 @@
+//! The cost of reads from the disk, counted in blocks (I23), and the cost of a start.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::random::Random;
+use corelog_base::planted::{self, Bug};
+use corelog_protocol::entry::Entries;
+use corelog_protocol::ids::Offset;
+
+use super::rig::{Disk, P, PartitionId, Q, Rig, body, config};
+use crate::format::footer::Trailer;
+use crate::{AppendError, ColdFetch, ColdPartition, LogConfig, Prefetch, Retention};
+
+const REPLY_BYTES: u32 = 1 << 20;
+
+fn uncached() -> LogConfig {
+    LogConfig {
+        segment_bytes: 4 << 20,
+        segment_bytes_first: 1 << 20,
+        body_bytes_max: 300 << 10,
+        tail_cache_bytes: 0,
+        ..config()
+    }
+}
+
+/// Writes batches of one record to random partitions, in large commits.
+fn scattered(config: LogConfig, partitions: u32, batches: u32, len: usize) -> Rig {
+    let mut rig = Rig::started(config, Disk::new());
+    for partition in 1..=partitions {
+        rig.log.open_partition(PartitionId(partition), Retention::default());
+    }
+
+    let mut random = Random::new(1);
+    let body = body(1, len);
+    for number in 0..batches {
+        let partition = PartitionId(1 + (random.next_u64() % u64::from(partitions)) as u32);
+        while let Err(error) = rig.append(partition, &body) {
+            assert_eq!(error, AppendError::Busy);
+            rig.run();
+        }
+        if number % 100 == 0 {
+            rig.run();
+        }
+    }
+    rig.run();
+    rig
+}
+
+/// Fetches as a shard does, and checks each batch.
+struct Consumer {
+    partitions: Vec<ColdPartition>,
+    room: usize,
+    bytes: u64,
+    fetches: u32,
+    waits: u32,
+}
+
+impl Consumer {
+    fn new(ids: Range<u32>, bytes_max: u32) -> Self {
+        let start = |id| ColdPartition {
+            partition: PartitionId(id),
+            offset: Offset(0),
+            bytes_max,
+            found_bytes: 0,
+        };
+        Self { partitions: ids.map(start).collect(), room: 1 << 30, bytes: 0, fetches: 0, waits: 0 }
+    }
+
+    fn request(&self) -> ColdFetch<'_> {
+        ColdFetch { partitions: &self.partitions, bytes_max: REPLY_BYTES, room: self.room }
+    }
+
+    /// Returns the offsets behind the batches that are prefetched.
+    fn pass(&mut self, rig: &mut Rig) -> Vec<Offset> {
+        let mut ends = Vec::new();
+        for cold in &mut self.partitions {
+            let mut pieces = Vec::new();
+            let found = rig.call(|log, io| {
+                log.read_prefetched(
+                    io,
+                    (cold.partition, 0),
+                    cold.offset,
+                    cold.bytes_max,
+                    &mut pieces,
+                )
+            });
+            cold.found_bytes = found.expect("the index leads to each batch");
+
+            let mut next = cold.offset;
+            for (header, body) in Entries::new(&rig.memory.take_pieces(pieces)).map(Result::unwrap)
+            {
+                assert_eq!((header.partition, header.base_offset), (cold.partition, next));
+                header.check_body(body).unwrap();
+                next = header.next_offset();
+            }
+            ends.push(next);
+        }
+        ends
+    }
+
+    fn fetch(&mut self, rig: &mut Rig) {
+        self.partitions.retain(|cold| rig.log.is_cold((cold.partition, 0), cold.offset));
+        let mut ends = self.pass(rig);
+        while rig.call(|log, io| log.prefetch(io, &self.request())) != Prefetch::Idle {
+            self.waits += 1;
+            read_no_block_twice(rig);
+            ends = self.pass(rig);
+        }
+        rig.call(|log, io| log.read_ahead(io, &self.request()));
+
+        self.fetches += u32::from(!ends.is_empty());
+        for (cold, end) in self.partitions.iter_mut().zip(ends) {
+            cold.offset = end;
+            self.bytes += u64::from(cold.found_bytes);
+        }
+        // Java's consumer moves the partitions that got records to the end.
+        self.partitions.sort_by_key(|cold| cold.found_bytes > 0);
+    }
+
+    /// Reads to the end, and returns the bytes that came from the disk.
+    fn catch_up(&mut self, rig: &mut Rig) -> u64 {
+        let before = rig.log.counters().reads_cold_bytes;
+        while !self.partitions.is_empty() {
+            self.fetch(rig);
+            read_no_block_twice(rig);
+            assert!(self.fetches < 1_000, "no progress");
+        }
+        rig.log.counters().reads_cold_bytes - before
+    }
+}
+
+/// Completes all orders, the latest first.
+fn read_no_block_twice(rig: &mut Rig) {
+    let mut seen = BTreeSet::new();
+    while !rig.orders.is_empty() {
+        rig.orders.rotate_right(1);
+        if let DiskOrder::Read { file, position, len, .. } = rig.complete(|_| true) {
+            for block in (position..position + u64::from(len)).step_by(4096) {
+                assert!(seen.insert((file, block)), "the block at {block} is read twice");
+            }
+        }
+    }
+}
+
+#[test]
+fn topic_costs_the_blocks_of_its_batches_and_all_topics_cost_the_lane_once() {
+    // The last number is the cost of the blocks that a batch touches, in percent of its bytes.
+    for (partitions, batches, len, percent) in [
+        (12, 8_000, 256, 1_360),
+        (1_000, 8_000, 1_056, 460),
+        (200, 500, 16_056, 124),
+        (12, 100, 80_056, 105),
+    ] {
+        let mut rig = scattered(uncached(), partitions, batches, len);
+        let mut topic = Consumer::new(5..9, REPLY_BYTES);
+        let read = topic.catch_up(&mut rig);
+        let for_pages = 4 * 8_192 * rig.log.segment_count() as u64;
+        assert!(
+            read <= topic.bytes * percent / 100 * 13 / 10 + for_pages,
+            "{read} for {}",
+            topic.bytes
+        );
+        assert!(topic.fetches <= 2 + topic.bytes as u32 / REPLY_BYTES, "{} fetches", topic.fetches);
+
+        rig.pass(2_000);
+        let mut all = Consumer::new(1..partitions + 1, REPLY_BYTES);
+        let read = all.catch_up(&mut rig);
+        assert_eq!(all.bytes, u64::from(batches) * (64 + len as u64));
+        assert!(read <= all.bytes * 3 / 2, "{read} for {} in {partitions} partitions", all.bytes);
+        rig.stop();
+    }
+}
+
+/// 20 pairs of small batches of `Q`, between large ones of `P`.
+fn quiet_beside_loud(config: LogConfig) -> Rig {
+    let mut rig = Rig::started(config, Disk::new());
+    let loud = body(0, 300_000);
+    for pair in 0..20 {
+        rig.commit_each(Q, 2 * pair..2 * pair + 2, 200);
+        rig.commit(P, &loud);
+    }
+    rig
+}
+
+fn assert_quiet_is_whole(rig: &mut Rig) {
+    let expected: Vec<_> = (0..40).map(|tag| (u64::from(tag), body(tag, 200))).collect();
+    assert!(rig.read_all(Q, 0) == (expected, vec![]));
+}
+
+/// Queues, replay and compaction read in this way.
+#[test]
+fn reader_of_a_quiet_partition_takes_only_its_blocks_and_its_pages() {
+    let mut rig = quiet_beside_loud(uncached());
+    for _ in 0..2 {
+        assert_quiet_is_whole(&mut rig);
+        let counters = rig.log.counters();
+        assert_eq!(counters.reads_walked, 0);
+        assert_eq!(counters.reads_cold_bytes, 4_096 * (40 + counters.index_pages_read));
+        assert!(counters.reads_cold <= rig.log.segment_count() as u64);
+        rig = Rig::started(uncached(), rig.shut_down());
+    }
+}
+
+#[test]
+fn planted_short_point_is_caught_and_costs_no_record() {
+    let scenario = reader_of_a_quiet_partition_takes_only_its_blocks_and_its_pages;
+    assert!(std::panic::catch_unwind(|| planted::with(Bug::PointTooShort, scenario)).is_err());
+    planted::with(Bug::PointTooShort, || assert_quiet_is_whole(&mut quiet_beside_loud(uncached())));
+}
+
+fn trailer_of(rig: &Rig, name: &str) -> Option<Trailer> {
+    let bytes = &rig.disk.files[name].live;
+    Trailer::decode(bytes, bytes.len() as u64)
+}
+
+#[test]
+fn damaged_or_unreadable_page_costs_no_record() {
+    let mut rig = quiet_beside_loud(uncached());
+    let [first, second] = [0, 1].map(|at| rig.disk.segments()[at].to_owned());
+    let trailer = trailer_of(&rig, &first).unwrap();
+    for at in trailer.image_bytes..trailer.index_bytes() {
+        rig.disk.flip(&first, (trailer.image_position + at) as usize);
+    }
+    rig.disk.unreadable = trailer_of(&rig, &second).map(|trailer| (second, trailer.image_position));
+
+    assert_quiet_is_whole(&mut rig);
+    assert!(rig.log.counters().footers_unreadable > 0);
+    assert!(rig.log.counters().reads_walked > 0);
+    rig.stop();
+}
+
+#[test]
+fn old_footers_are_written_until_the_upgrade_and_serve_all_readers() {
+    let mut rig = quiet_beside_loud(LogConfig { writes_paged_footers: false, ..uncached() });
+    let mut rig = Rig::started(uncached(), rig.shut_down());
+    let trailers = rig.disk.segments().into_iter().filter_map(|name| trailer_of(&rig, name));
+    assert_eq!(
+        trailers.map(|trailer| trailer.is_paged()).collect::<Vec<_>>(),
+        [false, false, true]
+    );
+
+    assert_quiet_is_whole(&mut rig);
+    let mut both = Consumer::new(1..3, REPLY_BYTES);
+    let read = both.catch_up(&mut rig);
+    assert!(read < 2 * both.bytes, "{read} for {}", both.bytes);
+    rig.stop();
+}
+
+#[test]
+fn sequential_consumer_waits_only_for_its_first_two_fetches() {
+    let mut rig = scattered(uncached(), 2, 200, 20_000);
+    let mut consumer = Consumer::new(1..2, 70_000);
+    consumer.catch_up(&mut rig);
+    assert_eq!(consumer.waits, 2);
+    assert_eq!(consumer.fetches, (consumer.bytes as u32).div_ceil(3 * 20_064));
+    rig.stop();
+}
+
+#[test]
+fn nothing_is_read_ahead_after_a_seek_or_a_pause_or_without_memory() {
+    let mut rig = scattered(uncached(), 2, 200, 20_000);
+    let mut consumer = Consumer::new(1..2, 70_000);
+    consumer.fetch(&mut rig);
+    consumer.partitions[0].offset = Offset(50);
+    consumer.fetch(&mut rig);
+    assert!(rig.orders.is_empty());
+
+    rig.pass(1_000);
+    consumer.fetch(&mut rig);
+    assert!(rig.orders.is_empty());
+
+    rig.pass(1_000);
+    consumer.room = 0;
+    consumer.fetch(&mut rig);
+    assert_eq!(consumer.waits, 3);
+}
+
+#[test]
+fn departed_consumers_stay_within_the_limit_and_give_their_memory_back() {
+    let read_bytes_max = 256 << 10;
+    let mut rig = scattered(LogConfig { read_bytes_max, ..uncached() }, 100, 20_000, 256);
+    let before = rig.memory.used_bytes();
+    for id in 1..=100 {
+        let consumer = Consumer::new(id..id + 1, REPLY_BYTES);
+        rig.call(|log, io| log.prefetch(io, &consumer.request()));
+        rig.run();
+        rig.read(PartitionId(id), 50, 1).unwrap();
+        assert!(rig.memory.used_bytes() <= before + 2 * read_bytes_max);
+    }
+
+    assert!(rig.memory.used_bytes() > before + read_bytes_max, "batches and pages lie in the pool");
+    rig.pass(2_000);
+    assert_eq!(rig.memory.used_bytes(), before);
+    assert!(rig.log.is_overdue(P));
+}
+
+#[test]
+fn segment_ends_when_its_index_is_full_and_later_ones_are_sized_for_theirs() {
+    let config = LogConfig { segment_bytes: 16 << 20, segment_bytes_first: 16 << 20, ..uncached() };
+    let mut rig = scattered(config, 2_000, 130_000, 8);
+    assert_eq!(rig.log.segments.sealed[0].point_count(), 125_000);
+    assert_eq!(rig.log.counters().footers_written, 1);
+
+    rig.log.common.config.segment_bytes_first = 1 << 20;
+    rig.log.segments.preparer.take_ready().unwrap();
+    rig.log.begin_preparation();
+    rig.pass(0);
+    assert!(rig.log.segments.preparer.file_bytes() < rig.log.segments.sealed[0].written_bytes());
+}
+
+#[test]
+fn start_after_a_clean_stop_walks_little_and_a_power_cut_during_that_stop_loses_nothing() {
+    let config = LogConfig { segment_bytes: 512 << 10, ..config() };
+    let mut rig = Rig::started(config.clone(), Disk::new());
+    rig.commit_each(P, 0..100, 6_000);
+    let expected = rig.read_all(P, 0);
+
+    rig.call(|log, io| log.stop_for_restart(io));
+    let mut read_bytes = Vec::new();
+    while !rig.orders.is_empty() {
+        rig.complete(|_| true);
+        let mut next = Rig::started(config.clone(), rig.disk.after_power_cut(|_, _| false));
+        read_bytes.push(next.log.counters().recovery_read_bytes);
+        assert!(next.read_all(P, 0) == expected);
+    }
+    rig.stop();
+    assert!(read_bytes.first() > Some(&(1 << 20)), "{read_bytes:?}");
+    assert!(read_bytes.last() < Some(&(200 << 10)), "{read_bytes:?}");
+}
