@@ -155,6 +155,7 @@ pub fn hello_reply(out: &mut Vec<u8>) {
         proof: Vec::new(),
         principal: String::new(),
         lifetime_ms: 0,
+        has_watches: false,
     };
     reply.encode(0, out);
 }

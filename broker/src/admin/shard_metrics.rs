@@ -13,6 +13,10 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("connections", "connections", "Open connections of clients and brokers."),
     ("connections_opened", "connections_opened_total", "Accepted connections."),
     ("connections_refused", "connections_refused_total", "Connections closed because of a limit."),
+    ("watches", "watches_total", "Requests that wait for watched partitions, also in Kafka's fetch sessions."),
+    ("watch_changes", "watch_changes_total", "Watched partitions that were reported as changed."),
+    ("watch_resets", "watch_resets_total", "Times that a connection lost its watches: for lack of memory, \
+        or because the rules had changed."),
     ("kafka_requests", "kafka_requests_total", "Requests of Kafka clients."),
     ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were \
         closed in place of a response."),

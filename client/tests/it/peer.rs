@@ -93,6 +93,7 @@ impl Peer {
                     proof: Vec::new(),
                     principal: String::new(),
                     lifetime_ms: 0,
+                    has_watches: false,
                 };
                 encoder.encode(&hello, correlation).to_vec()
             }

@@ -406,6 +406,7 @@ impl<'a> HelloReply<'a> {
   pub const VT_PROOF: ::flatbuffers::VOffsetT = 20;
   pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
   pub const VT_LIFETIME_MS: ::flatbuffers::VOffsetT = 24;
+  pub const VT_HAS_WATCHES: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -428,6 +429,7 @@ impl<'a> HelloReply<'a> {
     builder.add_shards(args.shards);
     builder.add_shard(args.shard);
     builder.add_version(args.version);
+    builder.add_has_watches(args.has_watches);
     builder.finish()
   }
 
@@ -509,6 +511,13 @@ impl<'a> HelloReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(HelloReply::VT_LIFETIME_MS, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn has_watches(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(HelloReply::VT_HAS_WATCHES, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for HelloReply<'_> {
@@ -528,6 +537,7 @@ impl ::flatbuffers::Verifiable for HelloReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
      .visit_field::<u64>("lifetime_ms", Self::VT_LIFETIME_MS, false)?
+     .visit_field::<bool>("has_watches", Self::VT_HAS_WATCHES, false)?
      .finish();
     Ok(())
   }
@@ -544,6 +554,7 @@ pub struct HelloReplyArgs<'a> {
     pub proof: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub lifetime_ms: u64,
+    pub has_watches: bool,
 }
 impl<'a> Default for HelloReplyArgs<'a> {
   #[inline]
@@ -560,6 +571,7 @@ impl<'a> Default for HelloReplyArgs<'a> {
       proof: None,
       principal: None,
       lifetime_ms: 0,
+      has_watches: false,
     }
   }
 }
@@ -614,6 +626,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<u64>(HelloReply::VT_LIFETIME_MS, lifetime_ms, 0);
   }
   #[inline]
+  pub fn add_has_watches(&mut self, has_watches: bool) {
+    self.fbb_.push_slot::<bool>(HelloReply::VT_HAS_WATCHES, has_watches, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HelloReplyBuilder {
@@ -642,6 +658,7 @@ impl ::core::fmt::Debug for HelloReply<'_> {
       ds.field("proof", &self.proof());
       ds.field("principal", &self.principal());
       ds.field("lifetime_ms", &self.lifetime_ms());
+      ds.field("has_watches", &self.has_watches());
       ds.finish()
   }
 }

@@ -36,12 +36,14 @@ frame_kinds! {
         Data: DataRequest {
             Fetch: Fetch = 18 => FetchReply, READS;
             Offsets: Offsets = 20 => OffsetsReply, READS;
+            Watch: Watch = 24 => WatchReply, READS;
             DeleteRecords: DeleteRecords = 42 => DeleteRecordsReply, CHANGES;
         }
         /// Any answer about stored records, except an error.
         DataReply {
             Fetch: FetchReply = 19;
             Offsets: OffsetsReply = 21;
+            Watch: WatchReply = 25;
             DeleteRecords: DeleteRecordsReply = 43;
         }
 

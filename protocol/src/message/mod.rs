@@ -31,6 +31,7 @@ mod status;
 mod tests;
 mod topics;
 mod transactions;
+mod watch;
 
 use std::fmt;
 
@@ -62,6 +63,7 @@ pub use space::*;
 pub use status::*;
 pub use topics::*;
 pub use transactions::*;
+pub use watch::{Watch, WatchReply, WatchedPartition};
 
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use crate::layout::pad8;

@@ -154,6 +154,8 @@ pub struct HelloReply {
     pub principal: String,
     /// The broker closes the connection after this time, unless the client logs in again. 0: never.
     pub lifetime_ms: u64,
+    /// Whether the broker takes [`Watch`](super::Watch) requests.
+    pub has_watches: bool,
 }
 
 impl HelloReply {
@@ -178,6 +180,7 @@ impl HelloReply {
             proof: login_bytes(table.proof(), "hello reply: length of proof")?,
             principal: text(table.principal(), "hello reply: length of principal")?,
             lifetime_ms: table.lifetime_ms(),
+            has_watches: table.has_watches(),
         })
     }
 }
@@ -196,6 +199,7 @@ impl sealed::Table for HelloReply {
             proof: (!self.proof.is_empty()).then(|| builder.create_vector(&self.proof)),
             principal: (!self.principal.is_empty()).then(|| builder.create_string(&self.principal)),
             lifetime_ms: self.lifetime_ms,
+            has_watches: self.has_watches,
         };
         wire::HelloReply::create(builder, &args).as_union_value()
     }

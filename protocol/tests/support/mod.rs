@@ -179,6 +179,7 @@ pub fn hello_reply() -> HelloReply {
         proof: Vec::new(),
         principal: String::new(),
         lifetime_ms: 0,
+        has_watches: false,
     }
 }
 
@@ -218,6 +219,19 @@ pub fn fetch() -> Fetch {
 
 pub fn fetch_any_replica() -> Fetch {
     Fetch { any_replica: true, ..fetch() }
+}
+
+pub fn watch() -> Watch {
+    let partitions = vec![WatchedPartition { partition: PartitionId(7), offset: Offset(42) }];
+    Watch { wait_max_ms: 500, partitions, any_replica: true, read_committed: true }
+}
+
+pub fn watch_reply() -> WatchReply {
+    WatchReply { changed: vec![PartitionId(7), PartitionId(8)] }
+}
+
+pub fn hello_reply_watches() -> HelloReply {
+    HelloReply { has_watches: true, ..hello_reply() }
 }
 
 pub fn fetch_reply() -> FetchReply {
@@ -573,13 +587,15 @@ pub fn status_reply() -> StatusReply {
 macro_rules! for_each_message {
     ($call:ident) => {
         $call!(Hello: hello, hello_bare, hello_on_behalf);
-        $call!(HelloReply: hello_reply, hello_reply_login);
+        $call!(HelloReply: hello_reply, hello_reply_watches, hello_reply_login);
         $call!(AuthChallenge: auth_challenge);
         $call!(AuthResponse: auth_response);
         $call!(Reauthenticate: reauthenticate);
         $call!(ErrorReply: error, error_bare, error_denied);
         $call!(Fetch: fetch, fetch_any_replica, fetch_read_committed);
         $call!(FetchReply: fetch_reply, fetch_reply_with_aborted);
+        $call!(Watch: watch);
+        $call!(WatchReply: watch_reply);
         $call!(Offsets: offsets, offsets_by_timestamp);
         $call!(OffsetsReply: offsets_reply, offsets_reply_with_timestamp, offsets_reply_with_stable_end);
         $call!(TopicCreate: topic_create, topic_create_compacted, topic_create_configs);

@@ -26,6 +26,8 @@ pub enum Reply {
         partitions: Vec<FetchedPartition>,
         payload: Payload,
     },
+    /// The watched partitions that are worth a fetch.
+    Changed(Vec<PartitionId>),
     /// In the order of the queries.
     Offsets(Vec<OffsetsAnswer>),
     /// The committed log start.

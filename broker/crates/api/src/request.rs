@@ -9,7 +9,7 @@ use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     AdminCall, Call, DeleteRecords, Fetch, GroupRequest, OffsetsQuery, QueueRequest, TopicAlter,
-    TopicCreate,
+    TopicCreate, Watch,
 };
 use corelog_protocol::produce::Produce;
 
@@ -22,6 +22,7 @@ use crate::transaction::TransactionRequest;
 pub enum Request {
     Produce(ProduceRequest),
     Fetch(Fetch, FetchDialect),
+    Watch(Watch),
     Offsets(Vec<OffsetsQuery>),
     DeleteRecords(DeleteRecords),
     Group(Box<GroupRequest>),
@@ -157,9 +158,11 @@ impl Request {
             Self::Group(_) | Self::KafkaGroup(_) | Self::Queue(_) | Self::Transaction(_) => {
                 RequestClass::Coordination
             }
-            Self::Fetch(..) | Self::Offsets(_) | Self::DeleteRecords(_) | Self::Admin(_) => {
-                RequestClass::General
-            }
+            Self::Fetch(..)
+            | Self::Watch(_)
+            | Self::Offsets(_)
+            | Self::DeleteRecords(_)
+            | Self::Admin(_) => RequestClass::General,
         }
     }
 }

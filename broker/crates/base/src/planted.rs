@@ -42,6 +42,8 @@ pub enum Bug {
     KafkaAppendsBehindRefusedBatch,
     /// A lane with one replica reports the leader epoch 0 to Kafka's clients, while its batches have higher ones.
     KafkaEpochOfLoneBroker,
+    /// A fetch session overlooks the change of a partition, and never reads it again.
+    SessionMissesPartition,
     /// A write error is treated as success.
     WriteErrorIgnored,
     /// Acknowledgments of commits in flight are sent out of order.

@@ -30,8 +30,10 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{QueueRequest, QueueWatch};
 
 use crate::codec::{DecodeError, Encoded};
-use crate::message::{Api, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest};
-use crate::{Identity, Settings, ShareSession, translate};
+use crate::message::{
+    Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest,
+};
+use crate::{FetchSession, FetchSessionPool, Identity, Settings, ShareSession, translate};
 
 /// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
@@ -107,6 +109,7 @@ struct Mailbox {
     withholds_records: bool,
     denial: FirstDenial,
     share: Option<ShareSession>,
+    fetch_session: Option<FetchSession>,
 }
 
 /// The first right that a translation has found missing. As for a native request, only that one is reported.
@@ -157,6 +160,7 @@ impl Exchange {
             withholds_records: false,
             denial: FirstDenial::None,
             share: None,
+            fetch_session: None,
         });
         let Surroundings { identity, settings, .. } = shard;
         let subject = shard.grants.subject().cloned().unwrap_or_default();
@@ -177,6 +181,19 @@ impl Exchange {
             .contains(&self.broker.header().key)
         {
             self.broker.mailbox().share = Some(share.get_or_insert_default().clone());
+        }
+    }
+
+    /// The same for the fetch session. It may grow while the `pool` has at most `bytes_max`.
+    pub fn attach_fetch_session(
+        &mut self,
+        session: &mut Option<FetchSession>,
+        pool: &FetchSessionPool,
+        bytes_max: usize,
+    ) {
+        if self.broker.header().key == FetchRequest::KEY {
+            let session = session.get_or_insert_with(|| pool.new_session(bytes_max));
+            self.broker.mailbox().fetch_session = Some(session.clone());
         }
     }
 
@@ -258,7 +275,7 @@ impl Exchange {
         self.broker.mailbox().wake_at
     }
 
-    /// Estimate of the heap bytes, for the shard's budget. It grows only during a poll.
+    /// Estimate of the heap bytes, for the shard's budget. It changes only during a poll.
     pub fn held_bytes(&self) -> usize {
         self.broker.mailbox().held_bytes
     }
@@ -410,6 +427,20 @@ impl Broker {
     /// Takes the entries of the last fetch, in the order of its reply. That reply itself has no payload.
     pub(crate) fn take_fetched(&self) -> Vec<FetchedEntry> {
         std::mem::take(&mut self.mailbox().fetched)
+    }
+
+    pub(crate) fn fetch_session(&self) -> FetchSession {
+        self.mailbox().fetch_session.get_or_insert_default().clone()
+    }
+
+    /// Bytes that the shard's memory budget still admits.
+    pub(crate) fn room_bytes(&self) -> usize {
+        self.mailbox().room_bytes
+    }
+
+    /// Replaces the estimate of the heap bytes. For a translation that has dropped its request, and may wait for long.
+    pub(crate) fn hold_only(&self, bytes: usize) {
+        self.mailbox().held_bytes = EXCHANGE_BYTES + self.client_id().len() + bytes;
     }
 
     pub(crate) fn share_session(&self) -> ShareSession {

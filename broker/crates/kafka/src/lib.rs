@@ -10,6 +10,7 @@
 //! | `produce` | Produce: read as a stream, pipelined, and answered in order |
 //! | `exchange` | any other request: an `async fn` that the shard polls within its step |
 //! | `translate` | those functions, and the table of the APIs that the broker announces |
+//! | `fetch_session` | the partitions and positions that a consumer need not send again |
 //! | `share_session` | what a connection remembers between the fetches of a share group's member |
 //! | `access` | what the client of an exchange may do |
 //! | [`ids`] | Kafka's names for the cluster, topics and partitions |
@@ -20,6 +21,7 @@ mod access;
 pub mod codec;
 mod error;
 mod exchange;
+mod fetch_session;
 pub mod ids;
 pub mod message;
 mod produce;
@@ -30,6 +32,7 @@ mod translate;
 pub use error::KafkaError;
 use exchange::Broker;
 pub use exchange::{Exchange, Progress, Surroundings};
+pub use fetch_session::{FetchSession, FetchSessionPool};
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
 pub use settings::{GroupTimes, Identity, Settings};
 pub use share_session::ShareSession;

@@ -480,6 +480,7 @@ fn hello(mood: u8) -> HelloReply {
         proof: Vec::new(),
         principal: String::new(),
         lifetime_ms: 1_000 * u64::from(mood),
+        has_watches: false,
     }
 }
 

@@ -11,6 +11,7 @@ use super::liveness::Liveness;
 use super::login::LinkLogin;
 use super::request_table::{ControlRequest, Request, RequestTable};
 use crate::engine::connection::request_table::FetchRequest;
+use crate::engine::connection::watches::Watches;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{LinkId, Session};
 
@@ -56,6 +57,7 @@ pub(crate) struct Link {
     pub produce_bytes: usize,
     /// Number of fetches in flight.
     pub fetches: usize,
+    pub watches: Watches,
     /// Maximum bytes of a frame to this broker.
     pub peer_frame_bytes: usize,
     /// Batches of level `none` that the socket has not taken completely.
@@ -117,6 +119,7 @@ impl Link {
             sent: 0,
             produce_bytes: 0,
             fetches: 0,
+            watches: Watches::default(),
             peer_frame_bytes: PEER_FRAME_BYTES,
             unanswered: VecDeque::new(),
             input: Vec::new(),

@@ -6,4 +6,5 @@ pub(crate) mod link;
 pub(crate) mod liveness;
 pub(crate) mod login;
 pub(crate) mod request_table;
+pub(crate) mod watches;
 pub(crate) mod wire;

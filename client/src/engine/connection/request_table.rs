@@ -26,6 +26,7 @@ pub(crate) enum Request {
     Control(ControlRequest),
     Produce(ProduceRequest),
     Fetch(FetchRequest),
+    Watch,
     /// Sent to another broker instead, or no longer needed. The answer is ignored.
     Superseded,
 }
@@ -54,8 +55,8 @@ pub(crate) struct RequestTable {
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Answer deadlines and correlation ids, in the order of time. Fetches may take longer by design and have a second
-    /// list.
-    deadlines: [VecDeque<(Monotonic, u64)>; 2],
+    /// list. The long watches of queues have a third.
+    deadlines: [VecDeque<(Monotonic, u64)>; 3],
 }
 
 #[derive(Debug)]
@@ -67,7 +68,16 @@ struct Slot {
 impl RequestTable {
     /// Registers a request, and returns its correlation id.
     pub(crate) fn begin(&mut self, request: Request, answer_by: Monotonic) -> u64 {
-        let list = usize::from(matches!(request, Request::Fetch(_)));
+        let list = usize::from(matches!(request, Request::Fetch(_) | Request::Watch));
+        self.begin_in(list, request, answer_by)
+    }
+
+    /// As [`Self::begin`], for a request that may wait for a minute. Its deadline must not hide the earlier ones behind it.
+    pub(crate) fn begin_long_wait(&mut self, request: Request, answer_by: Monotonic) -> u64 {
+        self.begin_in(2, request, answer_by)
+    }
+
+    fn begin_in(&mut self, list: usize, request: Request, answer_by: Monotonic) -> u64 {
         let in_flight = Some(InFlight { request, end: u64::MAX });
         let (index, generation) = match self.free.pop() {
             Some(index) => {
@@ -176,7 +186,7 @@ impl RequestTable {
         self.deadlines.iter().filter_map(|list| list.front()).map(|&(deadline, _)| deadline).min()
     }
 
-    /// Drops the deadlines of answered requests at the front of both lists.
+    /// Drops the deadlines of answered requests at the front of all lists.
     pub(crate) fn forget_answered(&mut self) {
         (0..self.deadlines.len()).for_each(|list| self.forget_answered_in(list));
     }

@@ -90,6 +90,7 @@ pub(crate) enum FetchState {
     Idle,
     /// Waits in a list: `fetchable` of its connection, `starved` of its consumer, or the engine's `retries`.
     Queued,
+    /// In a fetch, or watched by the broker.
     InFlight,
 }
 
@@ -214,6 +215,7 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) -> AssignmentId {
         self.next_assignment += 1;
+        self[consumer].assignment_count += 1;
         let id = AssignmentId(self.next_assignment);
         let topic = cx.topic(name).ok();
         self.assignments.insert(id, Assignment::new(consumer, topic, name.into(), partition));
@@ -229,6 +231,7 @@ impl Consumers {
         let Some(gone) = self.assignments.remove(&id) else { return };
         let consumer = &mut self[gone.consumer];
         consumer.used -= gone.buffer.bytes;
+        consumer.assignment_count -= 1;
         consumer.paused.remove(&id);
         consumer.readable.retain(|&other| other != id);
         if let Some(readers) = gone.topic.and_then(|topic| self.readers.get_mut(&topic)) {

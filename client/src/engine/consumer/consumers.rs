@@ -33,6 +33,7 @@ const BUDGET_PARTS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub config: ConsumerConfig,
+    pub assignment_count: usize,
     /// Budget in use, bytes: fetched and not yet taken, and reserved for fetches in flight.
     pub used: usize,
     reserved: usize,
@@ -53,6 +54,7 @@ impl Consumer {
     fn new(config: ConsumerConfig) -> Self {
         Self {
             config,
+            assignment_count: 0,
             used: 0,
             reserved: 0,
             fetches: 0,

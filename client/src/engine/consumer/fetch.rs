@@ -157,7 +157,11 @@ impl Consumers {
             // Skipped assignments wait for a fetch of their own. A shorter wait of this one lets them go soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
-            let wait_ms_max = config.wait_ms_max;
+            // With watches, a fetch that waits would only take the place of one for a changed partition.
+            let wait_ms_max = match self.uses_watches(cx, consumer, connection) {
+                true => WAIT_MS_MIN,
+                false => config.wait_ms_max,
+            };
             let message = Fetch {
                 wait_max_ms: (wait_ms_max / turns).max(WAIT_MS_MIN),
                 bytes_min: config.bytes_min,
@@ -317,7 +321,7 @@ impl Consumers {
         self.resume_starved(cx, fetch.consumer);
     }
 
-    fn is_current(&self, item: &FetchItem) -> bool {
+    pub(super) fn is_current(&self, item: &FetchItem) -> bool {
         let at = self.assignments.get(&item.assignment);
         at.is_some_and(|at| at.generation == item.generation && at.stage == Stage::Fetching)
     }
@@ -429,6 +433,7 @@ impl Consumers {
                 if is_follower {
                     self.check_follower(cx, id, fetched.committed_end, fetched.bytes as usize);
                 }
+                self.watch_if_finished(cx, item, fetched);
                 None
             }
             (Ok(()), Some(code)) if is_follower => {

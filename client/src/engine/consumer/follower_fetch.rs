@@ -43,6 +43,11 @@ impl FollowerFetch {
         self.is_active = is_follower;
     }
 
+    /// Whether a replica with this end lacks records that another one has.
+    pub(crate) fn is_behind(&self, end: Offset) -> bool {
+        end < self.known_end
+    }
+
     /// Takes over the partition's end from its leader.
     pub(crate) fn on_leader_end(&mut self, end: Offset) {
         self.known_end = end;

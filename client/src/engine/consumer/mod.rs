@@ -10,3 +10,4 @@ pub(crate) mod fetch;
 pub(crate) mod follower_fetch;
 pub(crate) mod outage;
 pub(crate) mod subscription;
+pub(crate) mod watch;

@@ -13,6 +13,7 @@ use crate::engine::cluster::brokers::BOOTSTRAP;
 use crate::engine::cluster::connections::{OPEN_NANOS_MAX, ShardConnection};
 use crate::engine::connection::link::{Frame, HELLO_REPLY_BYTES_MAX, LinkState, UNANSWERED};
 use crate::engine::connection::request_table::{ControlRequest, ProduceRequest, Request};
+use crate::engine::connection::watches::Watches;
 use crate::engine::connection::wire::{
     ProtocolViolation, {self},
 };
@@ -40,6 +41,7 @@ impl<T> Engine<T> {
             self.send_control_requests(connection, effects);
             self.producer.send_batches(&mut self.context, connection, effects);
             self.consumers.send_fetches(&mut self.context, connection, effects);
+            self.consumers.send_watches(&mut self.context, connection, effects);
         } else {
             self.context.connect(connection, effects);
         }
@@ -50,8 +52,19 @@ impl<T> Engine<T> {
         let Self { context: cx, consumers, .. } = self;
         while let Some(request) = cx.next_control_request(connection, effects) {
             let answer_by = cx.now.after(cx.config.request_nanos_max);
+            let pending = if let ControlRequest::Admin(id) = request {
+                cx.requests.get_mut(id)
+            } else {
+                None
+            };
+            let long_wait = pending
+                .and_then(|pending| pending.request.long_wait_nanos(cx.config.suspect_nanos));
             let Some(link) = cx.connections[connection].open_link() else { return };
-            let correlation = link.begin(Request::Control(request.clone()), answer_by);
+            let sent = Request::Control(request.clone());
+            let correlation = match long_wait {
+                Some(nanos) => link.requests.begin_long_wait(sent, answer_by.after(nanos)),
+                None => link.begin(sent, answer_by),
+            };
             let mut bytes = Vec::new();
             let is_needed = match request {
                 ControlRequest::Describe(topic) => {
@@ -210,7 +223,7 @@ impl<T> Engine<T> {
             Request::Hello | Request::Reauthenticate => {}
             Request::Produce(request) => link.produce_bytes -= request.bytes,
             Request::Fetch(_) => link.fetches -= 1,
-            Request::Control(_) | Request::Superseded => {}
+            Request::Control(_) | Request::Watch | Request::Superseded => {}
         }
         let id = link.id;
         if !matches!(in_flight.request, Request::Hello) {
@@ -247,6 +260,7 @@ impl<T> Engine<T> {
             (Request::Control(request), refusal) => {
                 self.on_control_reply(connection, request, refusal, (header.kind, control), effects)
             }
+            (Request::Watch, _) => consumers.on_watch_answer(cx, connection, header.kind, control),
             (Request::Superseded, _) => Ok(()),
         }
     }
@@ -279,6 +293,7 @@ impl<T> Engine<T> {
         link.cluster = Some(hello.cluster);
         link.peer_frame_bytes = hello.frame_bytes_max as usize;
         link.liveness.name = hello.connection;
+        link.watches = Watches::new(hello.has_watches);
         let address = link.address;
         at.rejection = None;
         self.context.on_address_answered(connection, address);
@@ -414,11 +429,13 @@ impl<T> Engine<T> {
         if broker == cx.cluster.metadata_broker {
             cx.switch_metadata_broker();
         }
+        consumers.end_watches(cx, &link.watches.take_all());
         let mut partitions: Vec<usize> = link.unanswered.iter().map(|it| it.partition).collect();
         for in_flight in link.requests.take_all() {
             let was_sent = in_flight.end <= link.sent;
             match in_flight.request {
-                Request::Hello | Request::Reauthenticate | Request::Superseded => {}
+                Request::Hello | Request::Reauthenticate | Request::Watch | Request::Superseded => {
+                }
                 Request::Produce(request) => partitions.push(request.partition),
                 Request::Fetch(fetch) => consumers.on_fetch_lost(cx, &fetch),
                 Request::Control(ControlRequest::Admin(id)) => {

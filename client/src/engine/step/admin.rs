@@ -85,6 +85,13 @@ pub struct PartitionOffsets {
 }
 
 impl AdminRequest {
+    /// The time for which the broker may hold this request back, if that is more than `usual_nanos`.
+    pub(crate) fn long_wait_nanos(&self, usual_nanos: u64) -> Option<u64> {
+        let Self::Queue { request, .. } = self else { return None };
+        let QueueRequest::Watch(watch) = &**request else { return None };
+        Some(u64::from(watch.wait_ms) * super::time::MILLIS).filter(|nanos| *nanos > usual_nanos)
+    }
+
     /// Sends this message to any broker.
     #[must_use]
     pub fn call(request: impl Call) -> Self {

@@ -43,6 +43,9 @@ pub struct Config {
     /// Maximum age of a topic's metadata. Older metadata is still used, and refreshed in the background, so that added
     /// partitions are found. Kafka calls this `metadata.max.age.ms`. Default 60 s.
     pub topic_nanos_max: u64,
+    /// A consumer with more partitions lets the broker watch them, and fetches only those that change. That takes one
+    /// more round trip than a long poll, but idle partitions cost nothing. Default 64.
+    pub long_poll_partitions_max: usize,
     /// Rack of the client, for consumers that set none: see [`ConsumerConfig::rack`]. Default none.
     pub rack: Option<String>,
     /// Settings of the producer. Consumers have their own: [`ConsumerConfig`].
@@ -102,6 +105,7 @@ impl Config {
             suspect_nanos: 500 * MILLIS,
             silence_nanos_max: 1_200 * MILLIS,
             topic_nanos_max: 60_000 * MILLIS,
+            long_poll_partitions_max: 64,
             rack: None,
             producer: ProducerConfig::default(),
         }

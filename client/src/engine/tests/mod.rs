@@ -19,4 +19,5 @@ mod sharing;
 mod silence;
 mod stale_metadata;
 mod three_brokers;
+mod watching;
 mod workers;

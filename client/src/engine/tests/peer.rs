@@ -29,6 +29,8 @@ pub struct Scene {
     pub objectives: Vec<ObjectiveReport>,
     /// Sockets take no bytes, so `Sent` is not reported.
     pub is_send_blocked: bool,
+    /// Further handshakes announce watches.
+    pub has_watches: bool,
 }
 
 /// The broker's end of a connection.
@@ -106,6 +108,7 @@ impl Scene {
             lookups: Vec::new(),
             objectives: Vec::new(),
             is_send_blocked: false,
+            has_watches: false,
         }
     }
 
@@ -311,7 +314,10 @@ impl Scene {
         for request in self.requests() {
             if request.header.kind == FrameKind::Hello {
                 let shard = self.links[&request.link].preamble.unwrap().shard;
-                self.answer(&request, &hello_reply(shard));
+                self.answer(
+                    &request,
+                    &HelloReply { has_watches: self.has_watches, ..hello_reply(shard) },
+                );
             } else {
                 rest.push(request);
             }
@@ -404,6 +410,7 @@ pub fn hello_reply(shard: ShardId) -> HelloReply {
         proof: Vec::new(),
         principal: String::new(),
         lifetime_ms: 0,
+        has_watches: false,
     }
 }
 

@@ -210,6 +210,7 @@ impl Request {
         match self {
             Self::Produce(produce) => produce,
             Self::Fetch(fetch, _) => fetch,
+            Self::Watch(watch) => watch,
             Self::Offsets(queries) => queries,
             Self::DeleteRecords(deletion) => deletion,
             Self::Group(request) => match &**request {

@@ -3,7 +3,7 @@
 use corelog_base::limits::KAFKA_FETCH_PARTITIONS_MAX;
 use corelog_protocol::access::Operation::{Delete, Describe, Read, Write};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{DeleteRecords, FETCH_PARTITIONS_MAX, Fetch, OffsetsQuery};
+use corelog_protocol::message::{DeleteRecords, FETCH_PARTITIONS_MAX, Fetch, OffsetsQuery, Watch};
 
 use super::{Cost, Invalid, name_partition};
 use crate::{Batch, FetchDialect, ProduceRequest};
@@ -25,6 +25,15 @@ declare!(Fetch {
         .partitions(Read, fetch.partitions.iter().map(|wanted| wanted.partition)),
     cost: |_| Cost::Read,
     validate: |fetch| validate_distinct_partitions(fetch),
+    audit: |_, _| None,
+});
+
+declare!(Watch {
+    rights: |watch, check| check
+        .partitions(Read, watch.partitions.iter().map(|watched| watched.partition)),
+    cost: |_| Cost::Request,
+    // The decoder or the fetch session limits the list, and a repeated partition does no harm.
+    validate: |_| Ok(()),
     audit: |_, _| None,
 });
 

@@ -1,6 +1,6 @@
 //! Fetch: one fetch of the broker for all partitions. The stored batches go to the client as they are.
 //!
-//! The broker keeps no fetch sessions (KIP-227), so each request names all its partitions.
+//! A full fetch names all its partitions, and may begin a session. `incremental_fetch.rs` continues that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,18 @@ use corelog_api::{FetchDialect, Refusal, Reply, Request};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KAFKA_FETCH_PARTITIONS_MAX, RETRY_AFTER_MS};
-use corelog_controller::view::View;
+use corelog_controller::{Topic, View};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
+use super::incremental_fetch::{continue_session, open_session};
 use super::placement::NO_NODE;
-use crate::codec::Records;
+use crate::codec::{Records, Uuid};
+use crate::fetch_session::Position;
 use crate::message::{
-    FetchRequest, FetchRequestPartition, FetchResponse, FetchResponseAbortedTransaction,
+    FetchRequest, FetchRequestTopic, FetchResponse, FetchResponseAbortedTransaction,
     FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, FetchResponsePartition,
     FetchResponseTopic,
 };
@@ -32,13 +34,28 @@ pub(super) const READ_COMMITTED: i8 = 1;
 /// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
 const READS_BEHIND_EMPTY_MAX: usize = 4;
 
-/// A partition of the request that exists.
+/// Heap bytes of a partition from the end of the read until the response is encoded, with a long name of its topic.
+pub(super) const ANSWER_BYTES: usize = 640;
+
+/// The topics and partitions of a response, in its order. A long poll keeps this in place of its much larger request.
+#[derive(Default)]
+pub(super) struct Plan {
+    topics: Vec<PlannedTopic>,
+    partitions: Vec<Wanted>,
+}
+
+struct PlannedTopic {
+    name: Box<str>,
+    id: Uuid,
+    partition_count: usize,
+}
+
 struct Wanted {
-    partition: ids::Partition,
-    /// Index of its topic in the response, and its index in that topic.
-    position: (usize, usize),
-    /// `None`: the partition has an error already.
-    fetch: Option<FetchPartition>,
+    position: Position,
+    /// `None`: unknown or forbidden.
+    partition: Option<ids::Partition>,
+    /// The reason not to read the partition, or `NONE`.
+    error: KafkaError,
 }
 
 /// The result of the broker's fetch for one partition.
@@ -49,109 +66,213 @@ struct Found {
     end_of_empty_batches: Option<Offset>,
 }
 
-pub(super) async fn fetch(broker: &Broker, request: FetchRequest) -> FetchResponse {
+pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchResponse {
+    // Only brokers send this field. It must not take uncounted memory during the wait.
+    request.cluster_id = None;
+
     // The epochs 0 and -1 begin and end a session. Each other epoch continues one.
     if !matches!(request.session_epoch, 0 | -1) {
-        let error_code = KafkaError::FETCH_SESSION_ID_NOT_FOUND;
-        return FetchResponse { error_code, ..Default::default() };
+        return continue_session(broker, request).await;
+    }
+    let session = broker.fetch_session();
+    if request.session_epoch == 0 || session.borrow().id() == Some(request.session_id) {
+        session.borrow().close();
     }
     if broker.withholds_records() {
-        // Clients accept a response without partitions only if it has a throttle time.
-        let throttle_time_ms = broker.fetch_throttle_ms().max(1);
-        return FetchResponse { throttle_time_ms, ..Default::default() };
+        return throttled(broker);
     }
-    let (mut response, wanted) = resolve(broker, &request);
-    let partitions: Vec<_> = wanted.iter().filter_map(|wanted| wanted.fetch).collect();
+
+    request.forgotten_topics_data = Vec::new();
+    let plan = Plan::of_request(broker, std::mem::take(&mut request.topics));
+    let mut response = answer(broker, &request, &plan, not_negative(request.max_wait_ms)).await;
+    if request.session_epoch == 0 {
+        response.session_id = open_session(broker, &request, &plan, &response);
+    }
+    response
+}
+
+/// Clients accept a full response without partitions only if it has a throttle time.
+pub(super) fn throttled(broker: &Broker) -> FetchResponse {
+    FetchResponse { throttle_time_ms: broker.fetch_throttle_ms().max(1), ..Default::default() }
+}
+
+/// Reads the partitions of a plan, and returns a response with all of them.
+pub(super) async fn answer(
+    broker: &Broker,
+    request: &FetchRequest,
+    plan: &Plan,
+    wait_ms: u32,
+) -> FetchResponse {
+    let mut partitions: Vec<_> = plan.partitions.iter().filter_map(Wanted::fetch).collect();
     if partitions.len() > KAFKA_FETCH_PARTITIONS_MAX {
         return broker.disconnect("a fetch names more than 32,768 partitions").await;
     }
+    partitions.shrink_to_fit();
+    let held_bytes = plan.heap_bytes() + 2 * (size_of_val(&partitions[..]) + request.rack_id.len());
+    broker.hold_only(held_bytes);
+
     // The client must learn of errors at once.
-    let has_errors = response.responses.iter().map(|topic| topic.partitions.len()).sum::<usize>()
-        > partitions.len();
-    let mut found = read(broker, &request, partitions.clone(), !has_errors).await;
-    read_behind_empty_batches(broker, &request, &partitions, &mut found).await;
+    let wait_ms = if partitions.len() < plan.partitions.len() { 0 } else { wait_ms };
+    let mut found = read(broker, request, partitions.clone(), wait_ms).await;
+    broker.hold_only(held_bytes + 2 * found.len() * size_of::<Found>());
+    read_behind_empty_batches(broker, request, &partitions, &mut found).await;
+
+    // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
+    let is_overloaded =
+        found.values().any(|found| found.result.error == Some(ErrorCode::Overloaded));
     let has_empty_batches = found.values().any(|found| found.end_of_empty_batches.is_some());
     let has_records = found
         .values()
         .any(|found| !found.batches.is_empty() && found.end_of_empty_batches.is_none());
+    if (is_overloaded || has_empty_batches) && !has_records {
+        broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
+    }
+    build_response(broker, request, plan, found)
+}
 
+fn build_response(
+    broker: &Broker,
+    request: &FetchRequest,
+    plan: &Plan,
+    mut found: BTreeMap<PartitionId, Found>,
+) -> FetchResponse {
     let view = broker.view();
     let mut room = Room::new(request.max_bytes);
-    let mut is_overloaded = false;
-    for Wanted { partition, position, fetch } in wanted {
-        let answer = &mut response.responses[position.0].partitions[position.1];
-        if let Some((fetch, found)) = fetch.zip(found.remove(&partition.id)) {
-            is_overloaded |= found.result.error == Some(ErrorCode::Overloaded);
-            fill(answer, &found.result, broker.version());
-            answer.records = Records::Stored(room.admit(found.batches, fetch.bytes_max));
+    let mut node_endpoints = Vec::new();
+    let mut answers = plan.partitions.iter().map(|wanted| {
+        let mut answer = FetchResponsePartition {
+            partition_index: wanted.position.index,
+            error_code: wanted.error,
+            high_watermark: -1,
+            aborted_transactions: (request.isolation_level == READ_COMMITTED).then(Vec::new),
+            ..Default::default()
+        };
+        let Some(partition) = wanted.partition else { return answer };
+
+        if let Some(found) = found.remove(&partition.id) {
+            fill(&mut answer, &found.result, broker.version());
+            let bytes_max = not_negative(wanted.position.bytes_max);
+            answer.records = Records::Stored(room.admit(found.batches, bytes_max));
             if found.result.error == Some(ErrorCode::Moved) {
                 let follower = view.follower_node_in_rack(partition.lane, &request.rack_id);
                 answer.preferred_read_replica = follower.map_or(NO_NODE, |node| node.id);
             }
         }
         answer.current_leader =
-            name_leader(&view, partition.lane, answer.error_code, &mut response.node_endpoints);
-    }
-    // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
-    if (is_overloaded || has_empty_batches) && !has_records {
-        broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
-    }
-    response.throttle_time_ms = broker.fetch_throttle_ms();
-    response
+            name_leader(&view, partition.lane, answer.error_code, &mut node_endpoints);
+        answer
+    });
+
+    let topics = plan.topics.iter().map(|topic| FetchResponseTopic {
+        topic: String::from(&*topic.name),
+        topic_id: topic.id,
+        partitions: answers.by_ref().take(topic.partition_count).collect(),
+    });
+    let responses = topics.collect();
+    let throttle_time_ms = broker.fetch_throttle_ms();
+    FetchResponse { throttle_time_ms, responses, node_endpoints, ..Default::default() }
 }
 
-/// Returns a response in which each partition has its place, and the partitions that exist.
-fn resolve(broker: &Broker, request: &FetchRequest) -> (FetchResponse, Vec<Wanted>) {
-    let view = broker.view();
-    let mut responses = Vec::new();
-    let mut wanted = Vec::new();
-    let mut seen = BTreeSet::new();
-    for asked in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
-        let topic = match broker.version() >= TOPIC_IDS_FROM {
-            true => broker.topic_by_uuid(&view, Operation::Read, asked.topic_id),
-            false => broker.topic_by_name(&view, Operation::Read, &asked.topic),
-        };
+/// Finds a topic that the client may read, by the field that its version has.
+pub(super) fn find_topic<'v>(
+    broker: &Broker,
+    view: &'v View,
+    name: &str,
+    id: Uuid,
+) -> Result<&'v Topic, KafkaError> {
+    let topic = match broker.version() >= TOPIC_IDS_FROM {
+        true => broker.topic_by_uuid(view, Operation::Read, id),
+        false => broker.topic_by_name(view, Operation::Read, name),
+    };
+    topic.map(|topic| &**topic)
+}
 
-        let mut partitions = Vec::with_capacity(asked.partitions.len());
-        for asked in &asked.partitions {
-            let mut answer = FetchResponsePartition {
-                partition_index: asked.partition,
-                high_watermark: -1,
-                aborted_transactions: (request.isolation_level == READ_COMMITTED).then(Vec::new),
-                ..Default::default()
-            };
-            match topic.and_then(|topic| ids::partition(topic, asked.partition)) {
-                Ok(partition) if !seen.insert(partition.id) => continue,
-                Ok(partition) => {
-                    let fetch = plan(&view, partition, asked);
-                    answer.error_code = fetch.err().unwrap_or_default();
-                    let position = (responses.len(), partitions.len());
-                    wanted.push(Wanted { partition, position, fetch: fetch.ok() });
+impl Plan {
+    /// Leaves out the repeats of a partition.
+    fn of_request(broker: &Broker, topics: Vec<FetchRequestTopic>) -> Self {
+        let view = broker.view();
+        let mut plan = Self::default();
+        let mut seen = BTreeSet::new();
+        for asked in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+            let topic = find_topic(broker, &view, &asked.topic, asked.topic_id);
+            let count_before = plan.partitions.len();
+            for asked in &asked.partitions {
+                let wanted = Wanted::new(&view, topic, asked.into());
+                if wanted.partition.is_none_or(|partition| seen.insert(partition.id)) {
+                    plan.partitions.push(wanted);
                 }
-                Err(error) => answer.error_code = error,
             }
-            partitions.push(answer);
+            let partition_count = plan.partitions.len() - count_before;
+            plan.topics.push(PlannedTopic {
+                name: asked.topic.into(),
+                id: asked.topic_id,
+                partition_count,
+            });
         }
 
-        let topic = asked.topic.clone();
-        let topic_id = asked.topic_id;
-        responses.push(FetchResponseTopic { topic, topic_id, partitions });
+        plan.topics.shrink_to_fit();
+        plan.partitions.shrink_to_fit();
+        plan
     }
-    (FetchResponse { responses, ..Default::default() }, wanted)
+
+    /// Keeps the order of the partitions, so a topic may occur several times. `None` if a topic has been deleted.
+    pub fn of_session(broker: &Broker, positions: &[(PartitionId, Position)]) -> Option<Self> {
+        let view = broker.view();
+        let mut plan = Self::default();
+        for &(partition, position) in positions {
+            let topic = view.state().topic_of(partition)?;
+            let id = ids::topic_uuid(broker.identity().cluster, topic.id);
+            match plan.topics.last_mut().filter(|last| last.id == id) {
+                Some(last) => last.partition_count += 1,
+                None => plan.topics.push(PlannedTopic {
+                    name: Box::from(&*topic.name),
+                    id,
+                    partition_count: 1,
+                }),
+            }
+            let allowed = find_topic(broker, &view, &topic.name, id);
+            plan.partitions.push(Wanted::new(&view, allowed, position));
+        }
+        Some(plan)
+    }
+
+    /// `None` if a partition is unknown or forbidden.
+    pub fn positions(&self) -> Option<Vec<(PartitionId, Position)>> {
+        self.partitions.iter().map(|wanted| Some((wanted.partition?.id, wanted.position))).collect()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let name_bytes: usize = self.topics.iter().map(|topic| topic.name.len()).sum();
+        name_bytes
+            + self.topics.capacity() * size_of::<PlannedTopic>()
+            + self.partitions.capacity() * size_of::<Wanted>()
+    }
 }
 
-fn plan(
-    view: &View,
-    partition: ids::Partition,
-    asked: &FetchRequestPartition,
-) -> Result<FetchPartition, KafkaError> {
-    ids::check_leader_epoch(view, partition.lane, asked.current_leader_epoch)?;
-    let offset = u64::try_from(asked.fetch_offset).map_err(|_| KafkaError::OFFSET_OUT_OF_RANGE)?;
-    let bytes_max = not_negative(asked.partition_max_bytes);
-    Ok(FetchPartition { partition: partition.id, offset: Offset(offset), bytes_max })
+impl Wanted {
+    fn new(view: &View, topic: Result<&Topic, KafkaError>, position: Position) -> Self {
+        let partition = topic.and_then(|topic| ids::partition(topic, position.index));
+        let checked = partition.and_then(|partition| {
+            ids::check_leader_epoch(view, partition.lane, position.leader_epoch)
+        });
+        let error = match checked {
+            Err(error) => error,
+            Ok(()) if position.offset < 0 => KafkaError::OFFSET_OUT_OF_RANGE,
+            Ok(()) => KafkaError::NONE,
+        };
+        Self { position, partition: partition.ok(), error }
+    }
+
+    fn fetch(&self) -> Option<FetchPartition> {
+        Some(FetchPartition {
+            partition: self.partition.filter(|_| self.error == KafkaError::NONE)?.id,
+            offset: Offset(self.position.offset.cast_unsigned()),
+            bytes_max: not_negative(self.position.bytes_max),
+        })
+    }
 }
 
-fn not_negative(value: i32) -> u32 {
+pub(super) fn not_negative(value: i32) -> u32 {
     value.max(0).cast_unsigned()
 }
 
@@ -172,7 +293,7 @@ async fn read_behind_empty_batches(
             Some(FetchPartition { offset, ..*wanted })
         };
         let behind = partitions.iter().filter_map(behind_empty).collect();
-        let mut later = read(broker, request, behind, false).await;
+        let mut later = read(broker, request, behind, 0).await;
         later.retain(|_, later| !later.batches.is_empty());
         if later.is_empty() {
             return;
@@ -181,12 +302,12 @@ async fn read_behind_empty_batches(
     }
 }
 
-/// Makes the broker's fetch. With `may_wait` it is the long poll that the client has asked for.
+/// Makes the broker's fetch. With a wait it is a long poll.
 async fn read(
     broker: &Broker,
     request: &FetchRequest,
     partitions: Vec<FetchPartition>,
-    may_wait: bool,
+    wait_max_ms: u32,
 ) -> BTreeMap<PartitionId, Found> {
     if partitions.is_empty() {
         return BTreeMap::new();
@@ -195,7 +316,7 @@ async fn read(
     let ids: Vec<PartitionId> = partitions.iter().map(|wanted| wanted.partition).collect();
     let rack = Some(request.rack_id.as_str()).filter(|rack| !rack.is_empty());
     let fetch = Fetch {
-        wait_max_ms: if may_wait { not_negative(request.max_wait_ms) } else { 0 },
+        wait_max_ms,
         bytes_min: not_negative(request.min_bytes),
         bytes_max: not_negative(request.max_bytes),
         partitions,

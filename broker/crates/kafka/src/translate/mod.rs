@@ -15,6 +15,7 @@ mod describe_configs;
 mod fetch;
 mod group_lists;
 mod group_offsets;
+mod incremental_fetch;
 mod leader_epochs;
 mod list_offsets;
 mod log_dirs;

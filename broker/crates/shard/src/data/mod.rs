@@ -1,4 +1,4 @@
-//! Requests about the records of partitions: produce, fetch, offsets, deletion.
+//! Requests about the records of partitions: produce, fetch, watch, offsets, deletion.
 
 pub mod acks;
 pub mod assignment;
@@ -8,3 +8,4 @@ pub mod offsets;
 pub mod produce;
 mod timestamp_search;
 pub mod transactions;
+pub mod watch;

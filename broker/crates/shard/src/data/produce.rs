@@ -370,7 +370,7 @@ impl ProduceHandler<'_> {
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
-        let has_waiters = found.is_some_and(|found| found.waiter_count() > 0);
+        let has_waiters = found.is_some_and(|found| found.has_consumers());
 
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),

@@ -3,6 +3,8 @@
 //! Partition ids are dense and never reused. So a lookup takes two array accesses: a page of 256 ids, then the entry in
 //! the page.
 
+use std::collections::VecDeque;
+
 use corelog_base::io::jobs::JobId;
 use corelog_controller::{Topic, TopicSettings};
 use corelog_log::{Compaction, Log, Retention, Thinning};
@@ -29,6 +31,7 @@ pub struct Waiter {
 /// A partition of a lane with a replica here.
 #[derive(Debug)]
 pub struct Partition {
+    id: PartitionId,
     /// Traffic since the last observation.
     traffic: Traffic,
     /// Index of its lane on this shard.
@@ -40,6 +43,8 @@ pub struct Partition {
     waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
     compact_at: usize,
+    /// The partition has watches, and is not listed as touched yet.
+    is_watched: bool,
 }
 
 impl Partition {
@@ -70,6 +75,12 @@ impl Partition {
 
     pub fn count_served(&mut self, bytes: u64) {
         self.traffic.on_served(bytes);
+    }
+
+    /// Whether a consumer may be waiting for the next record.
+    #[inline]
+    pub fn has_consumers(&self) -> bool {
+        self.is_watched || !self.waiters.is_empty()
     }
 
     /// Length of the list of long polls, with the invalid entries.
@@ -104,6 +115,8 @@ pub struct Partitions {
     free: Vec<u32>,
     /// Partitions with traffic since the last observation. Some may have been removed since.
     active: Vec<PartitionId>,
+    /// Watched partitions that may have changed. `data/watch/` checks them at the end of the step.
+    touched: VecDeque<PartitionId>,
 }
 
 #[derive(Debug)]
@@ -170,12 +183,14 @@ impl Partitions {
     fn insert(&mut self, id: PartitionId, lane: LaneIndex) {
         assert!(self.slot(id).is_none(), "{id:?} is served already");
         let partition = Partition {
+            id,
             traffic: Traffic::default(),
             lane,
             log_index: 0,
             rules: BatchRules::default(),
             waiters: Vec::new(),
             compact_at: WAITERS_MIN,
+            is_watched: false,
         };
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -197,13 +212,43 @@ impl Partitions {
         page.used += 1;
     }
 
-    /// Removes and returns the long polls on all partitions of a lane, given by its index on this shard.
+    pub fn set_watched(&mut self, id: PartitionId, is_watched: bool) {
+        if let Some(partition) = self.get_mut(id) {
+            partition.is_watched = is_watched;
+        }
+    }
+
+    /// Notes for the watches of a partition that it may have changed.
+    #[inline]
+    pub fn touch(&mut self, id: PartitionId) {
+        if self.get_mut(id).is_some_and(|partition| std::mem::take(&mut partition.is_watched)) {
+            self.touched.push_back(id);
+        }
+    }
+
+    #[inline]
+    pub fn has_touched(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    pub fn pop_touched(&mut self) -> Option<PartitionId> {
+        self.touched.pop_front()
+    }
+
+    /// Removes and returns the long polls on all partitions of a lane, and touches those partitions.
     pub fn take_waiters_of(&mut self, lane: LaneIndex) -> Vec<Waiter> {
-        let partitions = self.slots.iter_mut().flatten().filter(|found| found.lane == lane);
-        partitions.flat_map(|partition| std::mem::take(&mut partition.waiters)).collect()
+        let mut waiters = Vec::new();
+        for partition in self.slots.iter_mut().flatten().filter(|found| found.lane == lane) {
+            waiters.extend(std::mem::take(&mut partition.waiters));
+            if std::mem::take(&mut partition.is_watched) {
+                self.touched.push_back(partition.id);
+            }
+        }
+        waiters
     }
 
     pub fn remove(&mut self, id: PartitionId) -> Option<Partition> {
+        self.touch(id);
         let slot = self.slot(id)?;
         let at = id.0 as usize / PAGE;
         let page = self.pages[at].as_deref_mut()?;

@@ -181,6 +181,7 @@ impl Parts {
                 TransactionRequest::Coordinate(_) | TransactionRequest::Write(_) => Vec::new(),
             },
             Request::Produce(_)
+            | Request::Watch(_)
             | Request::Group(_)
             | Request::KafkaGroup(_)
             | Request::Queue(_)

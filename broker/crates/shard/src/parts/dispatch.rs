@@ -168,6 +168,7 @@ impl Parts {
             Request::Fetch(fetch, _) => {
                 Ok(split_unless(fetch.partitions.iter().all(|wanted| is_here(wanted.partition))))
             }
+            Request::Watch(_) => Ok(Route::Here),
             Request::Offsets(queries) => {
                 Ok(split_unless(queries.iter().all(|query| is_here(query.partition))))
             }
@@ -222,6 +223,7 @@ impl Parts {
         match request {
             Request::Produce(_) => unreachable!("`dispatch` executes it"),
             Request::Fetch(fetch, dialect) => self.fetches.start(cx, caller, fetch, dialect),
+            Request::Watch(watch) => self.watches().on_request(cx, caller, watch),
             Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
             Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
             Request::Group(request) => self.groups().on_request(cx, caller, &subject, *request),

@@ -31,9 +31,15 @@ impl Parts {
         }
         // The event of one lane can cause an event of an earlier one, as when a directory fails.
         while self.handle_log_events(cx) {}
-        let mut has_read = self.unconfirmed.has_work();
+        let mut has_read = self.watches.has_work(&self.partitions, cx.now.monotonic);
         if has_read {
+            self.watches().run(cx);
+            // A fetch session reads its changed partitions in the step that has committed them.
+            self.run_exchanges(cx);
+        }
+        if self.unconfirmed.has_work() {
             self.run_confirmed(cx);
+            has_read = true;
         }
         if self.have_transactions_work(cx) {
             self.run_transactions(cx);
@@ -320,6 +326,7 @@ impl Parts {
                 || self.connections.runnable_exchange_count() > 0
                 || self.connections.is_reviewing()
                 || self.fetches.has_ready()
+                || self.watches.has_work(&self.partitions, now)
                 || self.offsets.has_ready()
                 || self.unconfirmed.has_work()
                 || self.queues.is_due(now)
@@ -349,6 +356,7 @@ impl Parts {
             earliest = earliest.min(deadline.unwrap_or(Monotonic::NEVER))
         };
         include(self.fetches.next_deadline());
+        include(Some(self.watches.next_run()).filter(|at| *at > now));
         include(self.relays.next_deadline());
         include(self.connections.next_exchange_wake());
         include(self.connections.next_login_wake());

@@ -160,6 +160,7 @@ impl Parts {
             controller.answer_applied_changes(cx);
         }
         self.fetches.force_complete_all();
+        self.watches().answer_all(cx);
         self.unconfirmed.wake();
         for lane in self.lanes.iter_mut() {
             // Producers that wait for space are refused now.

@@ -52,6 +52,7 @@ use crate::data::fetch::{FetchHandler, Fetches};
 use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
 use crate::data::produce::ProduceHandler;
 use crate::data::transactions::Participants;
+use crate::data::watch::{WatchHandler, Watches};
 use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::hosted::transactions::Coordinators;
@@ -79,6 +80,7 @@ pub(crate) struct Parts {
     placement: PlacementState,
     partitions: Partitions,
     fetches: Fetches,
+    watches: Watches,
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
     unconfirmed: Unconfirmed,
@@ -129,6 +131,15 @@ impl Parts {
             lanes: &mut self.lanes,
             partitions: &mut self.partitions,
             fetches: &mut self.fetches,
+        }
+    }
+
+    fn watches(&mut self) -> WatchHandler<'_> {
+        WatchHandler {
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &mut self.partitions,
+            watches: &mut self.watches,
         }
     }
 
@@ -328,6 +339,7 @@ impl Parts {
                 self.cancel_hosted(cx, callers);
             }
             ShardMessage::ReplyTaken { bytes } => cx.release(bytes),
+            ShardMessage::Watch(message) => self.watches().on_message(cx, from, message),
             ShardMessage::Commit(message) => self.on_commit_message(cx, message),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),

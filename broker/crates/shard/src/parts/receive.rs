@@ -40,6 +40,7 @@ impl Parts {
             }
             Closed::LinkLost((broker, shard)) => return self.on_peer_down(cx, broker, shard),
         }
+        self.watches().forget(cx, conn);
         self.forwards.on_connection_closed(cx, conn);
         self.on_client_gone(cx, ConnectionId { shard: cx.config.shard, conn });
     }

@@ -11,7 +11,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{Fetch, OffsetsQuery};
 
 use super::merge::Merge;
-use super::{CallerIndex, partition_owner};
+use super::{CallerIndex, reading_shard};
 use crate::Cx;
 use crate::wire::{Connections, PartResult};
 
@@ -214,11 +214,7 @@ fn shares(
 ) -> Vec<Share> {
     let mut shares: Vec<Share> = Vec::new();
     for (position, partition) in (0..).zip(partitions) {
-        let leader = partition_owner(cx, partition).ok();
-        let follower =
-            || cx.view.local_replica_shard(partition, cx.config.shards).filter(|_| any_replica);
-        // Partitions that no shard of this broker serves are refused by this shard.
-        let shard = check(partition).map(|()| leader.or_else(follower).unwrap_or(cx.config.shard));
+        let shard = check(partition).map(|()| reading_shard(cx, partition, any_replica));
         match shares.iter_mut().find(|share| share.shard == shard) {
             Some(share) => share.positions.push(position),
             None => shares.push(Share { shard, positions: vec![position] }),

@@ -201,6 +201,7 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
         Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => bytes.len(),
         Request::Produce(_) => unreachable!("a batch is copied before it is forwarded"),
         Request::Fetch(fetch, _) => REQUEST_BYTES + fetch.partitions.len() * 96,
+        Request::Watch(watch) => REQUEST_BYTES + size_of_val(&watch.partitions[..]),
         Request::Offsets(queries) => REQUEST_BYTES + queries.len() * 64,
         Request::Group(request) => REQUEST_BYTES + group_list_bytes(request),
         Request::KafkaGroup(request) => REQUEST_BYTES + request.heap_bytes(),

@@ -19,5 +19,5 @@ pub(crate) use caller_index::CallerIndex;
 pub(crate) use fan_out::{FanOuts, Merged, Part};
 pub(crate) use forward::{Forwards, held_bytes};
 pub(crate) use merge::refused_offsets;
-pub(crate) use owner::{partition_owner, unknown_partition};
+pub(crate) use owner::{partition_owner, reading_shard, unknown_partition};
 pub(crate) use relay::Relays;

@@ -18,6 +18,15 @@ pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<Sha
     }
 }
 
+/// The shard that answers a reader of a partition. `any_replica`: a follower may serve. If no shard of this broker
+/// serves the partition, this one refuses it.
+pub(crate) fn reading_shard(cx: &Cx<'_>, partition: PartitionId, any_replica: bool) -> ShardId {
+    let leader = partition_owner(cx, partition).ok();
+    let follower =
+        || cx.view.local_replica_shard(partition, cx.config.shards).filter(|_| any_replica);
+    leader.or_else(follower).unwrap_or(cx.config.shard)
+}
+
 /// Why a partition that is not in this shard's table cannot be served.
 pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal {
     if cx.view.is_incomplete() {

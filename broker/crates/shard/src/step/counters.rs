@@ -106,6 +106,12 @@ counters! {
     queue_snapshots,
     fetches,
     fetch_waits,
+    /// Requests that watch partitions. Each fetch that continues a session of Kafka's makes one.
+    watches,
+    /// Partitions that those requests have reported as changed.
+    watch_changes,
+    /// Times that all watches of a connection were ended: for lack of memory, or because the rules had changed.
+    watch_resets,
     /// Reads of a partition that this broker served as a follower.
     follower_reads,
     fetch_bytes_out,

@@ -11,6 +11,8 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
 use corelog_controller::view::View;
 use corelog_protocol::access::Principal;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::Watch;
 use corelog_replica::LaneReport;
 
 /// Clients that connect to the right shard cause no such messages, except for metadata changes and reports.
@@ -35,10 +37,11 @@ pub enum ShardMessage {
     ConnectionClosed {
         conn: Conn,
     },
-    /// A large reply has arrived. Its sender stops counting these bytes against its memory budget.
+    /// A large reply or a list of watches has arrived. Its sender stops counting these bytes against its memory budget.
     ReplyTaken {
         bytes: usize,
     },
+    Watch(WatchMessage),
     /// Between the coordinator of a transaction and a lane.
     Commit(CommitMessage),
     /// To shard 0: a change of the metadata that needs no answer.
@@ -61,6 +64,25 @@ pub enum ShardMessage {
     },
 }
 
+/// Between the shard that has a connection and a shard whose partitions it watches.
+#[derive(Debug)]
+pub enum WatchMessage {
+    /// The sender has checked the rights. Answered with `ReplyTaken`.
+    Add {
+        conn: Conn,
+        watch: Watch,
+    },
+    RemoveAll {
+        conn: Conn,
+    },
+    /// These watches of the receiver's connections have ended, since their partitions have changed.
+    Changed(Vec<(Conn, PartitionId)>),
+    /// An `Add` was refused.
+    NoRoom {
+        conn: Conn,
+    },
+}
+
 /// The use of one principal's quotas on one shard.
 #[derive(Clone, Debug)]
 pub struct QuotaUse {
@@ -76,7 +98,7 @@ impl ShardMessage {
     pub fn is_forwarded_traffic(&self) -> bool {
         match self {
             Self::Request { request, .. } => !matches!(**request, Request::Admin(_)),
-            message => matches!(message, Self::Reply { .. }),
+            message => matches!(message, Self::Reply { .. } | Self::Watch(_)),
         }
     }
 }

@@ -109,6 +109,7 @@ impl Connections {
             proof,
             principal: session.login.principal_name().to_owned(),
             lifetime_ms: session.login.lifetime_ms(cx.now.monotonic),
+            has_watches: true,
         };
         self.send_message(cx, conn, ticket.number, &reply);
     }

@@ -18,8 +18,8 @@ use corelog_base::limits::{
 use corelog_kafka::codec::Encoded;
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
-    BatchToAppend, Exchange, Finished, GroupTimes, Identity, ProduceStep, Produces, Progress,
-    ShareSession, Surroundings,
+    BatchToAppend, Exchange, FetchSession, FetchSessionPool, Finished, GroupTimes, Identity,
+    ProduceStep, Produces, Progress, ShareSession, Surroundings,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
@@ -45,6 +45,9 @@ const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
 /// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
+/// All fetch sessions may hold a sixth of the budget. Further consumers name all their partitions in each request.
+const FETCH_SESSION_BUDGET_PARTS: usize = 6;
+
 /// The open requests of one connection.
 #[derive(Debug, Default)]
 pub struct KafkaSession {
@@ -52,6 +55,8 @@ pub struct KafkaSession {
     exchange: Option<Exchange>,
     /// Created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
+    /// Created by the first Fetch.
+    fetch: Option<FetchSession>,
     /// The connection is in [`Exchanges::runnable`].
     is_runnable: bool,
     /// Heap bytes that count against the shard's budget.
@@ -63,6 +68,7 @@ pub struct KafkaSession {
 pub(super) struct Exchanges {
     runnable: VecDeque<Conn>,
     sleeping: BTreeSet<(Monotonic, Conn)>,
+    fetch_sessions: FetchSessionPool,
 }
 
 /// A batch for `dispatch`. Once it is taken, the caller calls [`Connections::consume_kafka_batch`].
@@ -113,6 +119,7 @@ impl KafkaSession {
         cx.release(self.held_bytes);
         self.held_bytes = self.produces.held_bytes()
             + self.exchange.as_ref().map_or(0, Exchange::held_bytes)
+            + self.fetch.as_ref().map_or(0, FetchSession::held_bytes)
             + self.share.as_ref().map_or(0, ShareSession::held_bytes);
         cx.hold(self.held_bytes);
     }
@@ -327,7 +334,13 @@ fn read_next(
                 login.count_early_request();
             }
             cx.counters.kafka_requests += 1;
-            if let Some(exchange) = &kafka.exchange {
+            if let Some(exchange) = &mut kafka.exchange {
+                let bytes_max = cx.config.memory_bytes / FETCH_SESSION_BUDGET_PARTS;
+                exchange.attach_fetch_session(
+                    &mut kafka.fetch,
+                    &exchanges.fetch_sessions,
+                    bytes_max,
+                );
                 if usage.name.is_empty() {
                     usage.name = super::session::label(exchange.client_id());
                 }

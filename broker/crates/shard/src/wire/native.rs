@@ -14,7 +14,7 @@ use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
     AdminCall, AnyMessage, AuthResponse, DataRequest, DeleteRecordsReply, ErrorReply, FetchReply,
     GroupRequest, Hello, Message, OffsetsReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN,
-    QueueRequest, Reauthenticate, RequestFamily, TransactionMessage,
+    QueueRequest, Reauthenticate, RequestFamily, TransactionMessage, WatchReply,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -195,6 +195,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
     Ok(match family {
         RequestFamily::Data => match DataRequest::decode(kind, control)? {
             DataRequest::Fetch(fetch) => Request::Fetch(fetch, FetchDialect::Native),
+            DataRequest::Watch(watch) => Request::Watch(watch),
             DataRequest::Offsets(offsets) => Request::Offsets(offsets.partitions),
             DataRequest::DeleteRecords(deletion) => Request::DeleteRecords(deletion),
         },
@@ -252,6 +253,7 @@ impl Connections {
                 let reply = FetchReply { partitions };
                 self.send_with_payload(cx, conn, correlation, reply.as_any(), pieces);
             }
+            Reply::Changed(changed) => send!(WatchReply { changed }),
             Reply::Offsets(partitions) => send!(OffsetsReply { partitions }),
             Reply::RecordsDeleted(log_start) => send!(DeleteRecordsReply { log_start }),
             Reply::Group(reply) => send!(reply),

@@ -59,6 +59,10 @@ impl World {
         config.topic_nanos_max = 100_000_000 << self.random.below(6);
         config.producer.durability = Durability::QuorumDurable;
         config.credentials = self.plan.is_secured.then(|| self.credentials_for(role));
+        // Simulated consumers have few partitions, and would otherwise never use watches.
+        if self.plan.seed % 4 == 3 {
+            config.long_poll_partitions_max = 0;
+        }
         adjust(&mut config);
         let mut engine = Engine::new(config, self.random.next_u64());
         if self.plan.is_secured {

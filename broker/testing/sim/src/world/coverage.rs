@@ -222,6 +222,7 @@ pub const KAFKA: &[&str] = &[
     "checked Kafka incremental assignments",
     "checked Kafka clients not stuck",
     "Kafka records delivered",
+    "Kafka fetches in sessions",
     "Kafka batches retried",
     "Kafka commits that go back",
     "Kafka members crashed",

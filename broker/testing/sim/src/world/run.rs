@@ -28,6 +28,7 @@ pub const KAFKA_BUGS: &[Bug] = &[
     Bug::KafkaEpochOfLoneBroker,
     Bug::LowerKafkaCommitIgnored,
     Bug::LookupByAppendTime,
+    Bug::SessionMissesPartition,
 ];
 
 /// Planted bugs that need a rare moment. `scenarios/tests/it/shard/kafka_safety.rs` has one for each.

@@ -25,6 +25,7 @@ impl Fetches {
         partition: PartitionId,
         bytes: u32,
     ) {
+        partitions.touch(partition);
         let Some(partition) = partitions.get_mut(partition) else { return };
         let (fetches, ready) = (&mut self.jobs, &mut self.ready);
         partition.retain_waiters(|waiter| {

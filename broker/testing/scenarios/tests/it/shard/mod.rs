@@ -11,6 +11,7 @@ mod conversation;
 mod data;
 mod dead_letters;
 mod delete_records;
+mod fetch_sessions;
 mod follower_fetch;
 mod forwarding;
 mod founding;

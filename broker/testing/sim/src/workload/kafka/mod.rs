@@ -15,6 +15,7 @@
 
 mod classic;
 mod client;
+mod fetch_session;
 mod incremental;
 mod lookups;
 mod member;

@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
-    Api, FetchRequest, FetchRequestPartition, FetchRequestTopic, FetchResponsePartition,
-    ListOffsetsRequest, OffsetForLeaderEpochRequest,
+    Api, FetchRequest, FetchRequestForgottenTopic, FetchRequestPartition, FetchRequestTopic,
+    FetchResponsePartition, ListOffsetsRequest, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochRequestOffsetForLeaderPartition as EpochPartition,
     OffsetForLeaderEpochRequestOffsetForLeaderTopic as EpochTopic,
 };
 
 use super::BACKOFF;
 use super::client::{Client, Node, Reply, Route};
+use super::fetch_session::FetchSession;
 use super::lookups::{EARLIEST, LATEST, list_offset, listed_offset};
 use super::metadata::{by_topic, is_retriable};
 use crate::check::history::PartitionRef;
@@ -25,6 +26,9 @@ use crate::workload::topic_name;
 use crate::world::Cx;
 use crate::world::plan::{RACKS, rack_name};
 
+/// The first version of Fetch with sessions.
+const SESSIONS_FROM: i16 = 7;
+
 #[derive(Debug)]
 pub struct Reader {
     /// Empty: reads from leaders only.
@@ -34,6 +38,7 @@ pub struct Reader {
     partitions: BTreeMap<PartitionRef, Partition>,
     /// The nodes with an open fetch.
     fetching: BTreeSet<Node>,
+    sessions: BTreeMap<Node, FetchSession>,
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +85,7 @@ impl Reader {
             partition_bytes_max: [500, 16 << 10, 1 << 20][cx.below(3) as usize],
             partitions: BTreeMap::new(),
             fetching: BTreeSet::new(),
+            sessions: BTreeMap::new(),
         }
     }
 
@@ -175,9 +181,18 @@ impl Reader {
         cx: &mut Cx,
         client: &mut Client,
         node: Node,
-        parts: Vec<(PartitionRef, FetchRequestPartition)>,
+        mut parts: Vec<(PartitionRef, FetchRequestPartition)>,
     ) {
         let places: Vec<PartitionRef> = parts.iter().map(|(place, _)| *place).collect();
+        let session = self.sessions.entry(node).or_default();
+        let forgotten =
+            session.keep_changes(&mut parts).into_iter().map(|place| FetchRequestForgottenTopic {
+                topic: topic_name(place.topic),
+                topic_id: client.metadata.topic_id(place.topic),
+                partitions: vec![place.partition as i32],
+            });
+        let has_sessions = client.version::<FetchRequest>() >= SESSIONS_FROM;
+
         let topics = by_topic(parts).into_iter().map(|(topic, mut partitions)| {
             // Only the first partition may exceed the limits, so each must come first now and then.
             let first = cx.below(partitions.len() as u64) as usize;
@@ -192,6 +207,9 @@ impl Reader {
             max_wait_ms: self.wait_ms,
             min_bytes: 1,
             max_bytes: 64 << 10,
+            session_id: session.id(),
+            session_epoch: if has_sessions { session.epoch() } else { -1 },
+            forgotten_topics_data: forgotten.collect(),
             topics: topics.collect(),
             rack_id: self.rack.clone(),
             ..Default::default()
@@ -207,9 +225,16 @@ impl Reader {
     /// Ignores a reply for a partition that was revoked or has a new position.
     pub fn on_reply(&mut self, cx: &mut Cx, client: &mut Client, reply: &Reply) {
         let mut fetched = BTreeMap::new();
+        let mut is_incremental = false;
         if let (FetchRequest::KEY, Route::Data(node)) = (reply.key, reply.route) {
             self.fetching.remove(&node);
-            for topic in reply.response::<FetchRequest>().unwrap_or_default().responses {
+            let response = reply.response::<FetchRequest>().unwrap_or_default();
+            is_incremental = self.sessions.entry(node).or_default().on_response(&response);
+            cx.count_many("Kafka fetches in sessions", is_incremental.into());
+            if response.error_code == KafkaError::INVALID_FETCH_SESSION_EPOCH {
+                reply.unexpected(cx, response.error_code);
+            }
+            for topic in response.responses {
                 for answer in topic.partitions {
                     fetched.insert(
                         client.metadata.place(&topic.topic, topic.topic_id, answer.partition_index),
@@ -223,6 +248,10 @@ impl Reader {
                 continue;
             }
             let has_succeeded = match reply.key {
+                FetchRequest::KEY if is_incremental && !fetched.contains_key(place) => {
+                    partition.has_fetched = true;
+                    true
+                }
                 FetchRequest::KEY => fetched
                     .get(place)
                     .is_some_and(|answer| partition.on_fetched(cx, client, *place, reply, answer)),

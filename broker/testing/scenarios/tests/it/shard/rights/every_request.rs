@@ -18,6 +18,7 @@ use corelog_protocol::{Durability, ErrorCode, message as native};
 use corelog_sim::scene::{Client, batch, frame, kafka_fetch, kafka_produce, produce, topic_create};
 
 use super::{MOMENT, Right, Scene, allowing, fetch, join, with};
+use crate::shard::fetch_sessions::watch;
 
 /// The names that a sample uses.
 #[derive(Clone, Copy)]
@@ -90,6 +91,13 @@ fn native_bytes(kind: FrameKind, bytes: Vec<u8>, needs: &[Right]) -> Sample {
     Sample { name: kind.name(), bytes, needs: needs.into(), is_kafka: false, read_answer }
 }
 
+/// The frame that asks whether the batch of this produce request has arrived.
+fn query_of(produce: &[u8]) -> Vec<u8> {
+    let header = FrameHeader::decode(produce, u32::MAX).unwrap();
+    let batch_header = &header.payload(produce).unwrap()[..BATCH_HEADER_BYTES];
+    frame(FrameKind::ProduceQuery, 1, header.control(produce).unwrap(), batch_header)
+}
+
 /// Returns `None` for the kinds that are no requests of a client that has logged in.
 fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> Option<Sample> {
     use native::*;
@@ -106,13 +114,9 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
     let (name, queue) = (topic.to_owned(), group.to_owned());
     Some(match kind {
         FrameKind::Produce => native_bytes(kind, produce, &[(Write, Topic, topic)]),
-        FrameKind::ProduceQuery => {
-            let header = FrameHeader::decode(&produce, u32::MAX).unwrap();
-            let batch_header = &header.payload(&produce).unwrap()[..BATCH_HEADER_BYTES];
-            let query = frame(kind, 1, header.control(&produce).unwrap(), batch_header);
-            native_bytes(kind, query, &[(Write, Topic, topic)])
-        }
+        FrameKind::ProduceQuery => native_bytes(kind, query_of(&produce), &[(Write, Topic, topic)]),
         FrameKind::Fetch => sample!(fetch(&[partition], 0, 0), &[(Read, Topic, topic)]),
+        FrameKind::Watch => sample!(watch(&[partition], 0, 0), &[(Read, Topic, topic)]),
         FrameKind::Offsets => sample!(
             Offsets { partitions: vec![OffsetsQuery::bounds(partition)] },
             &[(Describe, Topic, topic)]

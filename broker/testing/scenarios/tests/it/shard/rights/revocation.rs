@@ -15,6 +15,7 @@ use corelog_protocol::message::{
 use corelog_sim::scene::{Client, World, batch, kafka_fetch, kafka_produce, produce, security};
 
 use super::{MOMENT, Scene, fetch, join, principal, refusal, with};
+use crate::shard::fetch_sessions::{Consumer, contents, watch};
 
 #[test]
 fn producer_loses_its_right_at_once_and_regains_it_on_the_same_connection() {
@@ -56,6 +57,34 @@ fn right_to_write_is_no_right_to_read_or_to_write_the_next_topic() {
         .world
         .send(client, &produce(scene.secret[0], Durability::QuorumDurable, 1, &batch("x", 1)));
     assert_eq!(scene.world.take_one(client).offset(), Err(AccessDenied));
+}
+
+#[test]
+fn fetch_sessions_and_watches_end_with_their_rule_whether_they_wait_or_not() {
+    let mut scene = Scene::new();
+    let right = (Read, Topic, "orders");
+    scene.allow("shop", &[right]);
+    let clients = [(); 2].map(|()| scene.kafka(0, "shop"));
+    let [mut waiting, mut pausing] =
+        clients.map(|client| Consumer::open(&mut scene.world, client, kafka_fetch("orders", 0, 1)));
+    let native = scene.native(0, "shop");
+    assert_eq!(
+        scene.world.call(native, 1, &watch(&scene.orders, 1, 0)).kind,
+        FrameKind::WatchReply
+    );
+    pausing.ask(&mut scene.world, &[]);
+    scene.world.pass(Nanos::from_secs(5));
+    pausing.take(&mut scene.world).unwrap();
+    waiting.ask(&mut scene.world, &[]);
+
+    scene.revoke("shop", right);
+    scene.world.commit(scene.superuser, scene.orders[0], &batch("after", 1));
+    assert!(scene.world.is_closed(clients[0]));
+    assert!(waiting.take(&mut scene.world).is_none());
+    pausing.ask(&mut scene.world, &[]);
+    let response = pausing.take(&mut scene.world).unwrap();
+    assert_eq!(contents(&response), [(0, Err(KafkaError::TOPIC_AUTHORIZATION_FAILED))]);
+    assert_eq!(scene.world.call(native, 2, &watch(&[], 0, 0)).kind, FrameKind::Error);
 }
 
 /// Starts long polls at the ends of "orders": on the right shard, on the wrong one, on both, and of Kafka's protocol.

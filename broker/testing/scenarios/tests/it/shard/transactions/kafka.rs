@@ -14,6 +14,7 @@ use corelog_sim::scene::{kafka_fetch, kafka_produce};
 
 use super::producer::Producer;
 use super::scene::{Connection, MOMENT, Scene, is_decision};
+use crate::shard::fetch_sessions::{Consumer, contents};
 
 /// Versions of Produce that mean version 1 and version 2 of the protocol.
 const PRODUCE_V1: i16 = 9;
@@ -122,6 +123,22 @@ fn read_committed_fetch_ends_at_the_stable_offset_and_lists_the_aborted_transact
         let firsts: Vec<_> = aborted.map(|aborted| aborted.first_offset).collect();
         assert_eq!(firsts, [2][..isolation_level as usize]);
     }
+}
+
+#[test]
+fn read_committed_session_waits_at_an_open_transaction_until_its_commit() {
+    let mut kafka = Kafka::new();
+    kafka.add_and_produce("open");
+    let client = kafka.scene.connect_kafka(1).client;
+    let full = FetchRequest { isolation_level: 1, ..kafka_fetch("t", kafka.index, 0) };
+    let mut consumer = Consumer::open(kafka.scene.cluster.world(1), client, full);
+    consumer.ask(kafka.scene.cluster.world(1), &[]);
+    kafka.scene.pass(MOMENT);
+    assert!(consumer.take(kafka.scene.cluster.world(1)).is_none());
+
+    assert_eq!(kafka.end(V1, true), KafkaError::NONE);
+    let response = kafka.scene.until(|scene| consumer.take(scene.cluster.world(1)));
+    assert_eq!(contents(&response), [(kafka.index, Ok(2))]);
 }
 
 /// Rule 5. KAFKA-17754.

@@ -1,0 +1,417 @@
+//! A fetch session (KIP-227): the partitions and positions that a consumer need not send again.
+//!
+//! A session belongs to its connection, and has only partitions that exist. Each is *due*, which means that the next
+//! request looks at it, or *watched*, which costs nothing until the shard reports a change.
+//! `translate/incremental_fetch.rs` has the steps of a request.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::KAFKA_FETCH_PARTITIONS_MAX;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::WatchedPartition;
+
+use crate::KafkaError;
+use crate::codec::Records;
+use crate::message::{FetchRequestPartition, FetchResponsePartition};
+
+/// Heap bytes of a partition, with its place in the queue of due ones.
+const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<PartitionId>();
+
+/// After a refused watch, the session uses long polls for this time.
+const WATCH_PAUSE: Nanos = Nanos::from_secs(2);
+
+/// Counts the memory of all sessions of a shard.
+#[derive(Clone, Debug, Default)]
+pub struct FetchSessionPool(Rc<Cell<usize>>);
+
+/// The place for the session of one connection, which it shares with its exchange.
+#[derive(Clone, Debug, Default)]
+pub struct FetchSession(Rc<RefCell<Session>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    /// `None`: the connection has no session.
+    expected: Option<NextRequest>,
+    /// Sorted by partition.
+    entries: Vec<Entry>,
+    /// The partitions in the state `Due`, in the order in which they get room in a response.
+    due: VecDeque<PartitionId>,
+    watches_paused_until: Option<Monotonic>,
+    pool: FetchSessionPool,
+    pool_bytes_max: usize,
+    held_bytes: usize,
+}
+
+/// The fields by which a request continues a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct NextRequest {
+    pub id: i32,
+    pub epoch: i32,
+    pub any_replica: bool,
+    pub read_committed: bool,
+}
+
+/// The fields of a request that concern one partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    pub index: i32,
+    pub leader_epoch: i32,
+    pub offset: i64,
+    pub bytes_max: i32,
+}
+
+#[derive(Debug)]
+struct Entry {
+    partition: PartitionId,
+    position: Position,
+    state: State,
+    watch: WatchState,
+    /// The bounds that the client has last been told.
+    bounds: Bounds,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Due,
+    Watched,
+    /// Not in the session. Java's consumer removes a partition while it has unread records, and soon adds it again.
+    Forgotten,
+}
+
+/// The shard's watch of a partition. It may outlast the state `Watched`, since a long poll reads all partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum WatchState {
+    None,
+    /// The shard will report the next change behind the current position.
+    Added,
+    /// A change may have been missed, so the partition stays due until it is read.
+    Lost,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Bounds {
+    log_start: i64,
+    stable_end: i64,
+    committed_end: i64,
+}
+
+impl Bounds {
+    /// Before the first answer, and after an error.
+    const UNKNOWN: Self = Self { log_start: -1, stable_end: -1, committed_end: -1 };
+}
+
+impl From<&FetchRequestPartition> for Position {
+    fn from(asked: &FetchRequestPartition) -> Self {
+        Self {
+            index: asked.partition,
+            leader_epoch: asked.current_leader_epoch,
+            offset: asked.fetch_offset,
+            bytes_max: asked.partition_max_bytes,
+        }
+    }
+}
+
+impl FetchSessionPool {
+    /// Returns the place for a connection's session, which may grow while the pool has at most `bytes_max`.
+    pub fn new_session(&self, bytes_max: usize) -> FetchSession {
+        let session = FetchSession::default();
+        session.borrow().pool = self.clone();
+        session.borrow().pool_bytes_max = bytes_max;
+        session
+    }
+}
+
+impl FetchSession {
+    /// Heap bytes, for the shard's budget.
+    pub fn held_bytes(&self) -> usize {
+        self.borrow().held_bytes
+    }
+
+    /// The result must not live across an `await`.
+    pub(crate) fn borrow(&self) -> RefMut<'_, Session> {
+        self.0.borrow_mut()
+    }
+}
+
+impl Session {
+    /// Begins a session without partitions, in place of the previous one.
+    pub fn open(&mut self, expected: NextRequest) {
+        self.close();
+        self.expected = Some(expected);
+    }
+
+    pub fn id(&self) -> Option<i32> {
+        self.expected.map(|expected| expected.id)
+    }
+
+    /// Checks that a request is the next one of this session, and advances the epoch.
+    pub fn begin_request(&mut self, request: NextRequest) -> Result<(), KafkaError> {
+        let is_meant =
+            |expected: &NextRequest| NextRequest { epoch: request.epoch, ..*expected } == request;
+        let expected =
+            self.expected.filter(is_meant).ok_or(KafkaError::FETCH_SESSION_ID_NOT_FOUND)?;
+        if request.epoch != expected.epoch {
+            return Err(KafkaError::INVALID_FETCH_SESSION_EPOCH);
+        }
+        self.expected =
+            Some(NextRequest { epoch: expected.epoch.checked_add(1).unwrap_or(1), ..expected });
+        Ok(())
+    }
+
+    /// Stores positions, and makes their partitions due. Returns those that had been forgotten.
+    /// `None` if new partitions find no room: the caller must then close the session.
+    pub fn update(
+        &mut self,
+        positions: &[(PartitionId, Position)],
+        room_bytes: usize,
+    ) -> Option<Vec<PartitionId>> {
+        let mut new = Vec::new();
+        let mut returned = Vec::new();
+        for &(partition, position) in positions {
+            let Some(entry) = find(&mut self.entries, partition) else {
+                new.push(Entry {
+                    partition,
+                    position,
+                    state: State::Watched,
+                    watch: WatchState::None,
+                    bounds: Bounds::UNKNOWN,
+                });
+                continue;
+            };
+            if entry.state == State::Forgotten {
+                entry.state = State::Watched;
+                returned.push(partition);
+            }
+            // Only a read checks the epoch.
+            if entry.position.leader_epoch != position.leader_epoch {
+                entry.bounds = Bounds::UNKNOWN;
+            }
+            entry.position = position;
+            if entry.watch == WatchState::Added {
+                entry.watch = WatchState::None;
+            }
+        }
+
+        if !new.is_empty() {
+            self.insert(new, room_bytes)?;
+        }
+        for &(partition, _) in positions {
+            self.make_due(partition);
+        }
+        Some(returned)
+    }
+
+    fn insert(&mut self, mut new: Vec<Entry>, room_bytes: usize) -> Option<()> {
+        self.entries.retain(|entry| entry.state != State::Forgotten);
+        let count = self.entries.len() + new.len();
+        let added_bytes = (count * ENTRY_BYTES).saturating_sub(self.held_bytes);
+        let pool_room_bytes = self.pool_bytes_max.saturating_sub(self.pool.0.get());
+        if count > KAFKA_FETCH_PARTITIONS_MAX || added_bytes > room_bytes.min(pool_room_bytes) {
+            return None;
+        }
+
+        self.entries.append(&mut new);
+        self.entries.sort_by_key(|entry| entry.partition);
+        self.entries.dedup_by_key(|entry| entry.partition);
+        self.entries.shrink_to_fit();
+        self.due.shrink_to_fit();
+        self.due.reserve_exact(self.entries.len() - self.due.len());
+        self.recount();
+        Some(())
+    }
+
+    pub fn forget(&mut self, partitions: &[PartitionId]) {
+        for &partition in partitions {
+            if let Some(entry) = find(&mut self.entries, partition) {
+                entry.state = State::Forgotten;
+            }
+        }
+        self.due.retain(|&partition| {
+            find(&mut self.entries, partition).is_some_and(|entry| entry.state == State::Due)
+        });
+    }
+
+    /// Takes the due partitions that the client has read to their last known end. Returns those that need a new watch.
+    pub fn take_finished(&mut self) -> Vec<WatchedPartition> {
+        let read_committed = self.expected.is_some_and(|expected| expected.read_committed);
+        let mut finished = Vec::new();
+        self.due.retain(|&partition| {
+            let Some(entry) = find(&mut self.entries, partition) else { return false };
+            if entry.is_finished(read_committed) && entry.watch != WatchState::Lost {
+                entry.state = State::Watched;
+                let offset = Offset(entry.position.offset.cast_unsigned());
+                if std::mem::replace(&mut entry.watch, WatchState::Added) == WatchState::None {
+                    finished.push(WatchedPartition { partition, offset });
+                }
+            }
+            entry.state == State::Due
+        });
+        finished
+    }
+
+    /// The shard reports that it no longer watches these partitions.
+    pub fn on_changed(&mut self, partitions: &[PartitionId]) {
+        let missed = usize::from(is_planted(Bug::SessionMissesPartition));
+        for &partition in partitions.iter().skip(missed) {
+            if let Some(entry) = find(&mut self.entries, partition) {
+                entry.watch = WatchState::None;
+            }
+            self.make_due(partition);
+        }
+    }
+
+    /// The shard has ended all watches.
+    pub fn on_watches_lost(&mut self, now: Monotonic) {
+        self.watches_paused_until = Some(now + WATCH_PAUSE);
+        for entry in &mut self.entries {
+            entry.watch = WatchState::Lost;
+        }
+    }
+
+    pub fn may_watch(&self, now: Monotonic) -> bool {
+        self.watches_paused_until.is_none_or(|until| until <= now)
+    }
+
+    /// Makes the next response name this partition, even if nothing has changed.
+    pub fn report_again(&mut self, partition: PartitionId) {
+        if let Some(entry) = find(&mut self.entries, partition) {
+            entry.bounds = Bounds::UNKNOWN;
+        }
+        self.make_due(partition);
+    }
+
+    fn make_due(&mut self, partition: PartitionId) {
+        if let Some(entry) = find(&mut self.entries, partition)
+            && entry.state == State::Watched
+        {
+            entry.state = State::Due;
+            self.due.push_back(partition);
+        }
+    }
+
+    pub fn make_all_due(&mut self) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.state == State::Watched) {
+            entry.state = State::Due;
+            self.due.push_back(entry.partition);
+        }
+    }
+
+    pub fn due_count(&self) -> usize {
+        self.due.len()
+    }
+
+    /// The first due partitions, for a read. [`Self::on_read`] takes its answers.
+    pub fn first_due(&mut self, count_max: usize) -> Vec<(PartitionId, Position)> {
+        let position_of =
+            |&partition| Some((partition, find(&mut self.entries, partition)?.position));
+        self.due.iter().take(count_max).filter_map(position_of).collect()
+    }
+
+    /// Takes the answers for the first due partitions, in their order. Returns for each whether the client needs it.
+    ///
+    /// A partition with records goes to the end of the queue, so a full response starves no other one.
+    pub fn on_read<'a>(
+        &mut self,
+        answers: impl Iterator<Item = &'a FetchResponsePartition>,
+    ) -> Vec<bool> {
+        let mut are_needed = Vec::new();
+        let mut served = Vec::new();
+        for answer in answers {
+            let partition = self.due.pop_front().expect("only due partitions are read");
+            let entry = find(&mut self.entries, partition).expect("a due partition has an entry");
+            let has_records =
+                matches!(&answer.records, Records::Stored(batches) if !batches.is_empty());
+            are_needed.push(entry.on_answer(answer) || has_records);
+            match has_records {
+                true => served.push(partition),
+                false => self.due.push_back(partition),
+            }
+        }
+        self.due.extend(served);
+        are_needed
+    }
+
+    /// Whether the next request would read again at once.
+    pub fn has_unfinished(&mut self) -> bool {
+        let read_committed = self.expected.is_some_and(|expected| expected.read_committed);
+        self.due.iter().any(|&partition| {
+            find(&mut self.entries, partition)
+                .is_some_and(|entry| !entry.is_finished(read_committed))
+        })
+    }
+
+    pub fn close(&mut self) {
+        self.expected = None;
+        self.entries = Vec::new();
+        self.due = VecDeque::new();
+        self.recount();
+    }
+
+    fn recount(&mut self) {
+        let bytes = self.entries.len() * ENTRY_BYTES;
+        self.pool.0.update(|pool_bytes| pool_bytes - self.held_bytes + bytes);
+        self.held_bytes = bytes;
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Entry {
+    fn is_finished(&self, read_committed: bool) -> bool {
+        let end = if read_committed { self.bounds.stable_end } else { self.bounds.committed_end };
+        self.bounds != Bounds::UNKNOWN && self.position.offset >= end
+    }
+
+    /// Stores the bounds. Returns whether the answer tells the client anything, apart from its records.
+    fn on_answer(&mut self, answer: &FetchResponsePartition) -> bool {
+        if self.watch == WatchState::Lost {
+            self.watch = WatchState::None;
+        }
+        if answer.error_code != KafkaError::NONE || answer.preferred_read_replica >= 0 {
+            self.bounds = Bounds::UNKNOWN;
+            return true;
+        }
+        let bounds = Bounds {
+            log_start: answer.log_start_offset,
+            stable_end: answer.last_stable_offset,
+            committed_end: answer.high_watermark,
+        };
+        std::mem::replace(&mut self.bounds, bounds) != bounds
+    }
+}
+
+fn find(entries: &mut [Entry], partition: PartitionId) -> Option<&mut Entry> {
+    let at = entries.binary_search_by_key(&partition, |entry| entry.partition).ok()?;
+    entries.get_mut(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_reads_reach_every_partition_although_each_watch_is_refused() {
+        let session = FetchSessionPool::default().new_session(usize::MAX);
+        let mut session = session.borrow();
+        let position = Position { index: 0, leader_epoch: -1, offset: 0, bytes_max: 1 };
+        session.update(&[1, 2, 3].map(|id| (PartitionId(id), position)), usize::MAX).unwrap();
+        let empty = FetchResponsePartition::default();
+        session.on_read([&empty; 3].into_iter());
+
+        for expected in [1, 2, 3, 1] {
+            session.take_finished();
+            session.on_watches_lost(Monotonic(0));
+            session.make_all_due();
+            assert_eq!(session.first_due(1)[0].0, PartitionId(expected));
+            session.on_read(std::iter::once(&empty));
+        }
+    }
+}

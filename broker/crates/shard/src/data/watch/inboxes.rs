@@ -1,0 +1,165 @@
+//! For each connection with watches: the changes that it has not been told yet, and its waiting request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_api::{Caller, Refusal, Subject};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_protocol::message::FETCH_PARTITIONS_MAX;
+
+use super::NO_ROOM;
+use crate::Cx;
+
+/// Heap bytes of an empty inbox, and of each change in it.
+const INBOX_BYTES: usize = 512;
+const CHANGE_BYTES: usize = 12;
+
+/// The changes of all inboxes take at most a thirty-second of the budget, plus a few for each connection. So clients
+/// that never collect their changes cannot fail the inbox of one that does.
+const BUDGET_PARTS: usize = 32;
+const CHANGES_MIN: usize = 64;
+
+/// The deadline of a request whose answer is ready.
+const AT_ONCE: Monotonic = Monotonic(0);
+
+#[derive(Debug, Default)]
+pub(super) struct Inboxes {
+    by_conn: BTreeMap<Conn, Inbox>,
+    /// The connections with a waiting request.
+    deadlines: BTreeSet<(Monotonic, Conn)>,
+    change_count: usize,
+}
+
+#[derive(Debug)]
+struct Inbox {
+    /// The watches were allowed to this subject, under this version of the rules.
+    subject: Subject,
+    security_version: u64,
+    /// The shards whose tables may name the connection.
+    shards: BTreeSet<ShardId>,
+    changed: BTreeSet<PartitionId>,
+    /// The next reply continues here, so that each partition gets its turn if a reply cannot name them all.
+    last_reported: PartitionId,
+    /// Set if a change may go unreported. The client learns that from a refusal.
+    failure: Option<Refusal>,
+    waiting: Option<Waiting>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    caller: Caller,
+    deadline: Monotonic,
+}
+
+impl Inboxes {
+    /// Creates the connection's inbox if it has none. Returns whether its rights are still those of the first request.
+    pub fn open(&mut self, cx: &mut Cx<'_>, conn: Conn, subject: Subject) -> bool {
+        let security_version = cx.view.security_version();
+        if let Some(inbox) = self.by_conn.get(&conn) {
+            return inbox.subject == subject && inbox.security_version == security_version;
+        }
+
+        cx.hold(INBOX_BYTES);
+        let inbox = Inbox {
+            subject,
+            security_version,
+            shards: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            last_reported: PartitionId(0),
+            failure: None,
+            waiting: None,
+        };
+        self.by_conn.insert(conn, inbox);
+        true
+    }
+
+    pub fn note_shard(&mut self, conn: Conn, shard: ShardId) {
+        if let Some(inbox) = self.by_conn.get_mut(&conn) {
+            inbox.shards.insert(shard);
+        }
+    }
+
+    /// Lets a request wait at an open inbox that has none.
+    pub fn wait(&mut self, conn: Conn, caller: Caller, until: Monotonic) {
+        let inbox = self.by_conn.get_mut(&conn).expect("the inbox is open");
+        assert!(inbox.waiting.is_none());
+        let deadline = if inbox.changed.is_empty() { until } else { AT_ONCE };
+        inbox.waiting = Some(Waiting { caller, deadline });
+        self.deadlines.insert((deadline, conn));
+    }
+
+    pub fn add_changed(&mut self, cx: &mut Cx<'_>, conn: Conn, partition: PartitionId) {
+        let Some(inbox) = self.by_conn.get_mut(&conn) else { return };
+        let is_full = self.change_count * CHANGE_BYTES >= cx.config.memory_bytes / BUDGET_PARTS;
+        if is_full && inbox.changed.len() >= CHANGES_MIN {
+            return self.fail(conn, NO_ROOM);
+        }
+
+        if inbox.changed.insert(partition) {
+            self.change_count += 1;
+            cx.hold(CHANGE_BYTES);
+        }
+        if inbox.changed.len() == 1 {
+            self.end_wait(conn);
+        }
+    }
+
+    pub fn fail(&mut self, conn: Conn, refusal: Refusal) {
+        if let Some(inbox) = self.by_conn.get_mut(&conn) {
+            inbox.failure = Some(refusal);
+            self.end_wait(conn);
+        }
+    }
+
+    pub fn failure(&self, conn: Conn) -> Option<Refusal> {
+        self.by_conn.get(&conn)?.failure
+    }
+
+    fn end_wait(&mut self, conn: Conn) {
+        if let Some(caller) = self.take_caller(conn) {
+            self.wait(conn, caller, AT_ONCE);
+        }
+    }
+
+    #[inline]
+    pub fn next_reply(&self) -> Monotonic {
+        self.deadlines.first().map_or(Monotonic::NEVER, |(deadline, _)| *deadline)
+    }
+
+    /// A connection whose request must be answered by this time.
+    pub fn first_due(&self, now: Monotonic) -> Option<Conn> {
+        self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, conn)| *conn)
+    }
+
+    pub fn take_caller(&mut self, conn: Conn) -> Option<Caller> {
+        let waiting = self.by_conn.get_mut(&conn)?.waiting.take()?;
+        self.deadlines.remove(&(waiting.deadline, conn));
+        Some(waiting.caller)
+    }
+
+    /// Takes the changes for one reply.
+    pub fn take_changed(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Vec<PartitionId> {
+        let Some(inbox) = self.by_conn.get_mut(&conn) else { return Vec::new() };
+        let later = inbox.changed.range(inbox.last_reported..);
+        let earlier = inbox.changed.range(..inbox.last_reported);
+        let taken: Vec<_> = later.chain(earlier).take(FETCH_PARTITIONS_MAX).copied().collect();
+
+        for partition in &taken {
+            inbox.changed.remove(partition);
+            inbox.last_reported = *partition;
+        }
+        self.change_count -= taken.len();
+        cx.release(taken.len() * CHANGE_BYTES);
+        taken
+    }
+
+    /// Drops an inbox with its request. Returns the shards that may have watches of the connection.
+    pub fn remove(&mut self, cx: &mut Cx<'_>, conn: Conn) -> BTreeSet<ShardId> {
+        self.take_caller(conn);
+        let Some(inbox) = self.by_conn.remove(&conn) else { return BTreeSet::new() };
+        self.change_count -= inbox.changed.len();
+        cx.release(INBOX_BYTES + inbox.changed.len() * CHANGE_BYTES);
+        inbox.shards
+    }
+}

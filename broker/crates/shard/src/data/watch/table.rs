@@ -1,0 +1,159 @@
+//! The watched partitions of this shard, each with its watchers.
+//!
+//! A commit, the end of a role and a deletion *touch* a partition, which is then checked in the same step. A *sweep*
+//! checks all watched partitions besides, so no kind of change can be missed. Its cost does not grow with the watchers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::{Offset, PartitionId, ShardId};
+use corelog_protocol::message::{Watch, WatchedPartition};
+
+use crate::lanes::lane::ReadRole;
+use crate::{Cx, LaneIndex};
+
+/// The usual wait of a long poll, after which it would have noticed the same changes.
+const SWEEP_INTERVAL: Nanos = Nanos::from_millis(500);
+
+/// Heap bytes with half-empty nodes: of one watch in both maps, and of a partition or watcher with its first node.
+const WATCH_BYTES: usize = 40;
+const KEY_BYTES: usize = 288;
+
+/// The table takes at most a sixth of the budget: about a million watches by default.
+const BUDGET_PARTS: usize = 6;
+
+/// A connection, on any shard of this broker.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Watcher {
+    pub shard: ShardId,
+    pub conn: Conn,
+}
+
+/// The facts that decide the answer to a fetch at the end of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct ReadState {
+    pub lane: LaneIndex,
+    pub role: ReadRole,
+    pub log_start: Offset,
+    pub stable_end: Offset,
+    pub committed_end: Offset,
+}
+
+impl ReadState {
+    /// Whether a fetch at this offset would get neither records nor an error.
+    pub fn is_at_end(&self, watch: &Watch, offset: Offset) -> bool {
+        let end = if watch.read_committed { self.stable_end } else { self.committed_end };
+        match self.role {
+            ReadRole::Leader => (end..=self.committed_end).contains(&offset),
+            // The client may have read further at the leader.
+            ReadRole::Follower => watch.any_replica && offset >= end,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    by_partition: BTreeMap<PartitionId, Watched>,
+    by_watcher: BTreeMap<Watcher, BTreeSet<PartitionId>>,
+    watch_count: usize,
+    held_bytes: usize,
+    /// `None` while no partition is watched.
+    sweep_at: Option<Monotonic>,
+    /// The last partition that the current sweep has checked.
+    swept: Option<PartitionId>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    /// The state when the oldest of these watches began.
+    state: ReadState,
+    watchers: BTreeSet<Watcher>,
+}
+
+impl Table {
+    /// Whether one watcher may add these partitions.
+    pub fn has_room(&self, cx: &Cx<'_>, added: &[WatchedPartition]) -> bool {
+        let new = added.iter().filter(|added| !self.by_partition.contains_key(&added.partition));
+        let bytes = added.len() * WATCH_BYTES + (new.count() + 1) * KEY_BYTES;
+        self.held_bytes + bytes <= cx.config.memory_bytes / BUDGET_PARTS && cx.can_hold(bytes)
+    }
+
+    pub fn insert(
+        &mut self,
+        cx: &mut Cx<'_>,
+        watcher: Watcher,
+        partition: PartitionId,
+        state: ReadState,
+    ) {
+        let first = || Watched { state, watchers: BTreeSet::new() };
+        if self.by_partition.entry(partition).or_insert_with(first).watchers.insert(watcher) {
+            self.by_watcher.entry(watcher).or_default().insert(partition);
+            self.watch_count += 1;
+            self.recount(cx);
+        }
+        self.sweep_at.get_or_insert(cx.now.monotonic + SWEEP_INTERVAL);
+    }
+
+    pub fn state_of(&self, partition: PartitionId) -> Option<ReadState> {
+        self.by_partition.get(&partition).map(|watched| watched.state)
+    }
+
+    #[inline]
+    pub fn next_sweep(&self) -> Monotonic {
+        self.sweep_at.unwrap_or(Monotonic::NEVER)
+    }
+
+    /// Returns the next partition to check, if a sweep is due.
+    pub fn advance_sweep(&mut self, now: Monotonic) -> Option<PartitionId> {
+        if now < self.next_sweep() {
+            return None;
+        }
+        let start = self.swept.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = self.by_partition.range((start, Bound::Unbounded)).next();
+        self.swept = next.map(|(partition, _)| *partition);
+        if self.swept.is_none() {
+            self.sweep_at = (!self.by_partition.is_empty()).then(|| now + SWEEP_INTERVAL);
+        }
+        self.swept
+    }
+
+    /// Ends the watches of a partition, and returns their watchers.
+    pub fn remove_partition(
+        &mut self,
+        cx: &mut Cx<'_>,
+        partition: PartitionId,
+    ) -> BTreeSet<Watcher> {
+        let Some(watched) = self.by_partition.remove(&partition) else { return BTreeSet::new() };
+        for watcher in &watched.watchers {
+            self.by_watcher.get_mut(watcher).expect("both maps have each watch").remove(&partition);
+        }
+        self.watch_count -= watched.watchers.len();
+        self.recount(cx);
+        watched.watchers
+    }
+
+    /// Ends the watches of a watcher. Returns the partitions that are no longer watched at all.
+    pub fn remove_watcher(&mut self, cx: &mut Cx<'_>, watcher: Watcher) -> Vec<PartitionId> {
+        let mut unwatched = Vec::new();
+        for partition in self.by_watcher.remove(&watcher).unwrap_or_default() {
+            let watched = self.by_partition.get_mut(&partition).expect("both maps have each watch");
+            watched.watchers.remove(&watcher);
+            self.watch_count -= 1;
+            if watched.watchers.is_empty() {
+                self.by_partition.remove(&partition);
+                unwatched.push(partition);
+            }
+        }
+        self.recount(cx);
+        unwatched
+    }
+
+    fn recount(&mut self, cx: &mut Cx<'_>) {
+        let key_count = self.by_partition.len() + self.by_watcher.len();
+        cx.release(self.held_bytes);
+        self.held_bytes = self.watch_count * WATCH_BYTES + key_count * KEY_BYTES;
+        cx.hold(self.held_bytes);
+    }
+}

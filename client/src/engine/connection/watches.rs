@@ -1,0 +1,111 @@
+//! The partitions that the broker watches for one link. `consumer/watch.rs` says when and why.
+
+use std::collections::BTreeMap;
+
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{FETCH_PARTITIONS_MAX, Watch, WatchedPartition};
+
+use super::request_table::FetchItem;
+use crate::engine::step::time::{MILLIS, Monotonic};
+
+/// Longest wait of a request. The answers show that the broker is alive.
+const WAIT_MS: u32 = 500;
+
+/// Requests in flight. The broker answers each as soon as the next one arrives.
+const REQUESTS_MAX: usize = 4;
+
+/// After a refusal, the consumers use long polls for this time.
+const PAUSE_NANOS: u64 = 2_000 * MILLIS;
+
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    /// `None`: the broker has no watches.
+    usable_from: Option<Monotonic>,
+    /// The assignments that wait for each partition. Some may have ended or moved since.
+    waiting: BTreeMap<PartitionId, Vec<FetchItem>>,
+    unsent: BTreeMap<ReadMode, Vec<WatchedPartition>>,
+    requests_in_flight: usize,
+}
+
+/// The flags that all partitions of one request share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ReadMode {
+    pub any_replica: bool,
+    pub read_committed: bool,
+}
+
+impl Watches {
+    pub(crate) fn new(are_supported: bool) -> Self {
+        Self { usable_from: are_supported.then_some(Monotonic(0)), ..Self::default() }
+    }
+
+    pub(crate) fn are_usable(&self, now: Monotonic) -> bool {
+        self.usable_from.is_some_and(|from| from <= now)
+    }
+
+    /// Lets an assignment wait. `is_current` says whether an earlier one still does.
+    pub(crate) fn add(
+        &mut self,
+        item: FetchItem,
+        offset: Offset,
+        mode: ReadMode,
+        is_current: impl Fn(&FetchItem) -> bool,
+    ) {
+        let items = self.waiting.entry(item.id).or_default();
+        items.retain(is_current);
+        items.push(item);
+        self.unsent.entry(mode).or_default().push(WatchedPartition { partition: item.id, offset });
+    }
+
+    /// Returns the request to send now: one that adds partitions, or one that only goes on waiting.
+    pub(crate) fn next_request(
+        &mut self,
+        is_current: impl Fn(&FetchItem) -> bool,
+    ) -> Option<Watch> {
+        let requests_max = if self.unsent.is_empty() { 1 } else { REQUESTS_MAX };
+        if self.requests_in_flight >= requests_max {
+            return None;
+        }
+
+        // One assignment that still waits is reason enough, so the search ends there.
+        while let Some(first) = self.waiting.first_entry()
+            && !first.get().iter().any(&is_current)
+        {
+            first.remove();
+        }
+        if self.waiting.is_empty() {
+            self.unsent.clear();
+            return None;
+        }
+
+        let mut watch = Watch { wait_max_ms: WAIT_MS, ..Watch::default() };
+        if let Some((mode, mut partitions)) = self.unsent.pop_first() {
+            if partitions.len() > FETCH_PARTITIONS_MAX {
+                self.unsent.insert(mode, partitions.split_off(FETCH_PARTITIONS_MAX));
+            }
+            watch.partitions = partitions;
+            watch.any_replica = mode.any_replica;
+            watch.read_committed = mode.read_committed;
+        }
+        self.requests_in_flight += 1;
+        Some(watch)
+    }
+
+    /// Returns the assignments that have waited for the changed partitions.
+    pub(crate) fn on_reply(&mut self, changed: &[PartitionId]) -> Vec<FetchItem> {
+        self.requests_in_flight -= 1;
+        changed.iter().filter_map(|partition| self.waiting.remove(partition)).flatten().collect()
+    }
+
+    /// Returns all waiting assignments.
+    pub(crate) fn on_refused(&mut self, now: Monotonic) -> Vec<FetchItem> {
+        self.requests_in_flight -= 1;
+        self.usable_from = Some(now.after(PAUSE_NANOS));
+        self.take_all()
+    }
+
+    pub(crate) fn take_all(&mut self) -> Vec<FetchItem> {
+        self.unsent.clear();
+        std::mem::take(&mut self.waiting).into_values().flatten().collect()
+    }
+}

@@ -1,0 +1,113 @@
+//! A consumer of many partitions lets the broker watch those that it has read to their end, and fetches only the ones
+//! that change. A long poll would name them all again for each record.
+//!
+//! That takes one more round trip for a record, so a consumer of few partitions keeps its long polls. A watched
+//! assignment counts as `FetchState::InFlight`: a seek or a new leader cancels its wait as it cancels a fetch.
+
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::message::{FetchedPartition, WatchReply};
+
+use super::assignment::FetchState;
+use super::consumers::Consumers;
+use crate::engine::cluster::context::Context;
+use crate::engine::connection::request_table::{FetchItem, Request};
+use crate::engine::connection::watches::ReadMode;
+use crate::engine::connection::wire::ProtocolViolation;
+use crate::engine::step::time::MILLIS;
+use crate::engine::{ConsumerId, Effects, Isolation};
+
+impl Consumers {
+    /// Whether a consumer waits by watches on this connection. Only a long poll can wait for a number of bytes.
+    pub(super) fn uses_watches(
+        &self,
+        cx: &Context,
+        consumer: ConsumerId,
+        connection: usize,
+    ) -> bool {
+        let link = cx.connections[connection].link.as_ref();
+        self[consumer].assignment_count > cx.config.long_poll_partitions_max
+            && self[consumer].config.bytes_min == 1
+            && link.is_some_and(|link| link.watches.are_usable(cx.now))
+    }
+
+    /// Watches a partition instead of fetching it again, if this result has brought the assignment to its end.
+    pub(super) fn watch_if_finished(
+        &mut self,
+        cx: &mut Context,
+        item: &FetchItem,
+        fetched: &FetchedPartition,
+    ) {
+        let Some(at) = self.assignments.get(&item.assignment) else { return };
+        let Some(connection) = at.connection else { return };
+        let isolation = self[at.consumer].config.isolation;
+        let end = isolation.end(fetched.stable_end, fetched.committed_end);
+        let is_finished = (end..=fetched.committed_end).contains(&at.next_offset)
+            && !at.follower_fetch.is_behind(fetched.committed_end);
+        if !is_finished
+            || at.fetch != FetchState::Idle
+            || !self.uses_watches(cx, at.consumer, connection)
+        {
+            return;
+        }
+
+        let Some(link) = cx.connections[connection].open_link() else { return };
+        let mode = ReadMode {
+            any_replica: at.follower_fetch.is_active,
+            read_committed: isolation == Isolation::ReadCommitted,
+        };
+        link.watches.add(*item, at.next_offset, mode, |other| self.is_current(other));
+        if let Some(at) = self.assignments.get_mut(&item.assignment) {
+            at.fetch = FetchState::InFlight;
+        }
+    }
+
+    pub(crate) fn send_watches<T>(
+        &self,
+        cx: &mut Context,
+        connection: usize,
+        effects: &mut Effects<T>,
+    ) {
+        while let Some(link) = cx.connections[connection].open_link()
+            && let Some(watch) = link.watches.next_request(|item| self.is_current(item))
+        {
+            let answer_nanos = cx.config.request_nanos_max + u64::from(watch.wait_max_ms) * MILLIS;
+            let correlation = link.begin(Request::Watch, cx.now.after(answer_nanos));
+            let mut bytes = Vec::new();
+            watch.encode(correlation, &mut bytes);
+            cx.send_frames(connection, correlation, bytes, effects);
+        }
+    }
+
+    /// Handles a reply or a refusal. After a refusal, the next fetches find out whether a partition has an error.
+    pub(crate) fn on_watch_answer(
+        &mut self,
+        cx: &mut Context,
+        connection: usize,
+        kind: FrameKind,
+        control: &[u8],
+    ) -> Result<(), ProtocolViolation> {
+        let link = cx.connections[connection].link.as_mut().ok_or("no connection")?;
+        let items = match kind {
+            FrameKind::WatchReply => {
+                let reply = WatchReply::decode(control).map_err(|_| "malformed watch reply")?;
+                link.watches.on_reply(&reply.changed)
+            }
+            FrameKind::Error => link.watches.on_refused(cx.now),
+            _ => return Err("answer of the wrong kind"),
+        };
+        self.end_watches(cx, &items);
+        Ok(())
+    }
+
+    /// Schedules the assignments for a fetch, unless they have moved on.
+    pub(crate) fn end_watches(&mut self, cx: &mut Context, items: &[FetchItem]) {
+        for item in items {
+            if let Some(at) = self.assignments.get_mut(&item.assignment)
+                && at.generation == item.generation
+            {
+                at.end_fetch();
+                self.schedule_fetch(cx, item.assignment);
+            }
+        }
+    }
+}
