@@ -342,7 +342,7 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// Longest wait. Brokers lower it to 5 s.
+        /// Longest wait. Brokers lower it to 60 s, and those of release 0.3.0 to 5 s.
         wait_ms: u32,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",

@@ -224,8 +224,25 @@ impl Context {
             let pending = self.requests.pending.get(&id).filter(|it| it.topic == Some(topic))?;
             Some(self.topics.partition(topic, pending.request.partition()?.1)?.connection)
         };
+        let waits_long = |id| {
+            let pending = self.requests.pending.get(&id);
+            pending
+                .and_then(|pending| pending.request.long_wait_nanos(self.config.suspect_nanos))
+                .is_some()
+        };
+
         let mut moved = BTreeSet::new();
         for (at, connection) in self.connections.iter_mut().enumerate() {
+            // A silent broker does not end its long watches, and their deadlines are far away.
+            if let Some(link) = connection.link.as_mut().filter(|link| link.is_suspect()) {
+                let must_move = |request: &ControlRequest| match *request {
+                    ControlRequest::Admin(id) => {
+                        waits_long(id) && leader_of(id).is_some_and(|leader| leader != at)
+                    }
+                    _ => false,
+                };
+                connection.control_requests.extend(link.take_control_requests(must_move));
+            }
             connection.control_requests.retain(|request| match *request {
                 ControlRequest::Admin(id) if leader_of(id).is_some_and(|leader| leader != at) => {
                     moved.insert(id);

@@ -1,5 +1,7 @@
 //! The requests of a worker. They travel as admin requests about a partition, which find its leader.
 
+use std::collections::BTreeSet;
+
 use corelog_protocol::message::{
     AckAction, LEASE_MS_MAX, LeaseEnd, QueueConfigure, QueueDescribe, QueueDescribeReply,
     QueueFetch, QueueFetchReply, QueueReply, QueueRequest, QueueWatch, WORKER_GRACE_MS,
@@ -19,6 +21,9 @@ use crate::{Error, ErrorCode, Refusal};
 /// A leader answers within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
 const WATCH_MS_MAX: u64 = 2_000;
+/// In a queue with more partitions, each watch that finds nothing doubles the wait of the next, up to a minute.
+const SHORT_WATCHES_MAX: usize = 8;
+const LONG_WATCH_MS_MAX: u32 = 60_000;
 /// Pause of a partition after a failed request.
 const PAUSE_NANOS: u64 = 100 * MILLIS;
 /// A worker stays so long with one partition, where its answers and its next fetch share a flush.
@@ -35,6 +40,8 @@ pub(super) struct Source {
     fetch_not_before: Monotonic,
     failing_since: Option<Monotonic>,
     fetches: FetchNumbers,
+    /// The wait of the latest watch. 0 if the partition has had records since.
+    watch_ms: u32,
 }
 
 impl Source {
@@ -205,15 +212,23 @@ impl<T> Worker<'_, T> {
     /// Watches the partitions whose state is unknown. Returns the end of the next pause.
     fn watch(&mut self) -> Option<Monotonic> {
         // A broker that owes an answer for longer is suspected.
-        let wait_ms =
+        let short_ms =
             (self.cx.config.suspect_nanos / MILLIS * 4 / 5).clamp(10, WATCH_MS_MAX) as u32;
+        let is_wide = self.state.sources.len() > SHORT_WATCHES_MAX;
+        let mut leaders = BTreeSet::new();
+
         for partition in 0..self.state.sources.len() {
+            // The first watch at each leader stays short, so the worker notices a silent broker just as soon.
+            let place = self.cx.topics.partition(self.state.topic, partition as u32);
+            let may_wait_long = is_wide && !leaders.insert(place.map(|place| place.connection));
             let source = &mut self.state.sources[partition];
             if source.state == SourceState::Unknown && source.not_before <= self.cx.now {
                 source.state = SourceState::Asking;
+                let wait_ms_max = if may_wait_long { LONG_WATCH_MS_MAX } else { short_ms };
+                source.watch_ms = (2 * source.watch_ms).clamp(short_ms, wait_ms_max);
                 let watch = QueueWatch {
                     queue: self.state.config.queue.clone(),
-                    wait_ms,
+                    wait_ms: source.watch_ms,
                     ..QueueWatch::default()
                 };
                 self.send(partition as u32, QueueRequest::Watch(watch), Sent::Watch);
@@ -246,8 +261,11 @@ impl<T> Worker<'_, T> {
         let is_fetch = matches!(request, QueueRequest::Fetch(_));
         let report_deadline = is_fetch.then(|| self.state.unreported.remove(&partition)).flatten();
         let request = AdminRequest::queue(&self.state.config.topic, asked, request);
-        let id =
-            self.cx.request(Some(self.id), request, self.cx.now.after(REQUEST_NANOS), self.effects);
+        let long_wait = request
+            .long_wait_nanos(self.cx.config.suspect_nanos.min(WATCH_MS_MAX * MILLIS))
+            .unwrap_or(0);
+        let deadline = self.cx.now.after(REQUEST_NANOS + long_wait);
+        let id = self.cx.request(Some(self.id), request, deadline, self.effects);
         let made_at = self.cx.now;
         self.state.in_flight.insert(id, InFlight { partition, sent, made_at, report_deadline });
     }
@@ -352,6 +370,9 @@ impl<T> Worker<'_, T> {
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.state = if has_records { SourceState::HasRecords } else { SourceState::Unknown };
             source.failing_since = None;
+            if has_records {
+                source.watch_ms = 0;
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use corelog_protocol::message::QueueFetchReply;
 
 use crate::hosted::held_replies::Recipient;
 
-const WATCH_MS_MAX: u32 = 5_000;
+const WATCH_MS_MAX: u32 = 60_000;
 /// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
 const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
 /// Time that woken workers have to fetch, before further workers are woken.
@@ -51,6 +51,8 @@ pub struct Waiters {
     /// Oldest first.
     descriptions: VecDeque<Description>,
     watches: BTreeMap<WatchKey, Caller>,
+    /// The keys of `watches`, by their numbers. Waits differ, so the latest deadline need not be the newest watch.
+    arrivals: BTreeMap<u64, WatchKey>,
     /// Number of watches so far.
     watch_count: u64,
     /// No watch is woken before this time.
@@ -132,7 +134,9 @@ impl Waiters {
         self.idle_at = now + IDLE;
         self.watch_count += 1;
         let deadline = now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into());
-        self.watches.insert(WatchKey { deadline, number: self.watch_count }, caller);
+        let key = WatchKey { deadline, number: self.watch_count };
+        self.watches.insert(key, caller);
+        self.arrivals.insert(key.number, key);
     }
 
     /// Leases records to the oldest fetch, unless it has to wait. The caller must hold its reply until the commit.
@@ -175,6 +179,7 @@ impl Waiters {
         while let Some(watch) = self.watches.first_entry()
             && watch.key().deadline <= now
         {
+            self.arrivals.remove(&watch.key().number);
             send(watch.remove(), reply());
         }
         if !more || now < self.wake_at {
@@ -183,7 +188,8 @@ impl Waiters {
         // Wake one watch for each available record. The newest go first, since the worker of an old watch may have found
         // work in another partition.
         for _ in queue.available(context.now.wall) {
-            let Some((_, caller)) = self.watches.pop_last() else { break };
+            let newest = self.arrivals.pop_last();
+            let Some(caller) = newest.and_then(|(_, key)| self.watches.remove(&key)) else { break };
             self.wake_at = now + WAKE_PAUSE;
             send(caller, reply());
         }
@@ -192,8 +198,12 @@ impl Waiters {
     /// Takes the waiting requests of these callers.
     pub fn take(&mut self, callers: Callers) -> Vec<Recipient> {
         let watches = self.watches.extract_if(.., |_, caller| callers.contains(*caller));
-        let mut taken: Vec<_> =
-            watches.map(|(_, caller)| Recipient { caller, if_uncommitted: &CANCELED }).collect();
+        let mut taken = Vec::new();
+        for (key, caller) in watches {
+            self.arrivals.remove(&key.number);
+            taken.push(Recipient { caller, if_uncommitted: &CANCELED });
+        }
+
         self.fetches.retain(|fetch| {
             let is_taken = callers.contains(fetch.caller);
             if is_taken {
@@ -218,7 +228,8 @@ impl Waiters {
     }
 
     pub fn interest(&self, now: Monotonic) -> Interest {
-        Interest { has_workers: now < self.idle_at, is_observed: now < self.observed_until }
+        let has_workers = now < self.idle_at || !self.watches.is_empty();
+        Interest { has_workers, is_observed: now < self.observed_until }
     }
 
     /// When a request expires, or the next watches may be woken.
