@@ -62,6 +62,8 @@ pub struct Run {
     nonce: u64,
     /// Count of rewrites in the header of the new file.
     rewrites: u32,
+    /// Format of the new footer. Both passes must agree on it, even if the cluster is upgraded between them.
+    is_paged: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,8 +93,14 @@ enum Wait {
 impl Run {
     fn output(&self, cx: &mut CleanContext<'_, '_>) -> Output {
         let Self { file, file_bytes, nonce, .. } = *self;
-        let segment =
-            ActiveSegment::new(*self.sequences.start(), file, file_bytes, nonce, self.lsns.start);
+        let segment = ActiveSegment::new(
+            *self.sequences.start(),
+            file,
+            file_bytes,
+            nonce,
+            self.lsns.start,
+            self.is_paged,
+        );
         Output::new(
             cx.io.memory,
             cx.common.config.lane,
@@ -135,7 +143,8 @@ impl Rewrite {
             (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
         let old = cx.segments.sealed.range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
-        let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
+        let is_paged = cx.common.config.writes_paged_footers;
+        let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites, is_paged };
         let cleanable_end = cx.cleanable_end;
         let with_survivors =
             cx.segments.sealed.range(indexes).filter(|sealed| {
@@ -233,8 +242,7 @@ impl Rewrite {
             return self.read(cx, from);
         }
         let index = self.finish_output(cx);
-        let (image, pages) =
-            footer::lay_out(&index, self.run.nonce, cx.common.config.writes_paged_footers);
+        let (image, pages) = footer::lay_out(&index, self.run.nonce, self.run.is_paged);
         self.run.file_bytes =
             index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
         self.output.release(cx.io.memory);
@@ -289,8 +297,7 @@ impl Rewrite {
             index,
             IndexLocation::Memory,
         );
-        let Some((trailer, slot, len)) =
-            footer_blocks(cx.io.memory, &sealed, cx.common.config.writes_paged_footers)
+        let Some((trailer, slot, len)) = footer_blocks(cx.io.memory, &sealed, self.run.is_paged)
         else {
             return self.discard();
         };

@@ -145,7 +145,9 @@ impl Reads {
     /// Returns the id for a new read of this segment. `None` if it has to wait for others.
     fn admit(&mut self, cx: &mut ReadContext<'_, '_>, segment: ReadableSegment) -> Option<ReadId> {
         let config = &cx.common.config;
-        let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).sum();
+        let of_walks =
+            self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
+        let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
         let is_held_back =
             self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence));

@@ -32,8 +32,17 @@ struct Key {
 #[derive(Debug)]
 struct Extent {
     end_page: usize,
+    /// Numbers of the pages that have failed their checksums, sorted. They count as not cached.
+    damaged: Vec<usize>,
     piece: Piece,
     expires: Monotonic,
+}
+
+/// The pages that a read has brought.
+struct Verified {
+    numbers: Range<usize>,
+    damaged: Vec<usize>,
+    piece: Piece,
 }
 
 impl PageCache {
@@ -45,7 +54,7 @@ impl PageCache {
     pub fn get(&mut self, now: Monotonic, sealed: &SealedSegment, number: usize) -> Option<Piece> {
         let (&key, extent) =
             self.extents.range_mut(keys_below(sealed.sequence, number + 1)).next_back()?;
-        if number >= extent.end_page {
+        if number >= extent.end_page || extent.damaged.binary_search(&number).is_ok() {
             return None;
         }
 
@@ -57,7 +66,7 @@ impl PageCache {
         Some(page_in(extent.piece, sealed, key.first_page, number))
     }
 
-    /// Takes the pages that were read into `slot` from their [`blocks_of`]. False if one is damaged. Otherwise they
+    /// Takes the pages that were read into `slot` from their [`blocks_of`]. False if all are damaged. The intact ones
     /// stay at least until the next call, whatever their size.
     pub fn insert(
         &mut self,
@@ -68,7 +77,7 @@ impl PageCache {
     ) -> bool {
         let sealed = cx.segments.find_sealed(sequence);
         let verified = sealed.and_then(|sealed| verify(cx.io.memory, sealed, numbers, slot));
-        let Some((numbers, piece)) = verified else {
+        let Some(Verified { numbers, damaged, piece }) = verified else {
             cx.common.counters.footers_unreadable += 1;
             return false;
         };
@@ -84,7 +93,7 @@ impl PageCache {
 
         let key = Key { sequence, first_page: numbers.start };
         let expires = cx.io.now.monotonic + LIFETIME;
-        self.extents.insert(key, Extent { end_page: numbers.end, piece, expires });
+        self.extents.insert(key, Extent { end_page: numbers.end, damaged, piece, expires });
         self.by_expiry.insert((expires, key));
         true
     }
@@ -145,7 +154,7 @@ fn verify(
     sealed: &SealedSegment,
     numbers: Range<usize>,
     slot: Slot,
-) -> Option<(Range<usize>, Piece)> {
+) -> Option<Verified> {
     let trailer = sealed.trailer()?;
     let bytes = bytes_of(sealed, numbers.clone())?;
     let start = bytes.start - block_start(bytes.start);
@@ -154,17 +163,24 @@ fn verify(
     if !trailer.is_paged() {
         let index = footer::decode(trailer, memory.piece(piece), sealed.file_bytes)?;
         let all = memory.copy_in(&pages::encode(&index, sealed.nonce));
-        return Some((0..sealed.lane_page() + 1, all));
+        return Some(Verified {
+            numbers: 0..sealed.lane_page() + 1,
+            damaged: Vec::new(),
+            piece: all,
+        });
     }
 
-    for number in numbers.clone() {
+    let is_damaged = |&number: &usize| {
         let page = memory.piece(page_in(piece, sealed, numbers.start, number));
-        if !pages::is_intact(page, sealed.nonce, number, sealed.commits_end) {
-            return None;
-        }
+        !pages::is_intact(page, sealed.nonce, number, sealed.commits_end)
+    };
+    let damaged: Vec<_> = numbers.clone().filter(is_damaged).collect();
+    if damaged.len() == numbers.len() {
+        return None;
     }
+
     memory.retain(slot);
-    Some((numbers, piece))
+    Some(Verified { numbers, damaged, piece })
 }
 
 /// One page of an extent that begins with `first_page`.

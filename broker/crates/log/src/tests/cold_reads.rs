@@ -233,6 +233,23 @@ fn damaged_or_unreadable_page_costs_no_record() {
 }
 
 #[test]
+fn damaged_page_does_not_slow_down_its_neighbor() {
+    let mut rig = quiet_beside_loud(uncached());
+    let name = rig.disk.segments()[0].to_owned();
+    let trailer = trailer_of(&rig, &name).unwrap();
+    rig.disk.flip(&name, (trailer.image_position + trailer.image_bytes) as usize);
+
+    rig.call(|log, io| log.prefetch(io, &Consumer::new(1..3, 1).request()));
+    rig.run();
+    assert_eq!(
+        rig.call(|log, io| log.read_prefetched(io, (P, 0), Offset(0), 1, &mut Vec::new())),
+        None
+    );
+    assert_eq!(Consumer::new(2..3, 1).pass(&mut rig), [Offset(1)]);
+    rig.stop();
+}
+
+#[test]
 fn old_footers_are_written_until_the_upgrade_and_serve_all_readers() {
     let mut rig = quiet_beside_loud(LogConfig { writes_paged_footers: false, ..uncached() });
     let mut rig = Rig::started(uncached(), rig.shut_down());

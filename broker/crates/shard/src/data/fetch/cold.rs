@@ -76,6 +76,20 @@ impl FetchJob {
         log.read(io, partition, offset, bytes_max, &mut self.pieces)
     }
 
+    /// Counts the batches of a read against the budget before they arrive.
+    pub(super) fn reserve_for_read(&mut self, cx: &mut Cx<'_>, bytes: usize) {
+        self.read_bytes += bytes;
+        self.held_bytes += bytes;
+        cx.hold(bytes);
+    }
+
+    /// Ends the reservation. The buffer pool counts the batches from now on.
+    pub(super) fn end_reservation(&mut self, cx: &mut Cx<'_>) {
+        let bytes = std::mem::take(&mut self.read_bytes);
+        self.held_bytes -= bytes;
+        cx.release(bytes);
+    }
+
     /// A waiting fetch holds no records, which would pin their buffers. The next pass takes them again.
     fn drop_records(&mut self, cx: &mut Cx<'_>) {
         for piece in self.pieces.drain(..) {
@@ -89,6 +103,7 @@ impl FetchJob {
         self.drop_records(cx);
         self.found.clear();
         self.has_error = false;
+        self.is_full = false;
     }
 }
 
@@ -120,7 +135,7 @@ impl FetchHandler<'_> {
             let is_worth_waiting = match answer {
                 Prefetch::Idle => false,
                 Prefetch::Started => job.cold.rounds < ROUNDS_MAX,
-                Prefetch::Reading => true,
+                Prefetch::Reading => job.bytes == 0 || job.cold.rounds < ROUNDS_MAX,
                 Prefetch::Busy => job.bytes == 0 || is_lane_overdue,
             };
             awaited = awaited.or(is_worth_waiting.then_some(*lane));
@@ -134,13 +149,20 @@ impl FetchHandler<'_> {
             live_bytes >= job.fetch.bytes_min.max(1) as usize || job.cold.has_records_elsewhere;
         let has_room = !job.is_full && 4 * job.bytes < 3 * reply_bytes;
 
-        if has_room && (!has_live_records || is_overdue) {
+        if has_room && !has_live_records || is_overdue {
             if let Some(lane) = awaited {
                 self.lanes[lane].postpone_read(ReadOwner::Fetch(id));
+                if has_started {
+                    job.reserve_for_read(cx, reply_bytes.min(room / 2));
+                }
+
                 // As a long poll, the fetch also wakes for new records of its live partitions.
                 let is_early = cx.now.monotonic < job.deadline && !job.is_forced;
-                let may_poll =
-                    is_early && job.fetch.bytes_min > 0 && !has_live_records && !job.has_error;
+                let may_poll = is_early
+                    && has_room
+                    && job.fetch.bytes_min > 0
+                    && !has_live_records
+                    && !job.has_error;
                 if may_poll {
                     job.drop_records(cx);
                 } else {
@@ -149,7 +171,7 @@ impl FetchHandler<'_> {
                 }
                 return may_poll;
             }
-            if prefetched_bytes == 0 {
+            if prefetched_bytes == 0 && !job.is_full {
                 job.cold.way = Way::OneByOne;
                 job.drop_pass(cx);
                 self.fetches.ready.push_back(id);

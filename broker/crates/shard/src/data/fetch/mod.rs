@@ -1,6 +1,6 @@
 //! Fetch requests: return stored entries from the log, without a copy.
 //!
-//! A fetch makes a pass over its partitions and reads each from its log. [`cold`] reads those that need the disk
+//! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` reads those that need the disk
 //! together. If one needs a read of its own, the pass resumes when the data is there.
 //!
 //! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
@@ -182,6 +182,8 @@ impl FetchHandler<'_> {
             FetchWait::Commit => self.fetches.unpark(id),
             FetchWait::No => {}
         }
+        self.fetches.jobs.get_mut(id)?.end_reservation(cx);
+
         loop {
             let job = self.fetches.jobs.get(id)?;
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
@@ -281,9 +283,7 @@ impl FetchHandler<'_> {
             Read::Waiting(read) => {
                 target.await_read(read, ReadOwner::Fetch(id));
                 job.waiting = FetchWait::Disk(lane, Some(read));
-                job.read_bytes = buffer_bytes;
-                job.held_bytes += buffer_bytes;
-                cx.hold(buffer_bytes);
+                job.reserve_for_read(cx, buffer_bytes);
             }
             Read::Busy => {
                 target.postpone_read(ReadOwner::Fetch(id));
@@ -538,10 +538,7 @@ impl FetchHandler<'_> {
         job.waiting = FetchWait::No;
         // A client that reads from the disk is behind. It gets this data now instead of waiting for new records.
         job.is_forced |= matches!(read, Read::Ready { bytes: 1.. });
-        // The buffer pool counts these bytes from now on.
-        let read_bytes = std::mem::take(&mut job.read_bytes);
-        job.held_bytes -= read_bytes;
-        cx.release(read_bytes);
+        job.end_reservation(cx);
 
         let before = job.pieces.len();
         job.pieces.extend(pieces);

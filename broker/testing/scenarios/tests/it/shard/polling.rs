@@ -73,13 +73,13 @@ fn lane_that_failed_during_recovery_reports_an_error_instead_of_empty_partitions
     assert_eq!(reply.partitions[0].error, Some(ErrorCode::StorageUnavailable));
 }
 
-/// Starts a broker with 2 MiB in a partition, none of it in memory.
+/// Starts a broker with 8 MB in a partition, none of it in memory.
 fn cold_world() -> (World, PartitionId) {
     let mut world = World::with(1, |config| config.memory_bytes = 8 << 20);
     let client = world.client(0);
     let partition = world.create_topic(client, "orders", 1).places[0].partition;
     let bytes = batch(&"z".repeat(200 << 10), 1);
-    for _ in 0..10 {
+    for _ in 0..40 {
         world.commit(client, partition, &bytes);
     }
     world.crash_and_restart(1);
@@ -91,9 +91,10 @@ fn disk_read_reserves_its_memory_in_advance() {
     let (mut world, partition) = cold_world();
     let clients: Vec<Client> = (0..60).map(|_| world.client(0)).collect();
     world.is_disk_held = true;
-    for &client in &clients {
+    // Clients at the same offset share one read.
+    for (offset, &client) in (0..40).cycle().zip(&clients) {
         world.link(client).is_stalled = true;
-        world.ask(client, 1, &fetch_of(&[(partition, 0)], 0, 1));
+        world.ask(client, 1, &fetch_of(&[(partition, offset)], 0, 1));
     }
     assert!(world.nodes[0].shard.held_bytes() >= 256 << 10);
     world.release_disk();
