@@ -20,6 +20,9 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("kafka_requests", "kafka_requests_total", "Requests of Kafka clients."),
     ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were \
         closed in place of a response."),
+    ("group_pattern_matches", "group_pattern_matches_total", "Topic names matched against patterns of groups."),
+    ("group_assignments", "group_assignments_total", "Times that the assignment of a group was computed."),
+    ("group_slices", "group_slices_total", "Turns in which groups continued work that was too much for one step."),
     ("connections_stalled", "connections_stalled_total", "Connections closed because the client did not read."),
     ("connections_revoked", "connections_revoked_total", "Connections closed because their \
         password was changed or deleted."),

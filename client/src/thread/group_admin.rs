@@ -128,7 +128,7 @@ impl AsyncAdmin {
         }
     }
 
-    /// Returns the partitions that have an owner or a committed offset in a group, sorted by topic and number.
+    /// Returns the partitions that have a subscriber, an owner or a committed offset in a group, sorted by topic and number.
     ///
     /// # Errors
     /// As for [`describe_group`](Self::describe_group).

@@ -490,6 +490,7 @@ impl<'a> GroupHeartbeat<'a> {
   pub const VT_RECONNECT_GRACE_MS: ::flatbuffers::VOffsetT = 24;
   pub const VT_PREVIOUS_MEMBER: ::flatbuffers::VOffsetT = 26;
   pub const VT_STALLED_AT: ::flatbuffers::VOffsetT = 28;
+  pub const VT_ASSIGNMENT_BYTES_MAX: ::flatbuffers::VOffsetT = 30;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -501,6 +502,7 @@ impl<'a> GroupHeartbeat<'a> {
     args: &'args GroupHeartbeatArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GroupHeartbeat<'bldr>> {
     let mut builder = GroupHeartbeatBuilder::new(_fbb);
+    builder.add_assignment_bytes_max(args.assignment_bytes_max);
     if let Some(x) = args.stalled_at { builder.add_stalled_at(x); }
     if let Some(x) = args.previous_member { builder.add_previous_member(x); }
     builder.add_reconnect_grace_ms(args.reconnect_grace_ms);
@@ -609,6 +611,13 @@ impl<'a> GroupHeartbeat<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, None)}
   }
+  #[inline]
+  pub fn assignment_bytes_max(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GroupHeartbeat<'_> {
@@ -630,6 +639,7 @@ impl ::flatbuffers::Verifiable for GroupHeartbeat<'_> {
      .visit_field::<u32>("reconnect_grace_ms", Self::VT_RECONNECT_GRACE_MS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("previous_member", Self::VT_PREVIOUS_MEMBER, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<CommittedOffset>>("stalled_at", Self::VT_STALLED_AT, false)?
+     .visit_field::<u32>("assignment_bytes_max", Self::VT_ASSIGNMENT_BYTES_MAX, false)?
      .finish();
     Ok(())
   }
@@ -648,6 +658,7 @@ pub struct GroupHeartbeatArgs<'a> {
     pub reconnect_grace_ms: u32,
     pub previous_member: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub stalled_at: Option<::flatbuffers::WIPOffset<CommittedOffset<'a>>>,
+    pub assignment_bytes_max: u32,
 }
 impl<'a> Default for GroupHeartbeatArgs<'a> {
   #[inline]
@@ -666,6 +677,7 @@ impl<'a> Default for GroupHeartbeatArgs<'a> {
       reconnect_grace_ms: 0,
       previous_member: None,
       stalled_at: None,
+      assignment_bytes_max: 0,
     }
   }
 }
@@ -728,6 +740,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupHeartbeatBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, stalled_at);
   }
   #[inline]
+  pub fn add_assignment_bytes_max(&mut self, assignment_bytes_max: u32) {
+    self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, assignment_bytes_max, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupHeartbeatBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GroupHeartbeatBuilder {
@@ -758,6 +774,7 @@ impl ::core::fmt::Debug for GroupHeartbeat<'_> {
       ds.field("reconnect_grace_ms", &self.reconnect_grace_ms());
       ds.field("previous_member", &self.previous_member());
       ds.field("stalled_at", &self.stalled_at());
+      ds.field("assignment_bytes_max", &self.assignment_bytes_max());
       ds.finish()
   }
 }

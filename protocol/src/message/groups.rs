@@ -27,14 +27,22 @@ pub const GROUP_NAME_BYTES_MAX: usize = 249;
 pub const GROUP_MEMBERS_MAX: usize = 1_000;
 /// Maximum number of offsets in one request, and of groups or partitions in one page of an answer.
 pub const GROUP_PAGE_MAX: usize = 1_024;
-/// Maximum number of partitions that one member owns.
-pub const MEMBER_PARTITIONS_MAX: usize = 12_000;
+/// Maximum number of partitions that one member owns: all that a cluster may have.
+pub const MEMBER_PARTITIONS_MAX: usize = 200_000;
+/// Number of partitions for one member that clients and brokers of every release take.
+pub const SMALL_ASSIGNMENT_PARTITIONS_MAX: usize = 12_000;
+/// Upper bound of the size of a partition in an assignment, without the name of its topic.
+pub const ASSIGNED_PARTITION_BYTES: usize = 128;
 /// Maximum length of the text of a committed offset.
 pub const OFFSET_TEXT_BYTES_MAX: usize = 4 << 10;
-/// Maximum of [`Subscription::bytes`].
-pub const SUBSCRIPTION_BYTES_MAX: usize = 12 << 10;
+/// Maximum number of [`Subscription::topics`]: all that a cluster may have.
+pub const SUBSCRIPTION_TOPICS_MAX: usize = 20_000;
 /// Maximum length of [`Subscription::pattern`].
-pub const PATTERN_BYTES_MAX: usize = 256;
+pub const PATTERN_BYTES_MAX: usize = 16 << 10;
+/// Maximum of [`Subscription::bytes`] for a [small](Subscription::is_small) subscription.
+pub const SMALL_SUBSCRIPTION_BYTES_MAX: usize = 12 << 10;
+/// Maximum length of the pattern of a [small](Subscription::is_small) subscription.
+pub const SMALL_PATTERN_BYTES_MAX: usize = 256;
 /// Maximum number of missing topics that an answer names.
 pub const MISSING_TOPICS_MAX: usize = 32;
 
@@ -107,8 +115,8 @@ tables! {
         pattern: String,
     } where it {
         it.topics.iter().all(|name| check_topic_name(name).is_ok()) => "subscription: invalid topic name",
-        it.pattern.len() <= PATTERN_BYTES_MAX => "subscription: the pattern has more than 256 bytes",
-        it.bytes() <= SUBSCRIPTION_BYTES_MAX => "subscription: the topic names have more than 12 KiB",
+        it.pattern.len() <= PATTERN_BYTES_MAX => "subscription: the pattern has more than 16 KiB",
+        it.topics.len() <= SUBSCRIPTION_TOPICS_MAX => "subscription: more than 20,000 topic names",
     };
 
     /// The position of a group in a partition.
@@ -172,6 +180,8 @@ tables! {
         previous_member: String,
         /// With [`Self::STALLED`]: the record that the application is working on.
         stalled_at: Option<CommittedOffset>,
+        /// The largest assignment that the client takes, if that has more than [`SMALL_ASSIGNMENT_PARTITIONS_MAX`] partitions.
+        assignment_bytes_max: u32,
     } where it {
         is_name(&it.group) => "a group name has 1 to 249 bytes",
         is_name(&it.member) => "a member id has 1 to 249 bytes",
@@ -252,7 +262,7 @@ tables! {
         epoch: i32,
     };
 
-    /// Request for the partitions that have an owner or a committed offset in a group.
+    /// Request for the partitions that have a subscriber, an owner or a committed offset in a group.
     GroupOffsets, GroupOffsetsArgs {
         /// Name of the group.
         group: String,
@@ -284,7 +294,7 @@ tables! {
         rack: String,
         /// The member's epoch.
         epoch: i32,
-        /// The topics that the member reads.
+        /// The topics that the member reads, cut to the size of a [small](Subscription::is_small) subscription.
         subscription: Option<Subscription>,
         /// Number of partitions that the member may read.
         assigned: u32,
@@ -398,6 +408,13 @@ impl Subscription {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.pattern.len() + self.topics.iter().map(|name| name.len() + 2).sum::<usize>()
+    }
+
+    /// Whether clients and brokers of every release take a subscription of this size.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        self.pattern.len() <= SMALL_PATTERN_BYTES_MAX
+            && self.bytes() <= SMALL_SUBSCRIPTION_BYTES_MAX
     }
 }
 

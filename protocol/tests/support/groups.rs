@@ -40,6 +40,7 @@ pub fn group_heartbeat() -> GroupHeartbeat {
         reconnect_grace_ms: 4_000,
         previous_member: "l".into(),
         stalled_at: Some(offset()),
+        assignment_bytes_max: 0,
         ..group_heartbeat_bare()
     }
 }

@@ -182,6 +182,26 @@ impl State {
         self.topics.get(id).filter(|topic| topic.assignment(partition).is_some())
     }
 
+    /// The first partition and the topic of each range that begins at `first` or later, in the order of their creation.
+    pub fn partition_ranges_from(
+        &self,
+        first: PartitionId,
+    ) -> impl Iterator<Item = (PartitionId, &Arc<Topic>)> {
+        let ranges = self.topic_by_range.range(first..);
+        ranges.filter_map(|(first, id)| Some((*first, self.topics.get(id)?)))
+    }
+
+    /// Grows with each deletion of a topic.
+    pub fn deleted_topic_count(&self) -> usize {
+        // Id 0 is never assigned.
+        (self.next_topic as usize).saturating_sub(1 + self.topics.size())
+    }
+
+    /// Number of partitions of all topics.
+    pub fn partition_count(&self) -> u32 {
+        self.partition_counts.iter().sum()
+    }
+
     /// Number of replicas of a new topic. Topics share the lanes, so it is the largest replica count of any lane.
     pub fn new_topic_replicas(&self) -> u8 {
         let most = self.lanes.iter().map(|lane| lane.replicas.len()).max();

@@ -316,6 +316,12 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 paused, and find the program that aborts with `corelog transaction list --all`";
             round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, advice);
         }
+        _ => check_group(round, id, fault),
+    }
+}
+
+fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+    match fault {
         Fault::GroupStuck { name } => {
             let summary = format!(
                 "group {name:?} is stuck in a rebalance, coordinated by {}",
@@ -323,6 +329,13 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "find the member that is still revoking with `corelog group describe`, \
                 and restart its program";
+            round.add(Condition::GroupStuck, name, summary, advice);
+        }
+        Fault::GroupUnowned { name, partitions } => {
+            let summary =
+                format!("group {name:?} is stuck: no member reads {partitions} of its partitions");
+            let advice = "find the partitions without an owner with `corelog group lag`; add or \
+                restart members, upgrade their client, or raise `memory.shard_bytes`";
             round.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {

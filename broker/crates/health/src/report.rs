@@ -121,6 +121,11 @@ pub enum Fault {
     GroupStuck {
         name: Box<str>,
     },
+    /// Members have subscribed to partitions that no member has owned for a session timeout. Needs cluster version 3.
+    GroupUnowned {
+        name: Box<str>,
+        partitions: u32,
+    },
     /// The owners of a partition keep getting removed from their group at one offset.
     GroupStandstill {
         name: Box<str>,
@@ -283,6 +288,7 @@ variants!(Fault {
     32 => QueueOutOfMemory { name, topic, index },
     33 => DeadLettersStalled { name, topic, index },
     34 => QueueLostJobs { name, topic, index, records },
+    35 => GroupUnowned { name, partitions },
     40 => CertificateEnds { setting, seconds_left },
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },

@@ -103,6 +103,13 @@ fn millis(timeout: Duration) -> u32 {
     timeout.as_millis().try_into().unwrap_or(u32::MAX).max(1)
 }
 
+/// The assignment must fit into a frame to this client, and its ids into a heartbeat. An id takes less than a
+/// thirtieth of a partition's bytes in the assignment.
+fn assignment_bytes_max(cx: &Context) -> u32 {
+    let bytes = cx.config.frame_bytes_max.min(cx.peer_frame_bytes.saturating_mul(30));
+    bytes.try_into().unwrap_or(u32::MAX)
+}
+
 impl MemberState {
     pub(super) fn heartbeat(&self) -> GroupHeartbeat {
         let Self { config, session, .. } = self;
@@ -285,7 +292,9 @@ impl<T> Member<'_, T> {
                 )
             }
             (_, Life::Active | Life::Leaving(..), _) if is_heartbeat_due => {
-                (GroupRequest::Heartbeat(self.state.heartbeat()), Sent::Heartbeat(now))
+                let assignment_bytes_max = assignment_bytes_max(self.cx);
+                let heartbeat = GroupHeartbeat { assignment_bytes_max, ..self.state.heartbeat() };
+                (GroupRequest::Heartbeat(heartbeat), Sent::Heartbeat(now))
             }
             (.., Some((commit, sent))) => (GroupRequest::Commit(commit), Sent::Commit(sent)),
             (.., None) => return,

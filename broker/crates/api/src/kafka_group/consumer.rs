@@ -3,7 +3,7 @@
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     CommittedOffset, GROUP_NAME_BYTES_MAX, GROUP_PAGE_MAX, GroupHeartbeat, MEMBER_PARTITIONS_MAX,
-    OFFSET_TEXT_BYTES_MAX, RACK_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, Subscription,
+    OFFSET_TEXT_BYTES_MAX, RACK_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX, Subscription,
 };
 
 use super::classic::ClassicError;
@@ -307,12 +307,12 @@ impl ConsumerHeartbeat {
             "a client id and a host have at most 249 bytes",
         )?;
         require(
-            self.topics.iter().flatten().map(String::len).sum::<usize>() <= SUBSCRIPTION_BYTES_MAX,
-            "the topic names of a subscription have at most 12 KiB",
+            self.topics.as_ref().map_or(0, Vec::len) <= SUBSCRIPTION_TOPICS_MAX,
+            "a subscription has at most 20,000 topic names",
         )?;
         require(
             self.owned.iter().all(|owned| owned.len() <= MEMBER_PARTITIONS_MAX),
-            "a member owns at most 12,000 partitions",
+            "a member owns at most 200,000 partitions",
         )?;
         match self.epoch {
             GroupHeartbeat::JOIN => {

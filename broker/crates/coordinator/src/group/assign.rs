@@ -4,6 +4,7 @@
 //! 2. Stickiness: a partition stays with its owner.
 //! 3. Racks: a partition that moves goes to a member in the rack of one of its replicas.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_protocol::ids::{PartitionId, TopicId};
@@ -25,6 +26,8 @@ type Pool = BTreeMap<TopicId, Vec<PartitionId>>;
 const SEARCHED_MAX: usize = 16;
 /// Bounds the searches of one balancing. A huge group of very different subscriptions may stay uneven.
 const BALANCE_SEARCHES_MAX: usize = 1 << 20;
+/// Bounds them too: a search may pass thousands of topics if the subscriptions of two members interleave.
+const BALANCE_JUMPS_MAX: usize = 1 << 18;
 
 /// A partition in a pool: its topic, and its index in that topic's list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,8 @@ struct Plan<'a, F> {
     loads: Vec<usize>,
     /// Load and index of each member that may gain partitions.
     takers: BTreeSet<(usize, usize)>,
+    /// Topics at which searches have looked in vain.
+    jumps: Cell<usize>,
 }
 
 /// Returns the partitions of each member, ascending. `is_in_rack`: whether a partition has a replica in a rack.
@@ -61,7 +66,7 @@ pub fn assign(
         loads[owner.unwrap_or(free)] += 1;
     }
     let takers = (0..free).filter(|&at| members[at].may_gain).map(|at| (loads[at], at)).collect();
-    let mut plan = Plan { members, is_in_rack, pools, loads, takers };
+    let mut plan = Plan { members, is_in_rack, pools, loads, takers, jumps: Cell::new(0) };
     plan.place(free);
     plan.balance();
     let sorted = |pool: Pool| Vec::from_iter(BTreeSet::from_iter(pool.into_values().flatten()));
@@ -82,12 +87,15 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 
     /// Moves partitions from the fullest members to the emptiest.
     fn balance(&mut self) {
+        self.jumps.set(0);
         let (mut has_moved, mut searches) = (true, 0..BALANCE_SEARCHES_MAX);
         while std::mem::take(&mut has_moved) {
             let mut donors: BTreeSet<_> =
                 (0..self.members.len()).map(|at| (self.loads[at], at)).collect();
             while let Some((load, donor)) = donors.pop_last() {
-                let poorer = self.takers.iter().take_while(|(other, _)| other + 1 < load);
+                let poorer = self.takers.iter().take_while(|(other, _)| {
+                    other + 1 < load && self.jumps.get() < BALANCE_JUMPS_MAX
+                });
                 // Each member that is tried uses up one search.
                 let found = poorer.zip(&mut searches).find_map(|(&(other, taker), _)| {
                     Some((other, taker, self.choose(donor, taker)?))
@@ -106,7 +114,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         let Candidate { topics, rack, .. } = self.members[taker];
         let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
         let mut best = None;
-        for (topic, offered) in common(&self.pools[donor], topics).take(SEARCHED_MAX) {
+        for (topic, offered) in common(&self.pools[donor], topics, &self.jumps).take(SEARCHED_MAX) {
             let mut searched = (0..offered.len()).rev().take(searched_max);
             let in_rack = searched.find(|&index| (self.is_in_rack)(offered[index], rack));
             let owned = self.pools[taker].get(&topic).map_or(0, Vec::len);
@@ -138,6 +146,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 fn common<'a>(
     pool: &'a Pool,
     wanted: &'a BTreeSet<TopicId>,
+    jumps: &'a Cell<usize>,
 ) -> impl Iterator<Item = (TopicId, &'a Vec<PartitionId>)> {
     let mut from = TopicId(0);
     std::iter::from_fn(move || {
@@ -147,6 +156,7 @@ fn common<'a>(
             if wanted.contains(&topic) {
                 return Some((topic, partitions));
             }
+            jumps.set(jumps.get() + 1);
         }
     })
 }

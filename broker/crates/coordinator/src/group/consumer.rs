@@ -22,12 +22,16 @@ use corelog_protocol::message::{GroupHeartbeat, PATTERN_BYTES_MAX, Subscription}
 
 use super::describe::METADATA_BEHIND;
 use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
-use super::heartbeat::{FENCED_EPOCH, HAS_CLASSIC_MEMBERS, INVALID_PATTERN};
-use super::record::{KafkaClient, Ownership, Record, Registration};
+use super::heartbeat::{FENCED_EPOCH, HAS_CLASSIC_MEMBERS};
+use super::record::{KafkaClient, Ownership, Registration};
 use super::setbacks::Removal;
 use super::share::IS_SHARE_GROUP;
 use super::state::{Group, Rebalance};
+use super::subscriptions::{self, INVALID_PATTERN};
 use super::{Context, GroupError, topics};
+
+/// A description repeats for each member the topics that the group stores once. All those lists together have this size at most.
+const DESCRIBED_BYTES_MAX: usize = 12 << 20;
 
 const INSTANCE_IN_USE: GroupError = GroupError::new(
     ErrorCode::FencedInstance,
@@ -214,9 +218,13 @@ impl GroupHandler<'_> {
 
         let mut new = old.clone();
         if request.epoch == GroupHeartbeat::JOIN {
-            new.subscription = Subscription::default();
+            new.subscription = Arc::default();
         }
-        new.subscription = changed_subscription(&new.subscription, request)?;
+        let has_new_pattern =
+            request.pattern.as_ref().is_some_and(|pattern| *pattern != new.subscription.pattern);
+        if has_new_pattern || request.topics.is_some() {
+            new.subscription = Arc::new(changed_subscription(&new.subscription, request)?);
+        }
         new.rack = request.rack.clone().unwrap_or(new.rack);
         new.rebalance_timeout_ms = request.rebalance_timeout_ms.unwrap_or(new.rebalance_timeout_ms);
         if let Some(client) = &mut new.kafka {
@@ -231,10 +239,10 @@ impl GroupHandler<'_> {
             return Err(NO_MEMORY);
         }
         if new.subscription != old.subscription {
-            self.check_patterns(&new.subscription)?;
+            self.admit_subscription(&new.subscription)?;
         }
 
-        self.write(Record::Member(Arc::clone(id), Arc::new(new)));
+        self.write_member(id, new);
         self.group.rebalance = Rebalance::Due;
         Ok(())
     }
@@ -284,6 +292,11 @@ impl Group {
         Ok(self.describe_members(cx))
     }
 
+    /// The size at which a description cuts a member's list of topics.
+    pub fn described_bytes_per_member(&self) -> usize {
+        DESCRIBED_BYTES_MAX / self.members.len().max(1)
+    }
+
     pub fn describe_members(&self, cx: &Context<'_>) -> ConsumerGroup {
         let members = self.members.iter().map(|(id, member)| {
             let registration = &member.registration;
@@ -296,11 +309,7 @@ impl Group {
                 epoch: if is_away { GroupHeartbeat::RESTART } else { registration.epoch },
                 client_id: client.client_id,
                 client_host: client.host,
-                subscription: topics::visible(
-                    cx,
-                    &registration.subscription,
-                    &registration.subject,
-                ),
+                subscription: topics::visible(cx, registration, self.described_bytes_per_member()),
                 assigned: topics::by_topic(cx, member.partitions(Ownership::Assigned)),
                 target: topics::by_topic(cx, member.target.iter().copied()),
             }
@@ -319,9 +328,7 @@ fn changed_subscription(
     old: &Subscription,
     request: &ConsumerHeartbeat,
 ) -> Result<Subscription, GroupError> {
-    if let Some(pattern) = request.pattern.as_ref().filter(|pattern| **pattern != old.pattern)
-        && (pattern.len() > PATTERN_BYTES_MAX || topics::compile(pattern).is_none())
-    {
+    if request.pattern.as_ref().is_some_and(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
         return Err(INVALID_PATTERN);
     }
     let mut new = Subscription {
@@ -330,10 +337,8 @@ fn changed_subscription(
     };
     // Kafka accepts any name. One that no topic can have is left out, since native descriptions must not contain it.
     new.topics.retain(|name| corelog_controller::topic::is_valid_name(name));
-    new.topics.sort_unstable();
-    new.topics.dedup();
     match new.check() {
-        Ok(()) => Ok(new),
+        Ok(()) => Ok(subscriptions::sorted(new)),
         Err(error) => Err(GroupError::new(ErrorCode::Malformed, error.reason)),
     }
 }

@@ -50,7 +50,7 @@ fn outsider() -> MemberClaim {
 }
 
 impl Scene {
-    fn ask_consumer(&mut self, request: ConsumerRequest) -> Result<ConsumerReply, ErrorCode> {
+    pub fn ask_consumer(&mut self, request: ConsumerRequest) -> Result<ConsumerReply, ErrorCode> {
         let request = KafkaGroupRequest::Consumer { group: "g".into(), request };
         assert_eq!(request.check(), Ok(()));
         match self.ask_kafka(request)? {
@@ -107,7 +107,7 @@ impl Scene {
         self.metadata.topic("t").unwrap().partition(index).unwrap()
     }
 
-    fn create_topic(&mut self, name: &str, partitions: u32) {
+    pub fn create_topic(&mut self, name: &str, partitions: u32) {
         let create = self.metadata.topic_create(name, TopicSettings::unlimited(partitions));
         self.metadata.apply(&create.unwrap());
     }

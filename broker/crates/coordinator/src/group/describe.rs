@@ -21,15 +21,18 @@ pub const METADATA_BEHIND: GroupError = GroupError::new(
 
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
+        // A classic member may name any topic. So unowned partitions must not show in its group's state, which would tell
+        // it that a hidden topic exists (I20).
         if self.classic.has_members() {
             return self.classic.state(cx);
         }
         let is_long_ago = |at| cx.now.monotonic - at > cx.settings.session_timeout();
         match self.rebalance {
             _ if self.setbacks.standstill(cx.metadata).is_some() => GroupState::Stuck,
+            _ if self.long_unowned(cx).is_some() => GroupState::Stuck,
             _ if self.members.is_empty() => GroupState::Empty,
             Rebalance::Done => GroupState::Stable,
-            Rebalance::Running if self.progress_at.is_some_and(is_long_ago) => GroupState::Stuck,
+            _ if self.progress_at.is_some_and(is_long_ago) => GroupState::Stuck,
             Rebalance::Due | Rebalance::Running => GroupState::Rebalancing,
         }
     }
@@ -58,11 +61,7 @@ impl Group {
             instance: member.registration.instance.clone(),
             rack: member.registration.rack.clone(),
             epoch: member.registration.epoch,
-            subscription: Some(topics::visible(
-                cx,
-                &member.registration.subscription,
-                &member.registration.subject,
-            )),
+            subscription: Some(topics::visible_and_small(cx, &member.registration)),
             assigned: member.partitions(Ownership::Assigned).count() as u32,
             revoking: member.partitions(Ownership::Revoking).count() as u32,
             target: member.target.len() as u32,
@@ -82,13 +81,11 @@ impl Group {
                 .into(),
         });
 
-        let lacking = self.members.values().filter(|member| member.lacks_topics);
-        let missing: BTreeSet<_> = lacking
-            .flat_map(|member| {
-                topics::missing(cx.metadata, &member.registration.subscription)
-                    .filter(|name| cx.may_see_topic(name))
-                    .take(MISSING_TOPICS_MAX)
-            })
+        let missing: BTreeSet<_> = self
+            .members
+            .values()
+            .flat_map(|member| self.selections.missing_of(member).take(MISSING_TOPICS_MAX))
+            .filter(|name| cx.may_see_topic(name))
             .collect();
 
         GroupDescribeReply {
@@ -110,12 +107,15 @@ impl Group {
     pub fn problems(&self, cx: &Context<'_>) -> impl Iterator<Item = Problem> + use<> {
         let stuck = match self.setbacks.standstill(cx.metadata) {
             Some(standstill) => Some(Problem::Standstill(standstill)),
+            None if let Some(partitions) = self.long_unowned(cx) => {
+                Some(Problem::Unowned { partitions })
+            }
             None => (self.state(cx) == GroupState::Stuck).then_some(Problem::RebalanceStuck),
         };
         stuck.into_iter().chain(self.setbacks.loss(cx.metadata).map(Problem::Loss))
     }
 
-    /// One page of the partitions that have an owner or an offset.
+    /// One page of the partitions that have a subscriber, an owner or an offset.
     pub fn partitions_from(
         &self,
         cx: &Context<'_>,
@@ -124,11 +124,24 @@ impl Group {
         // Unknown partitions stay, for the check below.
         let is_hidden =
             |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
+        let is_shown =
+            |id: PartitionId| cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let committed =
             self.offsets.range(first..).filter(|(id, _)| !is_hidden(**id)).take(PAGE + 1);
         let mut owners: BTreeMap<_, _> = committed.map(|(id, _)| (*id, "")).collect();
+        let subscribed = self.subscribed.starting_at(first).filter(|id| is_shown(*id));
+        owners.extend(subscribed.take(PAGE + 1).map(|id| (id, "")));
+
+        // The page ends here at the latest, so the owners of later partitions are not needed.
+        let last = owners
+            .keys()
+            .copied()
+            .filter(|id| is_shown(*id))
+            .nth(PAGE)
+            .unwrap_or(PartitionId(u32::MAX));
         for (id, member) in &self.members {
-            owners.extend(member.owned.range(first..).map(|(partition, _)| (*partition, &**id)));
+            owners
+                .extend(member.owned.range(first..=last).map(|(partition, _)| (*partition, &**id)));
         }
         owners.extend(self.classic.owners(cx.metadata).range(first..));
 

@@ -1,21 +1,27 @@
 //! Changes one group: deadlines, targets and offsets. Heartbeats are in `heartbeat`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corelog_api::kafka_group::Assignor;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::assign::{Candidate, assign};
+use super::budget::ITEM_UNITS;
+use super::coverage::Subscribed;
 use super::range::{self, Subscriber};
 use super::record::{Beginning, Header, Ownership, Record};
+use super::selection::Pause;
 use super::setbacks::{Removal, Setbacks};
 use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, Room, topics};
+
+/// The targets may grow by so many partitions even while groups may not grow.
+const SMALL_GROWTH_PARTITIONS: usize = 256;
 
 pub const UNKNOWN_GROUP: GroupError =
     GroupError::new(ErrorCode::UnknownGroup, "no group of this name");
@@ -63,8 +69,8 @@ impl GroupHandler<'_> {
         }
         self.classic().expire();
 
-        if self.group.metadata_version != metadata.version() {
-            self.group.metadata_version = metadata.version();
+        if self.group.deleted_topics != metadata.deleted_topic_count() {
+            self.group.deleted_topics = metadata.deleted_topic_count();
             let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
             for partition in deleted.copied().collect::<Vec<_>>() {
                 self.write(Record::OffsetRemoved(partition));
@@ -73,9 +79,6 @@ impl GroupHandler<'_> {
                 self.group.share_topics.iter().filter(|id| metadata.is_topic_deleted(**id));
             for topic in deleted.copied().collect::<Vec<_>>() {
                 self.write(Record::ShareTopic { topic, is_used: false });
-            }
-            if !is_planted(Bug::NewPartitionsIgnored) {
-                self.group.rebalance = Rebalance::Due;
             }
         }
 
@@ -196,46 +199,98 @@ impl GroupHandler<'_> {
         self.write(Record::Header(header));
     }
 
-    /// Computes new targets if they are due, and notes when all members have reached them.
+    /// Computes new targets if they are due, and notes when all members have reached them. The targets stay due if that
+    /// work has to pause.
     pub fn rebalance(&mut self) {
+        let now = self.cx.now.monotonic;
+        // A group that waits for its turn must not get ahead by its requests.
+        if self.group.pause != Some(Pause::BudgetSpent) || self.group.members.is_empty() {
+            self.group.pause = self.update_targets().err();
+        }
         if self.group.rebalance == Rebalance::Done {
             return;
         }
-        let now = self.cx.now.monotonic;
-        for member in self.group.members.values_mut() {
-            if member.late_at.take_if(|at| *at < now).is_some() {
-                self.group.rebalance = Rebalance::Due;
-            }
-        }
-        if self.group.rebalance == Rebalance::Due {
-            self.compute_targets();
-            self.group.rebalance = Rebalance::Running;
-            self.group.progress_at.get_or_insert(now);
-        }
-        if self.group.members.values().all(|member| member.is_at_target()) {
+
+        self.group.progress_at.get_or_insert(now);
+        if self.group.rebalance == Rebalance::Running
+            && self.group.members.values().all(|member| member.is_at_target())
+        {
             self.group.rebalance = Rebalance::Done;
             self.group.progress_at = None;
         }
     }
 
-    fn compute_targets(&mut self) {
-        if self.group.is_share_group() {
-            return;
+    fn update_targets(&mut self) -> Result<(), Pause> {
+        self.note_late_members();
+
+        let Group { selections, members, rebalance, .. } = &mut *self.group;
+        if *rebalance == Rebalance::Due || !selections.is_current(self.cx.metadata) {
+            let has_changed = selections.update(self.cx, members);
+            // A topic that lacks memory has no owner, so the group must not count as stable.
+            if matches!(has_changed, Ok(true) | Err(Pause::NoMemory))
+                && !is_planted(Bug::NewPartitionsIgnored)
+            {
+                *rebalance = Rebalance::Due;
+            }
+            has_changed?;
+            self.note_late_members();
         }
 
+        if self.group.rebalance == Rebalance::Due {
+            self.compute_targets()?;
+            self.group.rebalance = Rebalance::Running;
+        }
+        Ok(())
+    }
+
+    /// During a rebalance, free partitions do not wait for a member whose heartbeat is overdue.
+    fn note_late_members(&mut self) {
+        if self.group.rebalance == Rebalance::Done {
+            return;
+        }
+        for member in self.group.members.values_mut() {
+            if member.late_at.take_if(|at| *at < self.cx.now.monotonic).is_some() {
+                self.group.rebalance = Rebalance::Due;
+            }
+        }
+    }
+
+    fn compute_targets(&mut self) -> Result<(), Pause> {
+        if self.group.is_share_group() {
+            return Ok(());
+        }
+
+        let was_refused = self.group.pause == Some(Pause::NoMemory);
         let assignor = self.group.assignor();
         let metadata = self.cx.metadata;
-        let members = &mut self.group.members;
-        let resolved = topics::resolve_all(metadata, members);
-        let topic_ids: BTreeSet<_> = resolved.values().flatten().collect();
-        let subscribed = topic_ids.into_iter().filter_map(|id| metadata.topic_with_id(*id));
-        let partitions =
-            subscribed.flat_map(|topic| topic.partitions().map(|(id, _)| (id, topic.id))).collect();
+        let Group { members, selections, subscribed, target_bytes, .. } = &mut *self.group;
+
+        // The targets may be computed long after the join that has asked for memory.
+        let present: usize =
+            members.values().map(|member| member.target.len().max(member.owned.len())).sum();
+        let lacks_room = |wanted: &Subscribed| {
+            self.cx.room == Room::None && wanted.count() > present + SMALL_GROWTH_PARTITIONS
+        };
+        if was_refused && !members.is_empty() && lacks_room(subscribed) {
+            return Err(Pause::NoMemory);
+        }
+
+        let topic_ids = selections.topics(self.cx);
+        *subscribed = Subscribed::of(topics::existing(metadata, &topic_ids));
+        self.cx.budget.spend((members.len() + subscribed.count()) * ITEM_UNITS);
+        if lacks_room(subscribed) {
+            return Err(Pause::NoMemory);
+        }
+
+        self.cx.budget.count_assignment();
+        let partitions = topics::existing(metadata, &topic_ids)
+            .flat_map(|topic| topic.partitions().map(|(id, _)| (id, topic.id)))
+            .collect();
 
         let targets = match assignor {
             Assignor::Uniform => {
                 let candidates = members.values().map(|member| Candidate {
-                    topics: &resolved[&member.registration.interest()],
+                    topics: selections.topics_of(member),
                     rack: &member.registration.rack,
                     assigned: member.partitions(Ownership::Assigned).collect(),
                     may_gain: member.late_at.is_some() && !member.registration.is_away,
@@ -247,7 +302,7 @@ impl GroupHandler<'_> {
                 let subscribers = members.iter().map(|(id, member)| {
                     let instance = &member.registration.instance;
                     Subscriber {
-                        topics: &resolved[&member.registration.interest()],
+                        topics: selections.topics_of(member),
                         name: if instance.is_empty() { id } else { instance },
                     }
                 });
@@ -255,11 +310,11 @@ impl GroupHandler<'_> {
             }
         };
 
+        *target_bytes = subscribed.count() * size_of::<PartitionId>();
         for (member, target) in members.values_mut().zip(targets) {
             member.target = target;
-            member.lacks_topics =
-                topics::missing(metadata, &member.registration.subscription).next().is_some();
         }
+        Ok(())
     }
 
     /// I11: in the native protocol only the owner commits, in its current epoch, and only forwards.

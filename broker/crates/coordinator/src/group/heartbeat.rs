@@ -16,8 +16,9 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    CommittedOffset, GROUP_MEMBERS_MAX, GroupHeartbeat, GroupHeartbeatReply, GroupPartition,
-    MEMBER_PARTITIONS_MAX, MISSING_TOPICS_MAX, Subscription,
+    ASSIGNED_PARTITION_BYTES, CommittedOffset, GROUP_MEMBERS_MAX, GroupHeartbeat,
+    GroupHeartbeatReply, GroupPartition, MEMBER_PARTITIONS_MAX, MISSING_TOPICS_MAX,
+    SMALL_ASSIGNMENT_PARTITIONS_MAX,
 };
 
 use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_MEMBER};
@@ -25,17 +26,15 @@ use super::record::{KafkaClient, Ownership, Record, Registration};
 use super::setbacks::Removal;
 use super::state::{Contact, Member, Rebalance};
 use super::timing::Timing;
-use super::{GroupError, topics};
+use super::{GroupError, subscriptions, topics};
 
 /// Heartbeats come this many times as often during a rebalance.
 const REBALANCE_SPEEDUP: u64 = 4;
 /// Time that a heartbeat may be overdue before free partitions go to other members.
 const LATE_AFTER: Nanos = Nanos::from_millis(500);
-/// Different subscriptions with a pattern in one group. A rebalance matches each against all topic names.
-const PATTERNS_MAX: usize = 8;
+/// Partitions that a member gains with one heartbeat. Each takes a record, and the answer waits for their commit.
+const GAINED_PARTITIONS_MAX: usize = 16_384;
 
-pub const INVALID_PATTERN: GroupError =
-    GroupError::new(ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex");
 pub const FENCED_EPOCH: GroupError =
     GroupError::new(ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again");
 
@@ -67,12 +66,6 @@ impl GroupHandler<'_> {
             return Ok(GroupHeartbeatReply { epoch: request.epoch, ..Default::default() });
         }
 
-        let pattern =
-            request.subscription.as_ref().map_or("", |subscription| &subscription.pattern);
-        if !pattern.is_empty() && topics::compile(pattern).is_none() {
-            return Err(INVALID_PATTERN);
-        }
-
         let (id, registration) = match known {
             None if request.epoch == GroupHeartbeat::JOIN => return self.join(request),
             Some((id, registration)) if !registration.is_away => (id, registration),
@@ -90,15 +83,16 @@ impl GroupHandler<'_> {
         }
 
         self.member(&id).outdated_since = None;
+        self.member(&id).assignment_bytes_max = request.assignment_bytes_max;
         self.adopt_subject(&id)?;
-        if let Some(subscription) = request.subscription
-            && subscription != registration.subscription
+        if let Some(subscription) = request.subscription.map(subscriptions::sorted)
+            && subscription != *registration.subscription
         {
             if !self.may_grow() {
                 return Err(NO_MEMORY);
             }
-            self.check_patterns(&subscription)?;
-            self.amend(&id, |registration| registration.subscription = subscription);
+            self.admit_subscription(&subscription)?;
+            self.amend(&id, |registration| registration.subscription = Arc::new(subscription));
             self.group.rebalance = Rebalance::Due;
         }
 
@@ -140,22 +134,6 @@ impl GroupHandler<'_> {
         now - since <= self.timing(id).session
     }
 
-    pub fn check_patterns(&self, new: &Subscription) -> Result<(), GroupError> {
-        if new.pattern.is_empty() {
-            return Ok(());
-        }
-        let all = self.group.members.values().map(|member| &member.registration.subscription);
-        let others: BTreeSet<_> =
-            all.filter(|other| !other.pattern.is_empty() && *other != new).collect();
-        if others.len() >= PATTERNS_MAX {
-            return Err(GroupError::new(
-                ErrorCode::LimitReached,
-                "a group has at most 8 different subscriptions with a pattern",
-            ));
-        }
-        Ok(())
-    }
-
     fn join(&mut self, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, GroupError> {
         let id = self.add_member(request, None)?;
         self.reconcile(&id, &[]);
@@ -195,8 +173,9 @@ impl GroupHandler<'_> {
                 "only the broker assigns partitions",
             ));
         }
-        let subscription = request.subscription.unwrap_or_default();
-        self.check_patterns(&subscription)?;
+        let subscription =
+            Arc::new(subscriptions::sorted(request.subscription.unwrap_or_default()));
+        self.admit_subscription(&subscription)?;
 
         let mut members = self.group.members.iter().filter(|_| !instance.is_empty());
         let mut inherited = Vec::new();
@@ -243,7 +222,11 @@ impl GroupHandler<'_> {
             subject: self.cx.subject.clone(),
             ..Registration::default()
         };
-        self.write(Record::Member(Arc::clone(&id), Arc::new(registration)));
+        self.write_member(&id, registration);
+        self.member(&id).assignment_bytes_max = request.assignment_bytes_max;
+
+        // The instance may have come back with a client that takes fewer partitions.
+        inherited.truncate(self.partitions_max(&id, &inherited));
         self.set_ownership(&id, inherited, Some(Ownership::Assigned));
         Ok(id)
     }
@@ -293,6 +276,11 @@ impl GroupHandler<'_> {
     pub fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
         self.renew_session(id);
         self.rebalance();
+        if self.group.rebalance == Rebalance::Due {
+            // The targets are out of date, and empty after a replay. So the member neither gains nor loses partitions.
+            return self.release(id, reported);
+        }
+
         let member = self.member(id);
         if member.is_at_target() {
             return;
@@ -326,8 +314,11 @@ impl GroupHandler<'_> {
 
     /// Gives a member the partitions of its target that have no owner.
     fn assign_free_partitions(&mut self, id: &Arc<str>) {
-        let member = self.member(id);
-        let room = MEMBER_PARTITIONS_MAX.saturating_sub(member.owned.len());
+        let Some(member) = self.group.members.get(id) else { return };
+        let room = self
+            .partitions_max(id, &member.target)
+            .saturating_sub(member.owned.len())
+            .min(GAINED_PARTITIONS_MAX);
         let missing =
             member.target.iter().filter(|partition| !member.owned.contains_key(partition));
         let mut free: BTreeSet<_> = missing.copied().collect();
@@ -342,6 +333,24 @@ impl GroupHandler<'_> {
             self.raise_epoch(id);
         }
         self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
+    }
+
+    /// The number of partitions that a member can own, if they are among `wanted`.
+    fn partitions_max(&self, id: &str, wanted: &[PartitionId]) -> usize {
+        let Some(member) = self.group.members.get(id) else { return 0 };
+        if wanted.len() <= SMALL_ASSIGNMENT_PARTITIONS_MAX || !self.cx.allows_large_members() {
+            return SMALL_ASSIGNMENT_PARTITIONS_MAX;
+        }
+        if member.registration.kafka.is_some() {
+            return MEMBER_PARTITIONS_MAX;
+        }
+
+        // A native assignment travels in one frame, and names the topic of each partition.
+        let topics = wanted.iter().filter_map(|partition| self.cx.metadata.topic_of(*partition));
+        let name_bytes_max = topics.map(|topic| topic.name.len()).max().unwrap_or(0);
+        let fitting =
+            member.assignment_bytes_max as usize / (ASSIGNED_PARTITION_BYTES + name_bytes_max);
+        fitting.clamp(SMALL_ASSIGNMENT_PARTITIONS_MAX, MEMBER_PARTITIONS_MAX)
     }
 
     /// Gives a member a new epoch. At most once per heartbeat, since the member must know its previous epoch.
@@ -406,12 +415,8 @@ impl GroupHandler<'_> {
         let lease =
             if is_planted(Bug::LeaseOutlastsGrace) { session } else { timing.lease.min(session) };
 
-        let mut missing_topics = Vec::new();
-        if member.lacks_topics {
-            let missing = topics::missing(self.cx.metadata, &member.registration.subscription);
-            let visible = missing.filter(|name| self.cx.may_see_topic(name));
-            missing_topics.extend(visible.take(MISSING_TOPICS_MAX).cloned());
-        }
+        let missing = self.group.selections.missing_of(member).take(MISSING_TOPICS_MAX);
+        let missing_topics = missing.filter(|name| self.cx.may_see_topic(name)).cloned().collect();
         GroupHeartbeatReply {
             epoch: member.registration.epoch,
             interval_ms,
@@ -435,7 +440,7 @@ impl GroupHandler<'_> {
     fn amend(&mut self, id: &Arc<str>, change: impl FnOnce(&mut Registration)) {
         let mut registration = Registration::clone(&self.member(id).registration);
         change(&mut registration);
-        self.write(Record::Member(Arc::clone(id), Arc::new(registration)));
+        self.write_member(id, registration);
     }
 
     fn set_ownership(&mut self, id: &Arc<str>, all: Vec<PartitionId>, to: Option<Ownership>) {

@@ -18,10 +18,11 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
+use super::describe::METADATA_BEHIND;
 use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::record::Record;
 use super::state::{Group, Member};
-use super::{Context, GroupError, topics};
+use super::{Context, GroupError};
 
 /// A page of offsets ends when it has reached this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -118,10 +119,11 @@ impl GroupHandler<'_> {
             let existing = names.into_iter().filter_map(|name| self.cx.metadata.topic(name));
             return Ok(existing.map(|topic| topic.id).collect());
         }
-        Ok(topics::resolve_all(self.cx.metadata, &self.group.members)
-            .into_values()
-            .flatten()
-            .collect())
+        // A topic that has not been looked up yet may have a subscriber. Collecting the topics is work too.
+        if self.group.pause.is_some() || self.cx.budget.is_spent() {
+            return Err(METADATA_BEHIND);
+        }
+        Ok(self.group.selections.topics(self.cx))
     }
 }
 

@@ -17,6 +17,8 @@
 //! | --- | --- |
 //! | the state and its records | `state`, `record` |
 //! | joining, leaving, moving partitions | `heartbeat`; `assign` and `range` for the targets |
+//! | subscriptions, and their topics | `subscriptions`, `selection`, `pattern`; `budget` for the work of one step |
+//! | partitions without an owner | `coverage` |
 //! | members of KIP-848; Kafka's commits | `consumer`; `kafka_offsets` |
 //! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
 //! | Kafka's classic protocol, in which a member assigns | `classic` |
@@ -28,22 +30,29 @@
 //! its start are no longer needed.
 
 mod assign;
+mod budget;
 mod classic;
 mod consumer;
 #[cfg(test)]
 mod consumer_tests;
+mod coverage;
 mod describe;
 mod handler;
 mod heartbeat;
 mod kafka;
 mod kafka_offsets;
+mod pattern;
 mod range;
 mod record;
+mod selection;
 mod setbacks;
 mod settings;
 mod share;
 mod staging;
 mod state;
+#[cfg(test)]
+mod subscription_tests;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -54,10 +63,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use budget::Waiting;
+pub use budget::{Work, WorkBudget};
 pub use classic::Answer;
 use corelog_api::{Rights, Subject};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
@@ -65,10 +77,11 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{
     GroupChanged, GroupListReply, GroupLoss, GroupReply, GroupRequest, GroupStandstill, GroupState,
-    GroupSummary,
+    GroupSummary, MEMBER_PARTITIONS_MAX, SUBSCRIPTION_TOPICS_MAX,
 };
 use handler::{GroupHandler, UNKNOWN_GROUP};
 pub use record::Record;
+use selection::Pause;
 use setbacks::Removal;
 pub use settings::GroupSettings;
 use state::Group;
@@ -83,6 +96,12 @@ const SWEPT_GROUPS: usize = 16;
 const DUE_GROUPS_MAX: usize = 64;
 /// A snapshot pauses while the journal has so many records.
 const SNAPSHOT_BACKLOG: usize = 256;
+/// The first cluster version with large subscriptions and assignments.
+const LARGE_MEMBERS_VERSION: u16 = 3;
+
+// One member may read the whole cluster.
+const _: () = assert!(SUBSCRIPTION_TOPICS_MAX >= TOPICS_MAX);
+const _: () = assert!(MEMBER_PARTITIONS_MAX >= PARTITIONS_MAX as usize);
 
 /// The changes that a coordinator has not appended to its home yet.
 pub type Journal = crate::journal::Journal<Record>;
@@ -101,7 +120,7 @@ impl GroupError {
 }
 
 /// The surroundings of a coordinator during one call.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Context<'a> {
     pub now: Now,
     pub metadata: &'a State,
@@ -109,6 +128,9 @@ pub struct Context<'a> {
     /// Heartbeat interval of a stable group.
     pub interval: Nanos,
     pub room: Room,
+    /// Limit for the subscriptions of all members of a classic group.
+    pub classic_bytes_max: usize,
+    pub budget: WorkBudget,
     /// Whether offsets may expire, see [`WallWatch`].
     pub is_wall_trusted: bool,
     /// The connection on which the current request has arrived.
@@ -118,6 +140,11 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Whether all brokers know large subscriptions, large assignments, and the health's report of unowned partitions.
+    pub fn allows_large_members(&self) -> bool {
+        self.metadata.settings().version >= LARGE_MEMBERS_VERSION
+    }
+
     fn rights(&self) -> Rights<'_> {
         Rights::new(self.subject, self.metadata)
     }
@@ -143,6 +170,10 @@ pub struct ConnectionId {
 pub enum Problem {
     /// A rebalance has made no progress for a session timeout.
     RebalanceStuck,
+    /// For a session timeout, subscribed partitions have had no owner.
+    Unowned {
+        partitions: usize,
+    },
     Standstill(GroupStandstill),
     Loss(GroupLoss),
 }
@@ -178,6 +209,7 @@ pub struct Coordinator {
     answers: Vec<Answer>,
     /// The groups with staged offsets.
     staging: BTreeSet<Arc<str>>,
+    waiting: Waiting,
 }
 
 impl Coordinator {
@@ -262,6 +294,7 @@ impl Coordinator {
                     handler.remove_by_name(&removal.member).map(|()| changed)
                 }
                 GroupRequest::Offsets(offsets) => {
+                    group.watch_coverage(cx);
                     group.partitions_from(cx, offsets.first).map(GroupReply::Offsets)
                 }
                 GroupRequest::Describe(_) => Ok(GroupReply::Describe(group.describe(cx))),
@@ -278,7 +311,27 @@ impl Coordinator {
         let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now.monotonic);
         names.extend(due.take(DUE_GROUPS_MAX).map(|(_, name)| Arc::clone(name)));
         for name in names {
-            self.change(&name, |group| GroupHandler { group, journal, cx }.refresh());
+            self.change(&name, |group| {
+                GroupHandler { group, journal, cx }.refresh();
+                group.watch_coverage(cx);
+            });
+        }
+    }
+
+    /// Whether a group waits for [`Self::continue_waiting`].
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Lets the groups continue that have found the budget spent, until it is spent again. Writes no records.
+    pub fn continue_waiting(&mut self, cx: &Context<'_>, journal: &mut Journal) {
+        while !cx.budget.is_spent()
+            && let Some(name) = self.waiting.pop()
+        {
+            self.change(&name, |group| {
+                group.pause = None;
+                GroupHandler { group, journal, cx }.rebalance();
+            });
         }
     }
 
@@ -356,6 +409,14 @@ impl Coordinator {
                 self.deadlines.remove(&(old, Arc::clone(&group.name)));
             }
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(&group.name))));
+        }
+
+        if group.pause == Some(Pause::BudgetSpent) {
+            let member = group.members.values().next();
+            self.waiting.push(
+                member.and_then(|member| member.registration.subject.principal()),
+                &group.name,
+            );
         }
 
         if !group.staged.is_empty() {

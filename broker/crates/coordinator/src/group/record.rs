@@ -17,6 +17,10 @@
 //! tag 9 ShareTopic:    topic u32, is_used u8
 //! tag 10 Staged:       producer u64, then as tag 6
 //! tag 11 Unstaged:     producer u64, partition u32
+//! tag 12 SubscriptionPart: position u32, bytes; see `subscriptions.rs`. This tag and the next need cluster version 3.
+//!                      All parts together: crc32c u32 | format u8 = 1 | 0 u8 | 0 u16 | pattern, count u32, count x topic
+//! tag 13 LargeMember:  as tag 8 with an empty subscription (subject 1: no key), then the id of a member that has the
+//!                      subscription. An empty id stands for the parts before this record.
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```
@@ -31,6 +35,7 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::{Assigner, CommittedOffset, Subscription};
 
 use super::classic::ClassicRecord;
+use super::subscriptions;
 use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 2;
@@ -43,6 +48,17 @@ pub enum Record {
     Deleted,
     /// Adds a member, or changes it. Its partitions stay.
     Member(Arc<str>, Arc<Registration>),
+    /// The bytes from `position` of a large subscription.
+    SubscriptionPart {
+        position: u32,
+        bytes: Box<[u8]>,
+    },
+    /// As [`Self::Member`], with the subscription of the member `like`, or else that of the parts before this record.
+    LargeMember {
+        id: Arc<str>,
+        rest: Arc<Registration>,
+        like: Option<Arc<str>>,
+    },
     /// Removes a member, and releases its partitions.
     MemberRemoved(Arc<str>),
     Ownership(Arc<str>, PartitionId, Option<Ownership>),
@@ -93,24 +109,11 @@ pub struct Registration {
     /// The member's choices, or 0. [`Timing`](super::timing::Timing) has the times that apply.
     pub session_timeout_ms: u32,
     pub reconnect_grace_ms: u32,
-    pub subscription: Subscription,
+    pub subscription: Arc<Subscription>,
     /// Set for a member that speaks KIP-848.
     pub kafka: Option<KafkaClient>,
     /// The sender of the last heartbeat. The member gets only partitions that this subject may read.
     pub subject: Subject,
-}
-
-/// The values that decide which topics a member reads.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Interest<'a> {
-    pub subscription: &'a Subscription,
-    pub subject: &'a Subject,
-}
-
-impl Registration {
-    pub fn interest(&self) -> Interest<'_> {
-        Interest { subscription: &self.subscription, subject: &self.subject }
-    }
 }
 
 /// The values that only a member of KIP-848 has.
@@ -169,23 +172,19 @@ impl JournalRecord for Record {
             }
             Self::Deleted => {}
             Self::Member(id, member) => {
-                out.text(id);
-                out.u32(member.epoch.cast_unsigned());
-                out.u32(member.previous_epoch.cast_unsigned());
-                out.u8(member.is_away.into());
-                out.text(&member.instance);
-                out.text(&member.rack);
-                out.u32(member.rebalance_timeout_ms);
-                out.u32(member.session_timeout_ms);
-                out.u32(member.reconnect_grace_ms);
-                out.text(&member.subscription.pattern);
-                out.u32(member.subscription.topics.len() as u32);
-                member.subscription.topics.iter().for_each(|topic| out.text(topic));
-                out.u8(member.kafka.is_some().into());
-                member.kafka.iter().for_each(|client| client.encode(&mut out));
+                write_member(&mut out, id, member);
                 if member.subject != Subject::Unsecured {
                     out.put(&member.subject);
                 }
+            }
+            Self::SubscriptionPart { position, bytes } => {
+                out.u32(*position);
+                out.bytes(bytes);
+            }
+            Self::LargeMember { id, rest, like } => {
+                write_member(&mut out, id, rest);
+                out.put(&rest.subject);
+                out.text(like.as_deref().unwrap_or_default());
             }
             Self::MemberRemoved(id) => out.text(id),
             Self::Ownership(id, partition, ownership) => {
@@ -224,31 +223,22 @@ impl JournalRecord for Record {
                 },
             }),
             2 => Self::Deleted,
-            3 | 8 => Self::Member(
-                fields.text()?.into(),
-                Arc::new(Registration {
-                    epoch: fields.u32()?.cast_signed(),
-                    previous_epoch: fields.u32()?.cast_signed(),
-                    is_away: fields.get()?,
-                    instance: fields.text()?.into(),
-                    rack: fields.text()?.into(),
-                    rebalance_timeout_ms: fields.u32()?,
-                    session_timeout_ms: fields.u32()?,
-                    reconnect_grace_ms: fields.u32()?,
-                    subscription: Subscription {
-                        pattern: fields.text()?.into(),
-                        topics: fields.list(|fields| fields.text().map(String::from))?,
-                    },
-                    kafka: match fields.get()? {
-                        true => Some(KafkaClient::decode(&mut fields)?),
-                        false => None,
-                    },
-                    subject: match tag {
-                        3 => Subject::Unsecured,
-                        _ => fields.get_if(|subject| *subject != Subject::Unsecured)?,
-                    },
-                }),
-            ),
+            3 | 8 => {
+                let id = fields.text()?.into();
+                let mut member = read_registration(&mut fields)?;
+                if tag == 8 {
+                    member.subject = fields.get_if(|subject| *subject != Subject::Unsecured)?;
+                }
+                Self::Member(id, Arc::new(member))
+            }
+            12 => Self::SubscriptionPart { position: fields.u32()?, bytes: fields.bytes()?.into() },
+            13 => {
+                let id = fields.text()?.into();
+                let mut rest = read_registration(&mut fields)?;
+                rest.subject = fields.get()?;
+                let like = Some(fields.text()?).filter(|like| !like.is_empty()).map(Arc::from);
+                Self::LargeMember { id, rest: Arc::new(rest), like }
+            }
             4 => Self::MemberRemoved(fields.text()?.into()),
             5 => Self::Ownership(
                 fields.text()?.into(),
@@ -278,10 +268,47 @@ impl JournalRecord for Record {
 
     fn own_bytes(&self) -> usize {
         match self {
-            Self::Classic(ClassicRecord::ImagePart { bytes, .. }) => bytes.len(),
+            Self::Classic(ClassicRecord::ImagePart { bytes, .. })
+            | Self::SubscriptionPart { bytes, .. } => bytes.len(),
             _ => 0,
         }
     }
+}
+
+/// Writes all but the subject.
+fn write_member(out: &mut Writer, id: &str, member: &Registration) {
+    out.text(id);
+    out.u32(member.epoch.cast_unsigned());
+    out.u32(member.previous_epoch.cast_unsigned());
+    out.u8(member.is_away.into());
+    out.text(&member.instance);
+    out.text(&member.rack);
+    out.u32(member.rebalance_timeout_ms);
+    out.u32(member.session_timeout_ms);
+    out.u32(member.reconnect_grace_ms);
+    subscriptions::write_fields(out, &member.subscription);
+    out.u8(member.kafka.is_some().into());
+    member.kafka.iter().for_each(|client| client.encode(out));
+}
+
+/// Reads all but the subject.
+fn read_registration(fields: &mut Reader<'_>) -> Result<Registration, DecodeError> {
+    Ok(Registration {
+        epoch: fields.u32()?.cast_signed(),
+        previous_epoch: fields.u32()?.cast_signed(),
+        is_away: fields.get()?,
+        instance: fields.text()?.into(),
+        rack: fields.text()?.into(),
+        rebalance_timeout_ms: fields.u32()?,
+        session_timeout_ms: fields.u32()?,
+        reconnect_grace_ms: fields.u32()?,
+        subscription: Arc::new(subscriptions::read_fields(fields)?),
+        kafka: match fields.get()? {
+            true => Some(KafkaClient::decode(fields)?),
+            false => None,
+        },
+        subject: Subject::Unsecured,
+    })
 }
 
 fn write_offset(out: &mut Writer, committed: &CommittedOffset) {
@@ -316,6 +343,8 @@ impl Record {
             Self::ShareTopic { .. } => 9,
             Self::Staged(..) => 10,
             Self::Unstaged(..) => 11,
+            Self::SubscriptionPart { .. } => 12,
+            Self::LargeMember { .. } => 13,
             Self::Classic(ClassicRecord::ImagePart { .. }) => 16,
             Self::Classic(ClassicRecord::MemberRemoved(_)) => 17,
         }

@@ -9,16 +9,16 @@ use corelog_api::kafka_group::{
     AssignedTopic, ConsumerGroup, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerReply,
     ShareRequest,
 };
-use corelog_controller::Topic;
+use corelog_controller::{State, Topic};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::TopicId;
-use corelog_protocol::message::{Assigner, GroupHeartbeat, MEMBER_PARTITIONS_MAX};
+use corelog_protocol::message::{Assigner, GroupHeartbeat};
 
 use super::handler::{GroupHandler, NO_MEMORY, NOT_EMPTY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::heartbeat::FENCED_EPOCH;
 use super::record::{Header, Record};
 use super::setbacks::Removal;
-use super::state::Group;
+use super::state::{Group, Rebalance};
 use super::{Context, GroupError, topics};
 
 pub const IS_SHARE_GROUP: GroupError = GroupError::new(
@@ -29,18 +29,14 @@ const NO_SHARE_GROUP: GroupError = GroupError::new(
     ErrorCode::UnknownGroup,
     "the group is no share group: use another name, or delete the group",
 );
-const TOO_MANY_PARTITIONS: GroupError = GroupError::new(
-    ErrorCode::LimitReached,
-    "the topics of a share group's member have at most 12,000 partitions: subscribe to fewer",
-);
 
 /// The partitions that a member was told last, as a hash over each topic's id and number of partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AssignmentDigest(u64);
 
 impl AssignmentDigest {
-    fn of(topics: &[&Topic]) -> Self {
-        let words = topics.iter().flat_map(|topic| [topic.id.0, topic.settings.partitions]);
+    pub fn of<'a>(topics: impl Iterator<Item = &'a Topic>) -> Self {
+        let words = topics.flat_map(|topic| [topic.id.0, topic.settings.partitions]);
         Self(
             words
                 .fold(1, |hash, word| (hash ^ u64::from(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -113,10 +109,11 @@ impl GroupHandler<'_> {
         let known = known.map(|(id, member)| (Arc::clone(id), Arc::clone(&member.registration)));
 
         if request.epoch == GroupHeartbeat::LEAVE {
-            if let Some((id, registration)) = known {
+            if let Some((id, _)) = known {
                 // The member may have read a topic that was created since its last heartbeat.
                 if self.may_grow() {
-                    let topics = topics::readable(self.cx.metadata, &registration);
+                    let topics: Vec<_> =
+                        self.group.share_topics_of(self.cx.metadata, &id).collect();
                     self.add_share_topics(topics.iter().map(|topic| topic.id));
                 }
                 self.remove_member(id, Removal::Left);
@@ -148,7 +145,7 @@ impl GroupHandler<'_> {
         };
 
         self.renew_session(&id);
-        // This computes no targets. It only ends the rebalance that a join or a new subscription has marked as due.
+        // This computes no targets. It looks up the topics of a new member or a new subscription.
         self.rebalance();
         let assignment = self.share_assignment(&id, request)?;
         let interval_ms = self.schedule_heartbeat(&id);
@@ -167,22 +164,24 @@ impl GroupHandler<'_> {
         id: &Arc<str>,
         request: &ConsumerHeartbeat,
     ) -> Result<Option<Vec<AssignedTopic>>, GroupError> {
-        let metadata = self.cx.metadata;
-        let registration = Arc::clone(&self.member(id).registration);
-        let topics = topics::readable(metadata, &registration);
-        if topics.iter().map(|topic| topic.assignments.len()).sum::<usize>() > MEMBER_PARTITIONS_MAX
-        {
-            return Err(TOO_MANY_PARTITIONS);
-        }
+        let Some(member) = self.group.members.get(id) else { return Err(UNKNOWN_MEMBER) };
+        let is_current = request.epoch == member.registration.epoch;
+        let digest = self.group.selections.digest_of(member);
+        let Some(digest) = digest.filter(|_| self.group.rebalance != Rebalance::Due) else {
+            // The member's topics are still being looked up. If it expects them now, a later heartbeat gets them.
+            if !is_current || request.topics.is_some() {
+                self.member(id).assignment_digest = None;
+            }
+            return Ok(None);
+        };
 
-        let digest = AssignmentDigest::of(&topics);
-        let is_current = request.epoch == registration.epoch;
         let is_changed = self.member(id).assignment_digest != Some(digest);
         // A client repeats its topics after an error, and then expects its assignment.
         if is_current && !is_changed && request.topics.is_none() {
             return Ok(None);
         }
 
+        let topics = assignment(self.group.share_topics_of(self.cx.metadata, id));
         if is_changed {
             if !self.may_grow() {
                 return if is_current { Ok(None) } else { Err(NO_MEMORY) };
@@ -193,7 +192,7 @@ impl GroupHandler<'_> {
             }
             self.member(id).assignment_digest = Some(digest);
         }
-        Ok(Some(topics.into_iter().map(all_partitions).collect()))
+        Ok(Some(topics))
     }
 }
 
@@ -204,13 +203,35 @@ impl Group {
 
     fn describe_share_group(&self, cx: &Context<'_>) -> ConsumerGroup {
         let mut described = self.describe_members(cx);
-        for (shown, member) in described.members.iter_mut().zip(self.members.values()) {
-            let topics = topics::readable(cx.metadata, &member.registration).into_iter();
-            let visible = topics.filter(|topic| cx.may_see_topic(&topic.name));
-            shown.assigned = visible.map(all_partitions).collect();
+        for (id, shown) in self.members.keys().zip(&mut described.members) {
+            let mut bytes = 0;
+            let fitting = self.share_topics_of(cx.metadata, id).take_while(|topic| {
+                let has_room = bytes < self.described_bytes_per_member();
+                bytes += size_of::<AssignedTopic>()
+                    + topic.name.len()
+                    + topic.assignments.len() * size_of::<u32>();
+                has_room
+            });
+            shown.assigned = assignment(fitting.filter(|topic| cx.may_see_topic(&topic.name)));
         }
         described
     }
+
+    fn share_topics_of<'a>(
+        &self,
+        metadata: &'a State,
+        id: &str,
+    ) -> impl Iterator<Item = &'a Topic> {
+        let member = self.members.get(id).into_iter();
+        member.flat_map(|member| topics::existing(metadata, self.selections.topics_of(member)))
+    }
+}
+
+/// All partitions of these topics, by name.
+fn assignment<'a>(topics: impl Iterator<Item = &'a Topic>) -> Vec<AssignedTopic> {
+    let mut assigned: Vec<_> = topics.map(all_partitions).collect();
+    assigned.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    assigned
 }
 
 fn all_partitions(topic: &Topic) -> AssignedTopic {

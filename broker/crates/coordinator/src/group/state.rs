@@ -8,13 +8,16 @@ use std::sync::Arc;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{PartitionId, ProducerId, TopicId};
-use corelog_protocol::message::CommittedOffset;
+use corelog_protocol::message::{CommittedOffset, Subscription};
 
 use super::ConnectionId;
 use super::classic::Classic;
+use super::coverage::{Coverage, Subscribed};
 use super::record::{Header, Ownership, Record, Registration};
+use super::selection::{Pause, SelectionId, Selections};
 use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
+use super::subscriptions::{Subscriptions, member_records};
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
 const GROUP_BYTES: usize = 1_024;
@@ -22,13 +25,21 @@ const MEMBER_BYTES: usize = 656;
 const OWNERSHIP_BYTES: usize = 32;
 const OFFSET_BYTES: usize = 120;
 const SHARE_TOPIC_BYTES: usize = 32;
-const TOPIC_NAME_BYTES: usize = 48;
 
 #[derive(Debug)]
 pub struct Group {
     pub name: Arc<str>,
     pub header: Header,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
+    pub subscriptions: Subscriptions,
+    pub selections: Selections,
+    /// The partitions that the members want, as of the last rebalance. In a classic group: as of the last count.
+    pub subscribed: Subscribed,
+    /// Heap bytes of the targets of all members, when they were computed.
+    pub target_bytes: usize,
+    pub coverage: Coverage,
+    /// Why the selections or the targets are out of date, if they are.
+    pub pause: Option<Pause>,
     /// Has members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
@@ -39,12 +50,12 @@ pub struct Group {
     pub rebalance: Rebalance,
     /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
     pub progress_at: Option<Monotonic>,
-    /// Version of the metadata from which the targets were computed.
-    pub metadata_version: u64,
+    /// Number of the cluster's deleted topics when the group last dropped the offsets of such topics.
+    pub deleted_topics: usize,
     /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
-    /// Estimate of the heap bytes of this group, without `setbacks`, `classic` and `share_topics`.
+    /// Estimate of the heap bytes of this group, without the parts that [`Self::total_bytes`] adds.
     pub bytes: usize,
 }
 
@@ -75,8 +86,10 @@ pub struct Member {
     pub contact: Contact,
     /// Time of the member's first heartbeat at this coordinator.
     pub known_since: Option<Monotonic>,
-    /// Whether the subscription lists a topic that did not exist when the targets were computed.
-    pub lacks_topics: bool,
+    /// The topics that the member reads. `None` until the group's selections are updated.
+    pub selection: Option<SelectionId>,
+    /// The largest assignment that a native member takes, as its last heartbeat has said.
+    pub assignment_bytes_max: u32,
     /// In a share group. `None` until this coordinator has told the member its partitions.
     pub assignment_digest: Option<AssignmentDigest>,
 }
@@ -128,11 +141,10 @@ impl Member {
     }
 
     fn bytes(&self, id: &str) -> usize {
-        let Registration { instance, rack, subscription, kafka, subject, .. } = &*self.registration;
-        let names = subscription.bytes() + subscription.topics.len() * TOPIC_NAME_BYTES;
+        let Registration { instance, rack, kafka, subject, .. } = &*self.registration;
         let client = kafka.as_ref().map_or(0, |client| client.client_id.len() + client.host.len());
         let principal = subject.principal().map_or(0, |principal| principal.as_str().len());
-        let strings = id.len() + instance.len() + rack.len() + names + client + principal;
+        let strings = id.len() + instance.len() + rack.len() + client + principal;
         MEMBER_BYTES + strings + self.owned.len() * OWNERSHIP_BYTES
     }
 }
@@ -144,13 +156,19 @@ impl Group {
             name,
             header: Header::default(),
             members: BTreeMap::new(),
+            subscriptions: Subscriptions::default(),
+            selections: Selections::default(),
+            subscribed: Subscribed::default(),
+            coverage: Coverage::default(),
+            target_bytes: 0,
+            pause: None,
             classic: Classic::default(),
             offsets: BTreeMap::new(),
             staged: BTreeMap::new(),
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
             progress_at: None,
-            metadata_version: 0,
+            deleted_topics: 0,
             // The first refresh looks at all members, also at replayed ones.
             deadline_min: Some(Monotonic(0)),
             setbacks: Setbacks::default(),
@@ -192,7 +210,11 @@ impl Group {
     /// Estimate of the heap bytes of the group with all its parts.
     pub fn total_bytes(&self) -> usize {
         let share_bytes = self.share_topics.len() * SHARE_TOPIC_BYTES;
-        self.bytes + self.setbacks.bytes() + self.classic.bytes() + share_bytes
+        let topic_bytes = self.subscriptions.bytes()
+            + self.selections.bytes()
+            + self.subscribed.bytes()
+            + self.target_bytes;
+        self.bytes + topic_bytes + self.setbacks.bytes() + self.classic.bytes() + share_bytes
     }
 
     pub fn apply(&mut self, record: &Record) {
@@ -202,17 +224,25 @@ impl Group {
             Record::Deleted => *self = Self::new(Arc::clone(&self.name)),
             Record::Classic(record) => self.classic.replay(record),
             Record::Member(id, registration) => {
-                self.classic.on_kind_changed();
-                self.bytes -= self.members.get(id).map_or(0, |member| member.bytes(id));
-                let member = self.members.entry(Arc::clone(id)).or_default();
-                if member.registration.epoch != registration.epoch {
-                    member.gained.clear();
-                }
-                member.registration = Arc::clone(registration);
-                self.bytes += member.bytes(id);
+                self.set_member(id, registration, &registration.subscription)
+            }
+            Record::SubscriptionPart { position, bytes } => {
+                self.subscriptions.replay_part(*position, bytes)
+            }
+            Record::LargeMember { id, rest, like } => {
+                let subscription = match like {
+                    Some(like) => self
+                        .members
+                        .get(like)
+                        .map(|other| Arc::clone(&other.registration.subscription)),
+                    None => self.subscriptions.take_parts(),
+                };
+                self.set_member(id, rest, &subscription.unwrap_or_default());
             }
             Record::MemberRemoved(id) => {
-                self.bytes -= self.members.remove(id).map_or(0, |member| member.bytes(id));
+                let Some(member) = self.members.remove(id) else { return };
+                self.bytes -= member.bytes(id);
+                self.subscriptions.remove(&member.registration.subscription);
             }
             Record::Ownership(id, partition, ownership) => {
                 // The member's record may lie before the log start. A snapshot of the group follows then.
@@ -253,6 +283,24 @@ impl Group {
         }
     }
 
+    fn set_member(&mut self, id: &Arc<str>, rest: &Registration, subscription: &Arc<Subscription>) {
+        self.classic.on_kind_changed();
+
+        // Adding comes first, so that an unchanged subscription keeps its copy, and with it its selection.
+        let subscription = self.subscriptions.add(subscription);
+        if let Some(old) = self.members.get(id) {
+            self.bytes -= old.bytes(id);
+            self.subscriptions.remove(&old.registration.subscription);
+        }
+
+        let member = self.members.entry(Arc::clone(id)).or_default();
+        if member.registration.epoch != rest.epoch {
+            member.gained.clear();
+        }
+        member.registration = Arc::new(Registration { subscription, ..rest.clone() });
+        self.bytes += member.bytes(id);
+    }
+
     /// The records that build this group from nothing.
     pub fn snapshot(&self) -> impl Iterator<Item = Record> + '_ {
         let members = self.members.iter().flat_map(|(id, member)| {
@@ -260,8 +308,9 @@ impl Group {
             let owned = owned.map(|(partition, ownership)| {
                 Record::Ownership(Arc::clone(id), *partition, Some(*ownership))
             });
-            let registration = Record::Member(Arc::clone(id), Arc::clone(&member.registration));
-            std::iter::once(registration).chain(owned)
+            let first = self.first_member_with(&member.registration.subscription);
+            let like = first.filter(|first| *first != id);
+            member_records(id, &member.registration, like).into_iter().chain(owned)
         });
         let offsets = self.offsets.values().filter(|_| !is_planted(Bug::SnapshotOmitsOffsets));
         let offsets = offsets.cloned().map(Record::Offset);

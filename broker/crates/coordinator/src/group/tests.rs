@@ -20,6 +20,11 @@ pub struct Scene {
     pub metadata: State,
     pub ms: u64,
     pub room: Room,
+    pub subject: Subject,
+    /// Has all records so far.
+    pub journal: Journal,
+    /// The work of each call.
+    pub work: Vec<Work>,
 }
 
 impl Scene {
@@ -38,10 +43,21 @@ impl Scene {
             retention_bytes: None,
         };
         metadata.apply(&metadata.topic_create("t", settings).unwrap());
-        Self { coordinator: Coordinator::default(), metadata, ms: 0, room: Room::Plenty }
+        Self {
+            coordinator: Coordinator::default(),
+            metadata,
+            ms: 0,
+            room: Room::Plenty,
+            subject: Subject::Unsecured,
+            journal: Journal::default(),
+            work: Vec::new(),
+        }
     }
 
-    fn run<R>(&mut self, work: impl FnOnce(&mut Coordinator, &Context<'_>) -> R) -> R {
+    pub fn run<R>(
+        &mut self,
+        work: impl FnOnce(&mut Coordinator, &Context<'_>, &mut Journal) -> R,
+    ) -> R {
         let now = Now { monotonic: Monotonic(self.ms * 1_000_000), wall: Wall(1) };
         let (metadata, room, settings) = (&self.metadata, self.room, GroupSettings::default());
         let cx = Context {
@@ -50,26 +66,30 @@ impl Scene {
             settings,
             interval: settings.interval(0),
             room,
+            classic_bytes_max: 4 << 20,
+            budget: WorkBudget::default(),
             is_wall_trusted: true,
             connection: None,
-            subject: &Subject::Unsecured,
+            subject: &self.subject,
         };
-        work(&mut self.coordinator, &cx)
+        let result = work(&mut self.coordinator, &cx, &mut self.journal);
+        self.work.push(cx.budget.refill());
+        result
     }
 
-    fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, ErrorCode> {
-        self.run(|coordinator, cx| coordinator.handle(cx, &mut Journal::default(), request))
+    pub fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, ErrorCode> {
+        self.run(|coordinator, cx, journal| coordinator.handle(cx, journal, request))
             .map_err(|error| error.code)
     }
 
     pub fn ask_kafka(&mut self, request: KafkaGroupRequest) -> Result<KafkaGroupReply, ErrorCode> {
-        self.run(|coordinator, cx| coordinator.handle_kafka(cx, &mut Journal::default(), request))
+        self.run(|coordinator, cx, journal| coordinator.handle_kafka(cx, journal, request))
             .map_err(|error| error.code)
     }
 
     /// Ends a replay.
     pub fn start(&mut self) {
-        self.run(|coordinator, cx| coordinator.start(cx, Nanos(0)));
+        self.run(|coordinator, cx, _| coordinator.start(cx, Nanos(0)));
     }
 
     /// Sends a heartbeat, and adopts the answer for the next one.
@@ -179,17 +199,6 @@ fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
         watch.is_trusted(now)
     });
     assert_eq!(trusted, [false, true, false, false, true]);
-}
-
-#[test]
-fn ninth_pattern_is_refused() {
-    let mut scene = Scene::new();
-    let mut join = |id: u32, pattern: u32| {
-        let subscription = Some(Subscription { topics: Vec::new(), pattern: pattern.to_string() });
-        scene.beat(&mut GroupHeartbeat { subscription, ..member(&id.to_string()) }).map(drop)
-    };
-    (0..8).for_each(|id| join(id, id).unwrap());
-    assert_eq!((join(8, 8), join(9, 0)), (Err(ErrorCode::LimitReached), Ok(())));
 }
 
 #[test]

@@ -1,82 +1,56 @@
 //! Looks up subscriptions and partitions in the cluster's metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use corelog_api::kafka_group::AssignedTopic;
-use corelog_api::{Rights, Subject};
-use corelog_controller::topic::is_internal_name;
 use corelog_controller::{State, Topic};
 use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::{PartitionId, TopicId};
-use corelog_protocol::message::{GroupPartition, Subscription, is_state_topic};
-use regex_lite::{Regex, RegexBuilder};
+use corelog_protocol::message::{
+    GroupPartition, SMALL_PATTERN_BYTES_MAX, SMALL_SUBSCRIPTION_BYTES_MAX, Subscription,
+};
 
 use super::Context;
-use super::record::{Interest, Registration};
-use super::state::Member;
+use super::record::Registration;
 
-/// Maximum size of a compiled pattern. The time of a match grows with it.
-const COMPILED_BYTES_MAX: usize = 12 << 10;
-
-/// Compiles a pattern that must match whole names. `None` if it is invalid or too large.
-pub fn compile(pattern: &str) -> Option<Regex> {
-    let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
-    // The brackets would make `a)(b` valid, so the pattern is also compiled by itself.
-    build(pattern).and_then(|_| build(&format!("^(?:{pattern})$")))
+/// The topics with these ids that have not been deleted.
+pub fn existing<'a>(
+    metadata: &'a State,
+    ids: &BTreeSet<TopicId>,
+) -> impl Iterator<Item = &'a Topic> {
+    ids.iter().filter_map(|id| metadata.topic_with_id(*id)).map(|topic| &**topic)
 }
 
-/// The existing topics that each member has subscribed to, and may read.
-pub fn resolve_all<'a>(
-    metadata: &State,
-    members: &'a BTreeMap<Arc<str>, Box<Member>>,
-) -> BTreeMap<Interest<'a>, BTreeSet<TopicId>> {
-    // Many members share a subscription, whose pattern is matched only once.
-    let (mut subscribed, mut readable) = (BTreeMap::new(), BTreeMap::new());
-    for member in members.values() {
-        let interest @ Interest { subscription, subject } = member.registration.interest();
-        readable.entry(interest).or_insert_with(|| {
-            let topics =
-                subscribed.entry(subscription).or_insert_with(|| resolve(metadata, subscription));
-            let rights = Rights::new(subject, metadata);
-            let allowed =
-                topics.iter().filter(|topic| rights.on_topic(Operation::Read, &topic.name));
-            allowed.map(|topic| topic.id).collect()
-        });
-    }
-    readable
-}
+/// A member's subscription as the sender of the current request may see it. The names end where `bytes_max` is reached.
+pub fn visible(cx: &Context<'_>, member: &Registration, bytes_max: usize) -> Subscription {
+    let mut shown = Subscription::default();
 
-/// The existing topics that one member has subscribed to, and may read.
-pub fn readable<'a>(metadata: &'a State, member: &Registration) -> Vec<&'a Topic> {
-    let rights = Rights::new(&member.subject, metadata);
-    let topics = resolve(metadata, &member.subscription).into_iter().map(|topic| &**topic);
-    topics.filter(|topic| rights.on_topic(Operation::Read, &topic.name)).collect()
-}
-
-/// The existing topics of a subscription.
-fn resolve<'a>(metadata: &'a State, subscription: &Subscription) -> Vec<&'a Arc<Topic>> {
-    let listed = subscription.topics.iter().filter_map(|name| metadata.topic(name));
-    let pattern =
-        Some(&*subscription.pattern).filter(|pattern| !pattern.is_empty()).and_then(compile);
-    let matched = pattern
-        .iter()
-        .flat_map(|regex| metadata.topics().values().filter(|topic| regex.is_match(&topic.name)))
-        .filter(|topic| !is_internal_name(&topic.name));
-    listed.chain(matched).filter(|topic| !is_state_topic(&topic.name)).collect()
-}
-
-/// A member's subscription as the sender of the current request may see it.
-pub fn visible(cx: &Context<'_>, subscription: &Subscription, member: &Subject) -> Subscription {
-    let topics = subscription.topics.iter().filter(|name| cx.may_see_topic(name));
     // A pattern may spell out any name.
-    let is_pattern_visible = member.principal().is_some()
-        && member.principal() == cx.subject.principal()
-        || cx.rights().on_every(Operation::Describe, ResourceKind::Topic);
-    Subscription {
-        topics: topics.cloned().collect(),
-        pattern: if is_pattern_visible { subscription.pattern.clone() } else { String::new() },
+    let owner = member.subject.principal();
+    if owner.is_some() && owner == cx.subject.principal()
+        || cx.rights().on_every(Operation::Describe, ResourceKind::Topic)
+    {
+        shown.pattern.clone_from(&member.subscription.pattern);
     }
+
+    let mut bytes = shown.pattern.len();
+    let fitting = member.subscription.topics.iter().take_while(|name| {
+        bytes += name.len() + 2;
+        bytes <= bytes_max
+    });
+    shown.topics.extend(fitting.filter(|name| cx.may_see_topic(name)).cloned());
+    shown
+}
+
+/// Like [`visible`], for a native description. That must fit into a frame with all members, and suit clients of every release.
+pub fn visible_and_small(cx: &Context<'_>, member: &Registration) -> Subscription {
+    const ELLIPSIS: &str = "…";
+    let mut shown = visible(cx, member, SMALL_SUBSCRIPTION_BYTES_MAX);
+    if shown.pattern.len() > SMALL_PATTERN_BYTES_MAX {
+        let end = shown.pattern.floor_char_boundary(SMALL_PATTERN_BYTES_MAX - ELLIPSIS.len());
+        shown.pattern.replace_range(end.., ELLIPSIS);
+    }
+    shown
 }
 
 /// Whether a partition has a replica in a rack.

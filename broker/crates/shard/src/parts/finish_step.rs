@@ -330,6 +330,7 @@ impl Parts {
                 || self.offsets.has_ready()
                 || self.unconfirmed.has_work()
                 || self.queues.is_due(now)
+                || self.groups.wants_turn()
                 || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
         });
     }

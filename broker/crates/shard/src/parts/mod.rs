@@ -283,6 +283,9 @@ impl Parts {
         self.resume_waiting(cx);
         self.inspector.on_turn();
         self.offsets.on_turn();
+        if self.groups.wants_turn() {
+            self.groups.on_turn(cx);
+        }
         for lane in self.lanes.iter_mut() {
             lane.on_turn(cx.now.monotonic);
             lane.log_mut().on_turn(&mut cx.io());

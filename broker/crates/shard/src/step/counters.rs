@@ -84,6 +84,12 @@ counters! {
     quota_connections_refused,
     group_heartbeats,
     group_commits,
+    /// Topic names that were matched against the pattern of a subscription.
+    group_pattern_matches,
+    /// Times that the targets of a group's members were computed.
+    group_assignments,
+    /// Turns in which groups continued work that did not fit into one step.
+    group_slices,
     /// Snapshots of transactional ids that were committed.
     transaction_snapshots,
     /// Transactions within one lane that were committed without a coordinator.

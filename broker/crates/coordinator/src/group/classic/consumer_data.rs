@@ -11,7 +11,7 @@
 pub const CONSUMER: &str = "consumer";
 
 /// Data with more topics or partitions is not read, since its decoded form would be several times as large.
-const ITEMS_MAX: usize = 100_000;
+const ITEMS_MAX: usize = corelog_protocol::message::MEMBER_PARTITIONS_MAX;
 
 /// A partition in an assignment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,10 +6,10 @@ use corelog_api::kafka_group::classic::{ClassicError, DescribedMember, Descripti
 use corelog_controller::State;
 use corelog_controller::topic::is_valid_name;
 use corelog_protocol::access::{Operation, ResourceKind};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
-    GroupDescribeReply, GroupMember, GroupState, MISSING_TOPICS_MAX, SUBSCRIPTION_BYTES_MAX,
-    Subscription,
+    GroupDescribeReply, GroupMember, GroupState, MISSING_TOPICS_MAX, SMALL_SUBSCRIPTION_BYTES_MAX,
+    SUBSCRIPTION_TOPICS_MAX, Subscription,
 };
 
 use super::consumer_data::{self, Assigned, CONSUMER};
@@ -50,6 +50,11 @@ impl Classic {
     /// Empty unless the group is classic.
     pub fn protocol_type(&self) -> &str {
         &self.protocol_type
+    }
+
+    /// The current generation, if its members have their assignments.
+    pub fn stable_generation(&self) -> Option<i32> {
+        (self.phase == Phase::Stable).then_some(self.generation)
     }
 
     /// Kafka's name of the group's state.
@@ -137,6 +142,24 @@ impl Classic {
         Some(topics)
     }
 
+    /// The existing topics that the members name.
+    pub fn existing_topics(&self, metadata: &State) -> BTreeSet<TopicId> {
+        let mut ids = BTreeSet::new();
+        let mut previous = Vec::new();
+        for names in self.members.values().filter_map(|member| self.topics_of(member)) {
+            // Most members have the same names, and comparing them is far cheaper than looking them up.
+            if names != previous {
+                let existing = names
+                    .iter()
+                    .take(SUBSCRIPTION_TOPICS_MAX)
+                    .filter_map(|name| metadata.topic(name));
+                ids.extend(existing.map(|topic| topic.id));
+            }
+            previous = names;
+        }
+        ids
+    }
+
     /// The existing partitions that the leader has assigned, each with the id of its member.
     pub fn owners(&self, metadata: &State) -> BTreeMap<PartitionId, &str> {
         let mut owners = BTreeMap::new();
@@ -162,7 +185,7 @@ impl Classic {
         let mut bytes = 0;
         for topic in self.topics_of(member).unwrap_or_default() {
             bytes += topic.len() + 2;
-            if bytes <= SUBSCRIPTION_BYTES_MAX && is_valid_name(topic) {
+            if bytes <= SMALL_SUBSCRIPTION_BYTES_MAX && is_valid_name(topic) {
                 subscription.topics.push(topic.into());
             }
         }

@@ -9,7 +9,7 @@ use corelog_api::kafka_group::classic::{
 use corelog_base::io::time::Nanos;
 use corelog_protocol::message::GROUP_MEMBERS_MAX;
 
-use super::{Classic, ClassicHandler, Member, OPAQUE_BYTES_MAX, Phase, Step};
+use super::{Classic, ClassicHandler, Member, Phase, Step};
 
 /// `Ok(None)`: the request is parked.
 type JoinResult = Result<Option<ClassicReply>, ClassicError>;
@@ -159,7 +159,7 @@ impl ClassicHandler<'_> {
         }
         let present: usize = members.values().map(|member| member.profile.heap_bytes()).sum();
         let freed = replaced.map_or(0, |member| member.profile.heap_bytes());
-        if present - freed + profile.heap_bytes() > OPAQUE_BYTES_MAX
+        if present - freed + profile.heap_bytes() > self.cx.classic_bytes_max
             || replaced.is_none() && members.len() >= GROUP_MEMBERS_MAX
         {
             return Err(ClassicError::GroupFull);

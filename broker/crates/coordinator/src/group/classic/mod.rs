@@ -50,8 +50,6 @@ use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Journal};
 
-/// Limit for the profiles of all members of a group, and again for their assignments.
-const OPAQUE_BYTES_MAX: usize = 4 << 20;
 /// Estimates of heap bytes, with the nodes of maps. The first is without the member's profile and assignment.
 const MEMBER_BYTES: usize = 768;
 const RESERVED_ID_BYTES: usize = 320;

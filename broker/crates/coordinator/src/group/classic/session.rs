@@ -8,8 +8,11 @@ use corelog_api::kafka_group::classic::{
 };
 use corelog_base::planted::{Bug, is_planted};
 
-use super::{Answer, Classic, ClassicHandler, OPAQUE_BYTES_MAX, Phase, Step};
+use super::{Answer, Classic, ClassicHandler, Phase, Step};
 use crate::group::setbacks::Removal;
+
+/// Limit for the assignments of all members. Unlike subscriptions, they name each partition only once.
+const ASSIGNMENTS_BYTES_MAX: usize = 4 << 20;
 
 impl ClassicHandler<'_> {
     /// Returns `Ok(None)` if the request is parked.
@@ -51,7 +54,7 @@ impl ClassicHandler<'_> {
 
     fn check_assignments(&mut self, assignments: &[MemberData]) -> Result<(), ClassicError> {
         let bytes: usize = assignments.iter().map(|assignment| assignment.data.len()).sum();
-        if bytes > OPAQUE_BYTES_MAX {
+        if bytes > ASSIGNMENTS_BYTES_MAX {
             return Err(ClassicError::GroupFull);
         }
         // A group that has got its members must be able to finish its rebalance. So it may double without asking.

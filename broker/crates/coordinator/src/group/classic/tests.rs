@@ -66,6 +66,8 @@ impl Scene {
             settings,
             interval: settings.interval(0),
             room: if self.is_full { Room::None } else { Room::Plenty },
+            classic_bytes_max: 4 << 20,
+            budget: Default::default(),
             is_wall_trusted: true,
             connection: None,
             subject: &Subject::Unsecured,
@@ -495,7 +497,7 @@ fn group_expires_only_after_its_last_member_has_gone() {
 #[test]
 fn limits_refuse_growth_and_let_a_rebalance_finish() {
     let mut scene = Scene::stable(&[new("a")]);
-    let huge = with_metadata(new("b"), &vec![0; OPAQUE_BYTES_MAX]);
+    let huge = with_metadata(new("b"), &vec![0; 4 << 20]);
     assert_eq!(scene.join(&huge), failed(GroupFull));
     let mut hasty = new("b");
     hasty.profile.session_timeout_ms = 1;

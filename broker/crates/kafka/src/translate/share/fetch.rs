@@ -123,7 +123,7 @@ async fn fetch(
         }
         if session.wanted().len() > MEMBER_PARTITIONS_MAX {
             session.close();
-            return Err(invalid_request("a share session has at most 12,000 partitions"));
+            return Err(invalid_request("a share session has at most 200,000 partitions"));
         }
         session.wanted().clone()
     };

@@ -89,7 +89,7 @@ pub fn execute(
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
     let renewed_epoch = epoch_of_plain_heartbeat(&request);
-    let mut context = *context;
+    let mut context = context.clone();
     if let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED)) {
         // Members keep their sessions while the log refuses the journal, and while memory is short.
         if renewed_epoch.is_none() {
@@ -140,7 +140,7 @@ pub fn execute_kafka(
     }
 
     let shortage = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED));
-    let mut context = *context;
+    let mut context = context.clone();
     match shortage {
         Some(refusal) if renewed_epoch.is_none() => return Err(refusal),
         // Like native members, those of KIP-848 keep their sessions, and gain nothing.

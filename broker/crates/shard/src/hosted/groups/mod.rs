@@ -18,6 +18,7 @@ use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
 use corelog_coordinator::group::{
     ConnectionId, Context, Coordinator, GroupError, Journal, Problem, Room, Usage, WallWatch,
+    WorkBudget,
 };
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
@@ -39,6 +40,10 @@ use crate::{Cx, LaneIndex};
 const TICK: Nanos = Nanos::from_millis(200);
 /// Problems of groups that one shard reports.
 const FAULTS_MAX: usize = 8;
+/// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance writes
+/// them all, and must be committed within the time for which a reply is held.
+const CLASSIC_BYTES_MIN: usize = 4 << 20;
+const CLASSIC_BYTES_MAX: usize = 32 << 20;
 
 /// The coordinators of this shard.
 #[derive(Debug, Default)]
@@ -57,6 +62,11 @@ pub(crate) struct Groups {
     /// Total time by which ticks were late. Sessions do not run while the process is paused.
     paused: Nanos,
     wall: WallWatch,
+    budget: WorkBudget,
+    /// Whether the last slice has left groups waiting.
+    has_waiting: bool,
+    /// The home that has got the last slice. The homes take turns.
+    last_served: PartitionId,
     /// Open connections, also of other shards, on which a heartbeat has arrived.
     member_connections: BTreeSet<ConnectionId>,
     /// Connections of members that have closed since the last tick. One walk over the members serves them all.
@@ -105,6 +115,40 @@ impl Groups {
             .then(|| self.replay_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
     }
 
+    /// Whether groups may be waiting for [`Self::on_turn`].
+    #[inline]
+    pub fn wants_turn(&self) -> bool {
+        self.has_waiting || self.budget.is_spent()
+    }
+
+    /// Gives one slice of work to the groups that wait. The requests until the next turn then get a budget of their own.
+    pub fn on_turn(&mut self, cx: &mut Cx<'_>) {
+        self.refill_budget(cx);
+        let context = self.context(cx, cx.view);
+
+        let waiting = self.homes.iter().filter(|(_, home)| home.machine().has_waiting());
+        let next = waiting.map(|(id, _)| *id).min_by_key(|id| (*id <= self.last_served, *id));
+        if let Some(id) = next
+            && let Some(home) = self.homes.get_mut(&id).and_then(Home::serving)
+        {
+            home.machine.continue_waiting(&context, home.journal);
+            self.last_served = id;
+            cx.counters.group_slices += 1;
+            // The end of this step then counts the memory that the groups have taken.
+            self.is_busy = true;
+        }
+
+        self.refill_budget(cx);
+        let has_waiting = self.coordinators().any(Coordinator::has_waiting);
+        self.has_waiting = has_waiting;
+    }
+
+    fn refill_budget(&self, cx: &mut Cx<'_>) {
+        let work = self.budget.refill();
+        cx.counters.group_pattern_matches += work.matches;
+        cx.counters.group_assignments += work.assignments;
+    }
+
     pub fn usage(&self) -> Usage {
         let mut sum = Usage::default();
         for usage in self.homes.values().map(|home| home.machine().usage()) {
@@ -137,7 +181,10 @@ impl Groups {
     pub fn faults(&self, cx: &Cx<'_>) -> Vec<Fault> {
         let context = &self.context(cx, cx.view);
         let problems = self.coordinators().flat_map(|coordinator| coordinator.problems(context));
-        problems.take(FAULTS_MAX).map(|(name, problem)| fault_of(name.into(), problem)).collect()
+        problems
+            .take(FAULTS_MAX)
+            .map(|(name, problem)| fault_of(context, name.into(), problem))
+            .collect()
     }
 
     /// A client's connection to this shard or to another one has closed.
@@ -189,6 +236,9 @@ impl Groups {
                 2 => Room::ForExistingGroups,
                 _ => Room::None,
             },
+            classic_bytes_max: (cx.config.memory_bytes / 8)
+                .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
+            budget: self.budget.clone(),
             is_wall_trusted: self.wall.is_trusted(cx.now),
             connection: None,
             subject: &Subject::Unauthenticated,
@@ -196,9 +246,13 @@ impl Groups {
     }
 }
 
-fn fault_of(name: Box<str>, problem: Problem) -> Fault {
+fn fault_of(context: &Context<'_>, name: Box<str>, problem: Problem) -> Fault {
     match problem {
-        Problem::RebalanceStuck => Fault::GroupStuck { name },
+        Problem::Unowned { partitions } if context.allows_large_members() => {
+            Fault::GroupUnowned { name, partitions: partitions as u32 }
+        }
+        // An older broker could not decode a report with the fault above.
+        Problem::Unowned { .. } | Problem::RebalanceStuck => Fault::GroupStuck { name },
         Problem::Standstill(at) => Fault::GroupStandstill {
             name,
             topic: at.topic.into(),
@@ -390,6 +444,11 @@ impl GroupsHandler<'_> {
             home::continue_load(home, cx, lane, &context);
             home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
             home.advance(cx, self.connections, lane);
+        }
+
+        // A spent budget stays so until the next turn, so that the shard first serves its other clients.
+        if !self.groups.budget.is_spent() {
+            self.groups.refill_budget(cx);
         }
 
         let homes = self.groups.homes.values();

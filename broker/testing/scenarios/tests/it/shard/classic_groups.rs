@@ -3,6 +3,8 @@
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
+use corelog_health::observation::Depth;
+use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, DescribeGroupsRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol,
@@ -324,4 +326,30 @@ fn closed_connection_frees_its_parked_join_and_leaves_its_member() {
     let after = held_bytes(&world);
     assert!(after[0] == before[0] || after[1] == before[1], "only the coordinator holds more");
     assert_eq!(call(&mut world, 0, 0, &join(&first.member_id)).members.len(), 3);
+}
+
+#[test]
+fn partition_that_the_leader_leaves_out_is_shown_and_becomes_a_fault() {
+    let mut world = prepare(NodeLayout::Brokers);
+    let topic = [&[0, 0, 0, 0, 0, 1, 0, 1][..], b"t"].concat();
+    let mut request = JoinGroupRequest { session_timeout_ms: 100_000, ..join("") };
+    request.protocols[0].metadata.clone_from(&topic);
+    let joined = call(&mut world, 0, 0, &request);
+    call(&mut world, 0, 0, &sync(&joined, &[&topic[..], &[0, 0, 0, 1, 0, 0, 0, 1]].concat()));
+
+    let admin = world.client(0);
+    let frame = world.call(admin, 1, &GroupOffsets { group: "g".into(), ..Default::default() });
+    let partitions = GroupOffsetsReply::decode(&frame.control).unwrap().partitions;
+    let owners: Vec<_> = partitions.iter().map(|partition| &*partition.owner).collect();
+    assert_eq!(owners, ["", &joined.member_id]);
+
+    for expected in [Vec::new(), vec![Fault::GroupUnowned { name: "g".into(), partitions: 1 }]] {
+        world.pass(Nanos::from_secs(25));
+        let faults = world.nodes.iter_mut().flat_map(|node| {
+            let observed =
+                node.shard.observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 });
+            observed.inventory.unwrap().consumer_faults
+        });
+        assert_eq!(faults.collect::<Vec<_>>(), expected);
+    }
 }

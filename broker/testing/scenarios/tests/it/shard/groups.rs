@@ -245,3 +245,31 @@ fn members_that_keep_crashing_make_their_group_stuck_until_one_lives_for_a_sessi
     survivor.beat(&mut world).unwrap();
     assert_eq!(describe(&mut world).state, GroupState::Stable);
 }
+
+#[test]
+fn costly_patterns_in_many_homes_are_matched_a_few_names_in_each_turn() {
+    let mut world = prepare();
+    let admin = world.client(0);
+    for number in 0..40 {
+        world.create_topic(admin, &format!("{number:040}"), 1);
+    }
+
+    for number in 0..8 {
+        let mut member = Member::new(&mut world, 0, "a");
+        member.heartbeat.group = format!("g{number}");
+        member.heartbeat.subscription =
+            Some(Subscription { topics: Vec::new(), pattern: format!("(?:.*){{80}}{number}") });
+        member.beat(&mut world).unwrap();
+        assert!(member.take_over(&mut world) <= 250);
+        assert_eq!(member.heartbeat.owned.unwrap().len(), 4);
+    }
+    let sum = |world: &World, name| world.counter(0, name) + world.counter(1, name);
+    assert_eq!(sum(&world, "group_pattern_matches"), 8 * 41);
+    assert!(sum(&world, "group_slices") >= 8 * 8);
+
+    let assignments = sum(&world, "group_assignments");
+    world.create_topic(admin, "other", 1);
+    world.pass(Nanos::from_secs(1));
+    assert_eq!(sum(&world, "group_pattern_matches"), 8 * 42);
+    assert_eq!(sum(&world, "group_assignments"), assignments);
+}

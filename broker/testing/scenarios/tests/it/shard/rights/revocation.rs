@@ -10,7 +10,8 @@ use corelog_protocol::access::ResourceKind::{Group, Topic};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    AccessEdit, GroupHeartbeat, GroupHeartbeatReply, QueueConfigure, QueueSettings, QueueWatch,
+    AccessEdit, GroupDescribe, GroupDescribeReply, GroupHeartbeat, GroupHeartbeatReply,
+    QueueConfigure, QueueSettings, QueueWatch,
 };
 use corelog_sim::scene::{Client, World, batch, kafka_fetch, kafka_produce, produce, security};
 
@@ -229,4 +230,24 @@ fn remembered_rights_count_against_the_budget_and_take_only_a_part_of_it() {
     clients.into_iter().for_each(|client| scene.world.hang_up(client));
     scene.world.pass(MOMENT);
     assert_eq!(held_bytes(&scene), before);
+}
+
+#[test]
+fn pattern_is_matched_once_against_each_topic_that_a_rule_opens() {
+    let mut scene = Scene::new();
+    scene.allow("ann", &[(Read, Group, "shop")]);
+    let client = scene.native(0, "ann");
+    scene.call(client, &join("a", &[], "s.*"));
+
+    for (topic, matches, target) in
+        [("other", 0, 0), ("orders", 1, 0), ("secret", 2, 2), ("more", 2, 2)]
+    {
+        scene.allow("ann", &[(Read, Topic, topic)]);
+        scene.world.pass(Nanos::from_millis(200));
+        let counts = [0, 1].map(|shard| scene.world.counter(shard, "group_pattern_matches"));
+        assert_eq!(counts.iter().sum::<u64>(), matches, "{topic}");
+
+        let reply = scene.call(scene.superuser, &GroupDescribe { group: "shop".into() });
+        assert_eq!(GroupDescribeReply::decode(&reply.control).unwrap().members[0].target, target);
+    }
 }

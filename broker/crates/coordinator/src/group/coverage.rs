@@ -1,0 +1,136 @@
+//! Finds the partitions that members have subscribed to, and that no member owns.
+//!
+//! Every rebalance has some for a moment. They remain if the shard lacks memory, if a client cannot take more, or if the
+//! leader of a classic group has left them out. After a session timeout they are a problem for the health.
+
+use std::ops::Range;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::Topic;
+use corelog_protocol::ids::PartitionId;
+
+use super::budget::ITEM_UNITS;
+use super::state::Group;
+use super::{Context, topics};
+
+/// Counting decodes the data of all members of a classic group. So changes of the metadata cause at most one count in this time.
+const RECOUNT_INTERVAL: Nanos = Nanos::from_secs(10);
+/// The default of `metadata.max.age.ms`. The leader of a classic group may need so long to notice new partitions.
+const CLIENT_REFRESH: Nanos = Nanos::from_secs(300);
+
+/// All partitions of some topics.
+#[derive(Debug, Default)]
+pub struct Subscribed {
+    /// Ascending ids.
+    ranges: Box<[Range<u32>]>,
+    count: usize,
+}
+
+impl Subscribed {
+    pub fn of<'a>(topics: impl Iterator<Item = &'a Topic>) -> Self {
+        let ranges = topics.flat_map(|topic| &topic.ranges);
+        let mut ranges: Box<[_]> =
+            ranges.filter_map(|range| Some(range.first.0..range.end()?)).collect();
+        ranges.sort_unstable_by_key(|range| range.start);
+        Self { count: ranges.iter().map(ExactSizeIterator::len).sum(), ranges }
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The partitions from `first` on, ascending.
+    pub fn starting_at(&self, first: PartitionId) -> impl Iterator<Item = PartitionId> {
+        let passed = self.ranges.partition_point(|range| range.end <= first.0);
+        let ranges = self.ranges.iter().skip(passed);
+        ranges.flat_map(move |range| range.start.max(first.0)..range.end).map(PartitionId)
+    }
+
+    /// Heap bytes.
+    pub fn bytes(&self) -> usize {
+        size_of_val(&*self.ranges)
+    }
+}
+
+/// The result of the sweeps of one group.
+#[derive(Debug, Default)]
+pub struct Coverage {
+    /// Since when each sweep has found partitions without an owner.
+    incomplete_since: Option<Monotonic>,
+    classic: Option<ClassicCount>,
+}
+
+/// The number of partitions without an owner in one generation of a classic group.
+#[derive(Clone, Copy, Debug)]
+struct ClassicCount {
+    generation: i32,
+    metadata_version: u64,
+    counted_at: Monotonic,
+    unowned: usize,
+    /// The generation has once had owners for all its partitions, so those without one are new.
+    was_complete: bool,
+}
+
+impl Group {
+    pub fn watch_coverage(&mut self, cx: &Context<'_>) {
+        if !self.has_members() {
+            self.subscribed = Subscribed::default();
+        }
+        self.count_classic(cx);
+        if self.unowned_count() == 0 {
+            self.coverage.incomplete_since = None;
+        } else {
+            self.coverage.incomplete_since.get_or_insert(cx.now.monotonic);
+        }
+    }
+
+    /// The number of partitions without an owner, if there have been some for a session timeout.
+    pub fn long_unowned(&self, cx: &Context<'_>) -> Option<usize> {
+        let since = self.coverage.incomplete_since?;
+        let are_new = self.classic_count().is_some_and(|count| count.was_complete);
+        let noticed_at = if are_new { since + CLIENT_REFRESH } else { since };
+        let is_overdue = cx.now.monotonic > noticed_at + cx.settings.session_timeout();
+        is_overdue.then(|| self.unowned_count()).filter(|count| *count > 0)
+    }
+
+    fn unowned_count(&self) -> usize {
+        if self.members.is_empty() {
+            return self.classic_count().map_or(0, |count| count.unowned);
+        }
+        // The result is too low while a member still has to release a topic that has lost its last subscriber.
+        let owned = self.members.values().map(|member| member.owned.len()).sum();
+        self.subscribed.count().saturating_sub(owned)
+    }
+
+    fn classic_count(&self) -> Option<ClassicCount> {
+        self.coverage
+            .classic
+            .filter(|count| Some(count.generation) == self.classic.stable_generation())
+    }
+
+    fn count_classic(&mut self, cx: &Context<'_>) {
+        let Some(generation) = self.classic.stable_generation() else { return };
+        let metadata_version = cx.metadata.version();
+        let is_recent = self.classic_count().is_some_and(|count| {
+            count.metadata_version == metadata_version
+                || cx.now.monotonic - count.counted_at < RECOUNT_INTERVAL
+        });
+        if is_recent || cx.budget.is_spent() {
+            return;
+        }
+
+        let topic_ids = self.classic.existing_topics(cx.metadata);
+        let subscribed = Subscribed::of(topics::existing(cx.metadata, &topic_ids));
+        let owners = self.classic.owners(cx.metadata);
+        cx.budget.spend(self.classic.bytes() + (subscribed.count() + owners.len()) * ITEM_UNITS);
+
+        let unowned =
+            subscribed.starting_at(PartitionId(0)).filter(|id| !owners.contains_key(id)).count();
+        let was_complete =
+            unowned == 0 || self.classic_count().is_some_and(|count| count.was_complete);
+        let counted_at = cx.now.monotonic;
+        self.coverage.classic =
+            Some(ClassicCount { generation, metadata_version, counted_at, unowned, was_complete });
+        self.subscribed = subscribed;
+    }
+}

@@ -1,0 +1,410 @@
+//! Keeps the topics that members have subscribed to and may read, and follows the changes of the metadata.
+//!
+//! Members with the same subscription and the same rights share a *selection*. Its work follows the change:
+//!
+//! | Change | The selection looks at |
+//! | --- | --- |
+//! | a topic is created, or grows | that topic |
+//! | a topic is deleted | its own topics and names |
+//! | users or rules | its names, and the rights on each topic that may match |
+//! | any other | nothing |
+//!
+//! Rights are checked before the pattern, and a topic that has failed the pattern is never matched again. The work
+//! pauses whenever the shard's budget is spent, see `budget`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use corelog_api::{Rights, Subject};
+use corelog_controller::topic::is_internal_name;
+use corelog_controller::{State, Topic};
+use corelog_protocol::access::Operation;
+use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::message::{Subscription, is_state_topic};
+
+use super::budget::ITEM_UNITS;
+use super::pattern::Pattern;
+use super::record::Registration;
+use super::share::AssignmentDigest;
+use super::state::Member;
+use super::{Context, Room};
+
+/// Estimates of heap bytes: of an empty selection, of a number in a set, and of a word of [`TopicBits`].
+const SELECTION_BYTES: usize = 384;
+const NUMBER_BYTES: usize = 12;
+const WORD_BYTES: usize = 32;
+/// A selection may reach this size even while groups may not grow, so that small groups can still rebalance.
+const SMALL_SELECTION_BYTES: usize = 8 << 10;
+/// Cost of checking that a member still has its selection, or that a set has a topic.
+const CHECK_UNITS: usize = 50;
+
+static NO_TOPICS: BTreeSet<TopicId> = BTreeSet::new();
+
+/// The selections of one group.
+#[derive(Debug, Default)]
+pub struct Selections {
+    all: BTreeMap<SelectionId, Box<Selection>>,
+    next_id: SelectionId,
+    /// Version of the metadata when the latest update began.
+    metadata_version: u64,
+    /// The selection at which a paused update continues.
+    paused_at: Option<SelectionId>,
+    /// The update in progress has found other topics or partitions.
+    has_changed: bool,
+    bytes: usize,
+}
+
+/// Names a selection within its group. Later selections have higher ids.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct SelectionId(u64);
+
+/// The reason for which work has paused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pause {
+    /// The group continues in a later turn.
+    BudgetSpent,
+    /// The group tries again at its next request or sweep.
+    NoMemory,
+}
+
+impl Selections {
+    pub fn is_current(&self, metadata: &State) -> bool {
+        self.paused_at.is_none() && self.metadata_version == metadata.version()
+    }
+
+    /// Catches up with the members and the metadata. Returns whether the partitions of a selection have changed.
+    ///
+    /// A paused update never starts again, so it ends however often the metadata changes. The next one sees those changes.
+    pub fn update(
+        &mut self,
+        cx: &Context<'_>,
+        members: &mut BTreeMap<Arc<str>, Box<Member>>,
+    ) -> Result<bool, Pause> {
+        if !members.is_empty() {
+            spend(cx, members.len() * CHECK_UNITS)?;
+        }
+        if self.paused_at.is_none() {
+            self.metadata_version = cx.metadata.version();
+        }
+
+        self.follow_members(cx.metadata, members);
+        let result = self.update_each(cx);
+        self.bytes = self.all.values().map(|selection| selection.bytes()).sum();
+        result.map(|()| std::mem::take(&mut self.has_changed))
+    }
+
+    /// Gives each member its selection, and drops the selections without a member.
+    fn follow_members(&mut self, metadata: &State, members: &mut BTreeMap<Arc<str>, Box<Member>>) {
+        let mut used = BTreeSet::new();
+        for member in members.values_mut() {
+            let id = self.find_or_add(metadata, member);
+            self.has_changed |= member.selection.replace(id) != Some(id);
+            used.insert(id);
+        }
+        self.all.retain(|id, _| used.contains(id));
+    }
+
+    fn find_or_add(&mut self, metadata: &State, member: &Member) -> SelectionId {
+        let subscription = &member.registration.subscription;
+        let subject = deciding_subject(metadata, &member.registration);
+
+        // A group stores equal subscriptions once, so comparing their addresses is enough.
+        let previous = member.selection.and_then(|id| self.all.get_key_value(&id));
+        let found = previous.into_iter().chain(&self.all).find(|(_, selection)| {
+            Arc::ptr_eq(&selection.subscription, subscription) && selection.subject == subject
+        });
+        if let Some((id, _)) = found {
+            return *id;
+        }
+
+        let id = self.next_id;
+        self.next_id.0 += 1;
+        self.all.insert(id, Box::new(Selection::new(metadata, Arc::clone(subscription), subject)));
+        id
+    }
+
+    fn update_each(&mut self, cx: &Context<'_>) -> Result<(), Pause> {
+        let paused_at = self.paused_at;
+        for (id, selection) in self.all.range_mut(paused_at.unwrap_or_default()..) {
+            self.paused_at = Some(*id);
+            if paused_at != Some(*id) {
+                selection.begin_update(cx.metadata);
+            }
+            self.has_changed |= selection.continue_update(cx)?;
+        }
+        self.paused_at = None;
+        Ok(())
+    }
+
+    fn of(&self, member: &Member) -> Option<&Selection> {
+        self.all.get(&member.selection?).map(|selection| &**selection)
+    }
+
+    /// The topics that a member reads, as far as they are known. Some may have been deleted since the last update.
+    pub fn topics_of(&self, member: &Member) -> &BTreeSet<TopicId> {
+        self.of(member).map_or(&NO_TOPICS, |selection| &selection.topics)
+    }
+
+    /// Stands for all partitions of [`Self::topics_of`]. `None` while they are changing.
+    pub fn digest_of(&self, member: &Member) -> Option<AssignmentDigest> {
+        self.of(member)?.digest
+    }
+
+    /// The names that a member lists, and that no topic has.
+    pub fn missing_of<'a>(&'a self, member: &Member) -> impl Iterator<Item = &'a String> + use<'a> {
+        self.of(member).into_iter().flat_map(|selection| {
+            let names = &selection.subscription.topics;
+            selection.missing.iter().filter_map(|position| names.get(*position as usize))
+        })
+    }
+
+    /// The topics that any member reads.
+    pub fn topics(&self, cx: &Context<'_>) -> BTreeSet<TopicId> {
+        let mut topics = BTreeSet::new();
+        for selection in self.all.values() {
+            cx.budget.spend(selection.topics.len() * CHECK_UNITS);
+            topics.extend(&selection.topics);
+        }
+        topics
+    }
+
+    /// Estimate of the heap bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// The member's subject, without its address unless a rule depends on addresses. So one user's hosts share a selection.
+fn deciding_subject(metadata: &State, registration: &Registration) -> Subject {
+    match &registration.subject {
+        Subject::User { principal, .. } if !metadata.access().has_host_rules() => {
+            Subject::User { principal: principal.clone(), address: Ipv4Addr::UNSPECIFIED.into() }
+        }
+        subject => subject.clone(),
+    }
+}
+
+fn spend(cx: &Context<'_>, units: usize) -> Result<(), Pause> {
+    if cx.budget.is_spent() {
+        return Err(Pause::BudgetSpent);
+    }
+    cx.budget.spend(units);
+    Ok(())
+}
+
+#[derive(Debug)]
+struct Selection {
+    /// Its names are sorted.
+    subscription: Arc<Subscription>,
+    subject: Subject,
+    program: Program,
+    topics: BTreeSet<TopicId>,
+    /// `None` from a change of the topics or their partitions until the end of that update.
+    digest: Option<AssignmentDigest>,
+    /// Positions of the listed names that no topic has.
+    missing: BTreeSet<u32>,
+    /// The topics that have failed the pattern.
+    mismatches: TopicBits,
+    /// These values of the metadata tell whether rules have changed, and whether topics were deleted.
+    security_version: u64,
+    deleted_topics: usize,
+    /// Partitions from this id on were created after the last complete update.
+    first_new_partition: PartitionId,
+    /// The work that is left: to look for deleted topics, at the listed names, and at the topics by their partitions.
+    next_kept_topic: Option<TopicId>,
+    next_name: u32,
+    next_partition: PartitionId,
+}
+
+#[derive(Debug)]
+enum Program {
+    /// The subscription has no pattern, or none that this broker can compile.
+    None,
+    /// The member has had no right to any topic so far.
+    NotCompiled,
+    Compiled(Pattern),
+}
+
+impl Selection {
+    fn new(metadata: &State, subscription: Arc<Subscription>, subject: Subject) -> Self {
+        let has_pattern = !subscription.pattern.is_empty();
+        Self {
+            subscription,
+            subject,
+            program: if has_pattern { Program::NotCompiled } else { Program::None },
+            topics: BTreeSet::new(),
+            digest: None,
+            missing: BTreeSet::new(),
+            mismatches: TopicBits::default(),
+            security_version: metadata.security_version(),
+            deleted_topics: metadata.deleted_topic_count(),
+            first_new_partition: metadata.next_partition(),
+            next_kept_topic: None,
+            next_name: 0,
+            next_partition: if has_pattern { PartitionId(0) } else { metadata.next_partition() },
+        }
+    }
+
+    /// Plans the work for the changes since the previous update began.
+    fn begin_update(&mut self, metadata: &State) {
+        if self.deleted_topics != metadata.deleted_topic_count() {
+            self.deleted_topics = metadata.deleted_topic_count();
+            self.next_kept_topic = Some(TopicId(0));
+            self.next_name = 0;
+        }
+
+        if self.security_version != metadata.security_version() && !self.subject.is_unlimited() {
+            self.security_version = metadata.security_version();
+            self.next_name = 0;
+            if !self.subscription.pattern.is_empty() {
+                self.next_partition = PartitionId(0);
+            }
+        }
+    }
+
+    /// Returns whether the topics or their partitions have changed.
+    fn continue_update(&mut self, cx: &Context<'_>) -> Result<bool, Pause> {
+        let metadata = cx.metadata;
+        self.remove_deleted_topics(cx)?;
+
+        while let Some(name) = self.subscription.topics.get(self.next_name as usize) {
+            spend(cx, ITEM_UNITS)?;
+            match metadata.topic(name) {
+                Some(topic) => self.examine(cx, topic)?,
+                None if self.missing.contains(&self.next_name) => {}
+                None => {
+                    self.require_room(cx, 0)?;
+                    self.missing.insert(self.next_name);
+                }
+            }
+            self.next_name += 1;
+        }
+
+        // Ids of partitions only grow, so this finds both new topics and grown ones.
+        for (first, topic) in metadata.partition_ranges_from(self.next_partition) {
+            self.next_partition = first;
+            spend(cx, ITEM_UNITS)?;
+            self.examine(cx, topic)?;
+            if first >= self.first_new_partition && self.topics.contains(&topic.id) {
+                self.digest = None;
+            }
+        }
+        self.next_partition = metadata.next_partition();
+        self.first_new_partition = metadata.next_partition();
+
+        let has_changed = self.digest.is_none();
+        if has_changed {
+            cx.budget.spend(self.topics.len() * ITEM_UNITS);
+            self.digest =
+                Some(AssignmentDigest::of(super::topics::existing(metadata, &self.topics)));
+        }
+        Ok(has_changed)
+    }
+
+    fn remove_deleted_topics(&mut self, cx: &Context<'_>) -> Result<(), Pause> {
+        while let Some(from) = self.next_kept_topic {
+            spend(cx, ITEM_UNITS)?;
+            let id = self.topics.range(from..).next().copied();
+            match id {
+                Some(id) if cx.metadata.topic_with_id(id).is_none() => {
+                    self.topics.remove(&id);
+                    self.digest = None;
+                }
+                Some(_) => {}
+                None => self.mismatches.remove_deleted(cx),
+            }
+            self.next_kept_topic = id.and_then(|id| id.0.checked_add(1)).map(TopicId);
+        }
+        Ok(())
+    }
+
+    /// Adds or removes one topic.
+    fn examine(&mut self, cx: &Context<'_>, topic: &Topic) -> Result<(), Pause> {
+        let names = &self.subscription.topics;
+        let position = names.binary_search_by(|name| name.as_str().cmp(&topic.name)).ok();
+        if let Some(position) = position {
+            self.missing.remove(&(position as u32));
+        }
+
+        let is_candidate = match position {
+            Some(_) => !is_state_topic(&topic.name),
+            None if matches!(self.program, Program::None) => false,
+            None => !is_internal_name(&topic.name) && !self.mismatches.contains(topic.id),
+        };
+        let rights = Rights::new(&self.subject, cx.metadata);
+        if !is_candidate || !rights.on_topic(Operation::Read, &topic.name) {
+            if self.topics.remove(&topic.id) {
+                self.digest = None;
+            }
+            return Ok(());
+        }
+        if self.topics.contains(&topic.id) {
+            return Ok(());
+        }
+
+        if position.is_some() || self.matches(cx, &topic.name)? {
+            self.require_room(cx, 0)?;
+            self.topics.insert(topic.id);
+            self.digest = None;
+        } else {
+            self.mismatches.insert(topic.id);
+        }
+        Ok(())
+    }
+
+    fn matches(&mut self, cx: &Context<'_>, name: &str) -> Result<bool, Pause> {
+        if matches!(self.program, Program::NotCompiled) {
+            let pattern = Pattern::compile(&self.subscription.pattern, &cx.budget);
+            self.require_room(cx, pattern.as_ref().map_or(0, Pattern::heap_bytes))?;
+            self.program = pattern.map_or(Program::None, Program::Compiled);
+        }
+        let Program::Compiled(pattern) = &self.program else { return Ok(false) };
+        Ok(pattern.matches(name, &cx.budget))
+    }
+
+    /// A selection grows long after its member was admitted, so it has to ask for memory itself.
+    fn require_room(&self, cx: &Context<'_>, more_bytes: usize) -> Result<(), Pause> {
+        let has_room = cx.room != Room::None || self.bytes() + more_bytes <= SMALL_SELECTION_BYTES;
+        if has_room { Ok(()) } else { Err(Pause::NoMemory) }
+    }
+
+    fn bytes(&self) -> usize {
+        let program = match &self.program {
+            Program::Compiled(pattern) => pattern.heap_bytes(),
+            Program::None | Program::NotCompiled => 0,
+        };
+        let numbers = self.topics.len() + self.missing.len();
+        SELECTION_BYTES
+            + program
+            + numbers * NUMBER_BYTES
+            + self.mismatches.words.len() * WORD_BYTES
+    }
+}
+
+/// A set of topics with one bit for each. 10,000 consecutive ids take 5 KB.
+#[derive(Debug, Default)]
+struct TopicBits {
+    words: BTreeMap<u32, u64>,
+}
+
+impl TopicBits {
+    fn insert(&mut self, id: TopicId) {
+        *self.words.entry(id.0 / u64::BITS).or_default() |= 1 << (id.0 % u64::BITS);
+    }
+
+    fn contains(&self, id: TopicId) -> bool {
+        self.words
+            .get(&(id.0 / u64::BITS))
+            .is_some_and(|word| word & (1 << (id.0 % u64::BITS)) != 0)
+    }
+
+    /// Drops the words whose topics are all deleted. Ids are never used again, so the other bits do no harm.
+    fn remove_deleted(&mut self, cx: &Context<'_>) {
+        cx.budget.spend(self.words.len() * ITEM_UNITS);
+        self.words.retain(|number, _| {
+            let next = cx.metadata.topics().range(TopicId(number * u64::BITS)..).next();
+            next.is_some_and(|(id, _)| id.0 / u64::BITS == *number)
+        });
+    }
+}

@@ -1,0 +1,228 @@
+//! Admits subscriptions, and stores equal ones once for their group: in memory, and large ones also in the log.
+//!
+//! A *small* subscription is a part of its member's record, which is written again at each new epoch. A *large* one fits
+//! into no record. It is written in parts, before the first member that has it. Later records name a member that has it:
+//!
+//! ```text
+//! SubscriptionPart … SubscriptionPart   LargeMember a, from the parts   LargeMember b, like a   LargeMember a, like a
+//! ```
+//!
+//! A crash may keep only some parts, and these have no effect. A replay that begins behind the parts gives the member an
+//! empty subscription, until the group's snapshot follows.
+
+use std::sync::Arc;
+
+use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::Subscription;
+
+use super::GroupError;
+use super::handler::GroupHandler;
+use super::pattern::Pattern;
+use super::record::{Record, Registration};
+use super::state::Group;
+
+const FORMAT: u8 = 1;
+/// Leaves room for the record's other fields below the limit of a journal.
+const PART_BYTES_MAX: usize = 12 << 10;
+/// Estimate of the heap bytes of a name, besides its characters.
+const NAME_BYTES: usize = 48;
+
+pub const INVALID_PATTERN: GroupError =
+    GroupError::new(ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex");
+const NEEDS_UPGRADE: GroupError = GroupError::new(
+    ErrorCode::LimitReached,
+    "a subscription of this size needs cluster version 3: run `corelog cluster upgrade`",
+);
+const BUSY: GroupError = GroupError::new(
+    ErrorCode::Recovering,
+    "the coordinator is busy with other subscriptions: try again",
+);
+
+/// The different subscriptions of a group's members.
+#[derive(Debug, Default)]
+pub struct Subscriptions {
+    shared: Vec<Shared>,
+    /// The parts that the replay has read since the last large member.
+    parts: Vec<u8>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Shared {
+    subscription: Arc<Subscription>,
+    members: usize,
+}
+
+impl Subscriptions {
+    /// Counts one more member with this subscription. Returns the group's copy, whose names are sorted.
+    pub fn add(&mut self, subscription: &Arc<Subscription>) -> Arc<Subscription> {
+        // Earlier releases have stored the names of native members in any order.
+        let subscription = match subscription.topics.is_sorted() {
+            true => Arc::clone(subscription),
+            false => Arc::new(sorted(Subscription::clone(subscription))),
+        };
+        self.bytes += bytes_per_member(&subscription);
+
+        if let Some(shared) =
+            self.shared.iter_mut().find(|shared| shared.subscription == subscription)
+        {
+            shared.members += 1;
+            return Arc::clone(&shared.subscription);
+        }
+        self.bytes += heap_bytes(&subscription);
+        self.shared.push(Shared { subscription: Arc::clone(&subscription), members: 1 });
+        subscription
+    }
+
+    /// Undoes the [`Self::add`] that has returned this copy.
+    pub fn remove(&mut self, subscription: &Arc<Subscription>) {
+        self.bytes -= bytes_per_member(subscription);
+        self.shared.retain_mut(|shared| {
+            shared.members -= usize::from(Arc::ptr_eq(&shared.subscription, subscription));
+            if shared.members == 0 {
+                self.bytes -= heap_bytes(subscription);
+            }
+            shared.members > 0
+        });
+    }
+
+    pub fn replay_part(&mut self, position: u32, bytes: &[u8]) {
+        if position == 0 {
+            self.parts.clear();
+        }
+        if position as usize == self.parts.len() {
+            self.parts.extend_from_slice(bytes);
+        }
+    }
+
+    /// Takes the subscription in the replayed parts. `None` if a part is missing.
+    pub fn take_parts(&mut self) -> Option<Arc<Subscription>> {
+        decode(&std::mem::take(&mut self.parts)).ok().map(Arc::new)
+    }
+
+    /// Estimate of the heap bytes, and of the bytes in a snapshot.
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.parts.len()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Arc<Subscription>> {
+        self.shared.iter().map(|shared| &shared.subscription)
+    }
+}
+
+fn heap_bytes(subscription: &Subscription) -> usize {
+    subscription.bytes() + subscription.topics.len() * NAME_BYTES
+}
+
+/// A snapshot repeats a small subscription for each member.
+fn bytes_per_member(subscription: &Subscription) -> usize {
+    if subscription.is_small() { subscription.bytes() } else { 0 }
+}
+
+/// Sorts the names, and removes repeated ones.
+pub fn sorted(mut subscription: Subscription) -> Subscription {
+    subscription.topics.sort_unstable();
+    subscription.topics.dedup();
+    subscription
+}
+
+impl GroupHandler<'_> {
+    /// Checks a subscription that a member wants.
+    pub fn admit_subscription(&self, subscription: &Subscription) -> Result<(), GroupError> {
+        let pattern = &subscription.pattern;
+        let mut is_small = subscription.is_small();
+        let is_known = pattern.is_empty()
+            || self.group.subscriptions.iter().any(|other| other.pattern == *pattern);
+
+        // One step may bring many joins. So only a small pattern is compiled although the budget is spent.
+        if !(is_known || is_small && Pattern::is_small(pattern, &self.cx.budget)) {
+            if self.cx.budget.is_spent() {
+                return Err(BUSY);
+            }
+            Pattern::compile(pattern, &self.cx.budget).ok_or(INVALID_PATTERN)?;
+            is_small = false;
+        }
+
+        // The next coordinator may be an older broker.
+        if is_small || self.cx.allows_large_members() { Ok(()) } else { Err(NEEDS_UPGRADE) }
+    }
+
+    /// Adds a member or changes it, and queues its records for the log.
+    pub fn write_member(&mut self, id: &Arc<str>, registration: Registration) {
+        let registration = Arc::new(registration);
+        let stored =
+            self.group.subscriptions.iter().find(|other| **other == registration.subscription);
+        let like = stored.and_then(|stored| self.group.first_member_with(stored));
+        for record in member_records(id, &registration, like) {
+            self.journal.push(&self.group.name, record);
+        }
+        self.group.apply(&Record::Member(Arc::clone(id), registration));
+    }
+}
+
+impl Group {
+    /// The member with the lowest id that has this copy of a large subscription.
+    pub fn first_member_with(&self, subscription: &Arc<Subscription>) -> Option<&Arc<str>> {
+        if subscription.is_small() {
+            return None;
+        }
+        let mut members = self.members.iter();
+        let (id, _) = members
+            .find(|(_, member)| Arc::ptr_eq(&member.registration.subscription, subscription))?;
+        Some(id)
+    }
+}
+
+/// The records that store a member. `like`: a member that earlier records have given the same subscription.
+pub fn member_records(
+    id: &Arc<str>,
+    registration: &Arc<Registration>,
+    like: Option<&Arc<str>>,
+) -> Vec<Record> {
+    if registration.subscription.is_small() {
+        return vec![Record::Member(Arc::clone(id), Arc::clone(registration))];
+    }
+
+    let mut records = Vec::new();
+    if like.is_none() {
+        for (number, bytes) in encode(&registration.subscription).chunks(PART_BYTES_MAX).enumerate()
+        {
+            let position = (number * PART_BYTES_MAX) as u32;
+            records.push(Record::SubscriptionPart { position, bytes: bytes.into() });
+        }
+    }
+
+    let rest = Registration { subscription: Arc::default(), ..Registration::clone(registration) };
+    records.push(Record::LargeMember {
+        id: Arc::clone(id),
+        rest: Arc::new(rest),
+        like: like.cloned(),
+    });
+    records
+}
+
+fn encode(subscription: &Subscription) -> Vec<u8> {
+    let mut out = Writer::new(FORMAT, 0);
+    write_fields(&mut out, subscription);
+    out.finish()
+}
+
+fn decode(bytes: &[u8]) -> Result<Subscription, DecodeError> {
+    let (_, mut fields) = Reader::new(bytes, FORMAT)?;
+    let subscription = read_fields(&mut fields)?;
+    fields.finish().map(|()| subscription)
+}
+
+pub fn write_fields(out: &mut Writer, subscription: &Subscription) {
+    out.text(&subscription.pattern);
+    out.u32(subscription.topics.len() as u32);
+    subscription.topics.iter().for_each(|topic| out.text(topic));
+}
+
+pub fn read_fields(fields: &mut Reader<'_>) -> Result<Subscription, DecodeError> {
+    Ok(Subscription {
+        pattern: fields.text()?.into(),
+        topics: fields.list(|fields| fields.text().map(String::from))?,
+    })
+}
