@@ -18,6 +18,8 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("watch_resets", "watch_resets_total", "Times that a connection lost its watches: for lack of memory, \
         or because the rules had changed."),
     ("kafka_requests", "kafka_requests_total", "Requests of Kafka clients."),
+    ("kafka_topic_list_slices", "kafka_topic_list_slices_total", "Slices encoded for shared lists of all topics."),
+    ("kafka_topic_lists_sent", "kafka_topic_lists_sent_total", "Metadata responses with a shared list of all topics."),
     ("kafka_disconnects", "kafka_disconnects_total", "Connections of Kafka clients that were \
         closed in place of a response."),
     ("group_pattern_matches", "group_pattern_matches_total", "Topic names matched against patterns of groups."),

@@ -33,6 +33,7 @@ use crate::codec::{DecodeError, Encoded};
 use crate::message::{
     Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest,
 };
+use crate::translate::{EncodedTopics, TopicList};
 use crate::{FetchSession, FetchSessionPool, Identity, Settings, ShareSession, translate};
 
 /// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
@@ -63,7 +64,7 @@ pub struct Surroundings<'a> {
 pub struct Exchange {
     translating: Translating,
     broker: Broker,
-    /// The stored entries that a fetch has returned. The exchange owns their references.
+    /// The stored entries that a fetch has returned, or a list of topics. The exchange owns their references.
     pieces: Vec<Piece>,
 }
 
@@ -76,6 +77,15 @@ pub enum Progress {
     Answered(Encoded),
     /// The connection must be closed without a response, for this reason.
     Disconnect(&'static str),
+}
+
+/// Long work for which a translation waits, until [`Exchange::resume`].
+#[derive(Debug)]
+pub enum Need {
+    /// A turn in which no other translation does long work.
+    Turn,
+    /// This list, or a complete one that is the same.
+    TopicList(Box<TopicList>),
 }
 
 /// A translation's access to its shard.
@@ -104,6 +114,9 @@ struct Mailbox {
     results: BTreeMap<u64, Result<Reply, Refusal>>,
     fetched: Vec<FetchedEntry>,
     wake_at: Option<Monotonic>,
+    need: Option<Need>,
+    /// Set when the need is met. Empty for a turn.
+    resumed_with: Option<EncodedTopics>,
     disconnect_reason: Option<&'static str>,
     fetch_throttle_ms: i32,
     withholds_records: bool,
@@ -155,6 +168,8 @@ impl Exchange {
             results: BTreeMap::new(),
             fetched: Vec::new(),
             wake_at: None,
+            need: None,
+            resumed_with: None,
             disconnect_reason: None,
             fetch_throttle_ms: 0,
             withholds_records: false,
@@ -240,6 +255,21 @@ impl Exchange {
         let denial = denial.clone();
         mailbox.denial = FirstDenial::Reported;
         Some(denial)
+    }
+
+    /// Must follow each poll: a list refers to its exchange, so it would never be freed if it stayed there.
+    pub fn take_need(&mut self) -> Option<Need> {
+        self.broker.mailbox().need.take()
+    }
+
+    /// Meets the need, for the next poll.
+    pub fn resume(&mut self, list: Option<&TopicList>, memory: &mut dyn Memory) {
+        let encoded = list.map(TopicList::encoded).cloned().unwrap_or_default();
+        for piece in &encoded.pieces {
+            memory.retain(piece.slot);
+            self.pieces.push(*piece);
+        }
+        self.broker.mailbox().resumed_with = Some(encoded);
     }
 
     pub fn has_calls(&self) -> bool {
@@ -452,6 +482,17 @@ impl Broker {
         let number = ShareSession::watch_number(watch.partition);
         let request = Request::Queue(Box::new(QueueRequest::Watch(watch)));
         self.mailbox().calls.push_back((number, request));
+    }
+
+    /// Lets the shard serve its other clients. Call it before each millisecond of work that a small request can cause.
+    pub async fn take_turn(&self) {
+        self.wait_for(Need::Turn).await;
+    }
+
+    /// Waits until the shard has met the need. The pieces of a list stay valid until the exchange ends.
+    pub(crate) async fn wait_for(&self, need: Need) -> EncodedTopics {
+        self.mailbox().need = Some(need);
+        poll_fn(|_| self.mailbox().resumed_with.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     pub async fn sleep(&self, duration: Nanos) {

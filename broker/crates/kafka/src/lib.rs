@@ -31,9 +31,9 @@ mod translate;
 
 pub use error::KafkaError;
 use exchange::Broker;
-pub use exchange::{Exchange, Progress, Surroundings};
+pub use exchange::{Exchange, Need, Progress, Surroundings};
 pub use fetch_session::{FetchSession, FetchSessionPool};
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
 pub use settings::{GroupTimes, Identity, Settings};
 pub use share_session::ShareSession;
-pub use translate::{Translation, translations};
+pub use translate::{TopicList, Translation, translations};

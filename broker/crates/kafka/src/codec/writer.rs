@@ -26,7 +26,7 @@ pub struct TaggedFields {
 }
 
 impl Writer {
-    fn new(version: Version) -> Self {
+    pub(crate) fn new(version: Version) -> Self {
         Self { encoded: Encoded::default(), version }
     }
 
@@ -57,6 +57,18 @@ impl Writer {
             None if !self.is_in(versions) => self.write(&T::default()),
             value => self.write(value),
         }
+    }
+
+    /// Writes an array whose elements are encoded already. They are not copied.
+    pub(crate) fn write_encoded_array(&mut self, count: usize, pieces: &[Piece]) {
+        self.length(Some(count));
+        pieces.iter().for_each(|piece| self.put_batch(*piece));
+    }
+
+    /// The written values, of which none may lie in the pool.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        assert!(self.encoded.batches.is_empty());
+        self.encoded.bytes
     }
 
     pub fn is_in(&self, versions: impl RangeBounds<i16>) -> bool {

@@ -123,6 +123,15 @@ pub fn decode_request<R: Api>(
 
 /// Returns a response as a broker sends it, with its length.
 pub fn encode_response<R: Api>(response: &R::Response, version: i16, correlation: i32) -> Encoded {
+    encode_answer::<R>(response, version, correlation)
+}
+
+/// Like [`encode_response`], for any value that encodes as that response does.
+pub(crate) fn encode_answer<R: Api>(
+    response: &impl Field,
+    version: i16,
+    correlation: i32,
+) -> Encoded {
     Writer::message(response_header_version::<R>(version), |writer| {
         writer.write(&correlation);
         writer.tagged_fields(|_| {});

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use corelog_api::AdminRequest;
+use corelog_base::io::time::Nanos;
 use corelog_controller::Topic;
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
 use super::placement::{Cluster, NO_NODE, Placement};
+use super::topic_list::{MetadataAnswer, SLICE_ITEMS, TopicList};
 use super::topics::creation_with_defaults;
 use crate::codec::Uuid;
 use crate::message::{
@@ -18,13 +21,17 @@ use crate::message::{
     DescribeTopicPartitionsResponseTopic, MetadataRequest, MetadataRequestTopic, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{Broker, KafkaError};
+use crate::{Broker, KafkaError, Need};
 
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Topics that one Metadata request creates. Each takes a commit. The client asks again for the rest.
 const CREATIONS_MAX: usize = 32;
+
+/// A list of all topics that has waited so long is made again if the rules have changed, but only a few times.
+const RIGHTS_AGE_MAX: Nanos = Nanos::from_millis(500);
+const LIST_ATTEMPTS_MAX: usize = 4;
 
 /// Clients know these as internal topics. An ordinary topic under such a name would mislead them.
 const INTERNAL_TOPICS: [&str; 6] = [
@@ -87,11 +94,18 @@ fn description_bytes(name: &str, partitions: usize) -> usize {
     32 + name.len() + 64 * partitions
 }
 
-pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
+pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> MetadataAnswer {
     let Some(wanted) = Wanted::of(&request, broker.version()) else {
-        return invalid_metadata(request.topics.as_deref().unwrap_or_default());
+        return invalid_metadata(request.topics.as_deref().unwrap_or_default()).into();
     };
     let mut cluster = Cluster::confirmed(broker).await;
+    let state = cluster.live().view.state();
+    if matches!(wanted, Wanted::All)
+        && state.topics().size() + state.partition_count() as usize > SLICE_ITEMS
+    {
+        return all_topics(broker, cluster, &request).await;
+    }
+
     let mut missing = BTreeSet::new();
     if let Wanted::Names(names) = &wanted
         && request.allow_auto_topic_creation
@@ -111,7 +125,14 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         cluster = Cluster::confirmed(broker).await;
     }
 
-    broker.reserve(wanted.response_bytes(&cluster)).await;
+    // A few names can stand for many partitions. A request with many names is paced by its own bytes, and would hold much memory while it waits.
+    let response_bytes = wanted.response_bytes(&cluster);
+    let name_count = request.topics.as_ref().map_or(0, Vec::len);
+    if response_bytes > description_bytes("", SLICE_ITEMS) && name_count <= SLICE_ITEMS {
+        broker.take_turn().await;
+    }
+
+    broker.reserve(response_bytes).await;
     let mut topics = metadata_topics(&cluster, &wanted, &pending, broker.version());
     for topic in &mut topics {
         let Some(name) = topic.name.as_deref() else { continue };
@@ -123,6 +144,40 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
             topic.topic_authorized_operations = broker.topic_operations(name);
         }
     }
+    MetadataResponse { topics, ..without_topics(broker, &cluster, &request) }.into()
+}
+
+/// Answers with a list that the shard shares between its clients.
+async fn all_topics(
+    broker: &Broker,
+    mut cluster: Cluster,
+    request: &MetadataRequest,
+) -> MetadataAnswer {
+    for _ in 0..LIST_ATTEMPTS_MAX {
+        let security_version = cluster.live().view.security_version();
+        let response = without_topics(broker, &cluster, request);
+        let list = TopicList::new(broker, cluster, request.include_topic_authorized_operations);
+        let asked_at = broker.now().monotonic;
+        let list = broker.wait_for(Need::TopicList(Box::new(list))).await;
+
+        // I21: a revocation during a long wait must hold for this response too.
+        let view = broker.view();
+        let is_allowed = broker.now().monotonic - asked_at < RIGHTS_AGE_MAX
+            || view.security_version() <= security_version
+            || broker.rights(&view).on_every(Operation::Describe, ResourceKind::Topic);
+        if is_allowed {
+            return MetadataAnswer { response, list: Some(list) };
+        }
+        cluster = Cluster::confirmed(broker).await;
+    }
+    broker.disconnect("the rules keep changing while its list of topics waits").await
+}
+
+fn without_topics(
+    broker: &Broker,
+    cluster: &Cluster,
+    request: &MetadataRequest,
+) -> MetadataResponse {
     let live_nodes = cluster.nodes().filter(|node| cluster.is_live(node));
     let brokers = live_nodes.map(|node| MetadataResponseBroker {
         node_id: node.id,
@@ -134,7 +189,6 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         brokers: brokers.collect(),
         cluster_id: Some(cluster.name()),
         controller_id: cluster.controller(),
-        topics,
         cluster_authorized_operations: cluster_operations(
             broker,
             request.include_cluster_authorized_operations,
@@ -164,17 +218,7 @@ fn metadata_topics(
     pending: &BTreeSet<&str>,
     version: i16,
 ) -> Vec<MetadataResponseTopic> {
-    let describe = |topic: &Topic| {
-        let partitions = cluster.partitions(topic);
-        MetadataResponseTopic {
-            name: Some(topic.name.to_string()),
-            topic_id: cluster.uuid_of(topic),
-            partitions: partitions
-                .map(|(index, placement)| metadata_partition(index, placement, version))
-                .collect(),
-            ..MetadataResponseTopic::default()
-        }
-    };
+    let describe = |topic: &Topic| metadata_topic(cluster, topic, version);
     let by_name = |name: &&str| match cluster.topic(name) {
         Ok(topic) => describe(topic),
         Err(error) => MetadataResponseTopic {
@@ -201,6 +245,22 @@ fn metadata_topics(
         Wanted::All => cluster.topics_from("").map(describe).collect(),
         Wanted::Names(names) => names.iter().map(by_name).collect(),
         Wanted::Ids(ids) => ids.iter().map(by_id).collect(),
+    }
+}
+
+pub(super) fn metadata_topic(
+    cluster: &Cluster,
+    topic: &Topic,
+    version: i16,
+) -> MetadataResponseTopic {
+    let partitions = cluster.partitions(topic);
+    MetadataResponseTopic {
+        name: Some(topic.name.to_string()),
+        topic_id: cluster.uuid_of(topic),
+        partitions: partitions
+            .map(|(index, placement)| metadata_partition(index, placement, version))
+            .collect(),
+        ..MetadataResponseTopic::default()
     }
 }
 

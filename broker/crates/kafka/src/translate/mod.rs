@@ -26,6 +26,7 @@ mod producer_id;
 mod quotas;
 mod repeats;
 mod share;
+mod topic_list;
 mod topics;
 mod transaction_tools;
 mod transactions;
@@ -34,11 +35,13 @@ mod users;
 use std::ops::RangeInclusive;
 
 use corelog_api::Cost;
+pub(crate) use topic_list::EncodedTopics;
+pub use topic_list::TopicList;
 
 use crate::Broker;
-use crate::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Field, Reader};
 use crate::exchange::Translating;
-use crate::message::{self, Api, encode_response};
+use crate::message::{self, Api, encode_answer};
 
 /// An API that the broker answers.
 pub struct Translation {
@@ -58,7 +61,7 @@ macro_rules! translations {
             name: message::$request::NAME,
             versions: message::$request::VERSIONS,
             cost: $cost,
-            start: |broker, reader| start_with::<message::$request>(broker, reader, $answer),
+            start: |broker, reader| start_with::<message::$request, _>(broker, reader, $answer),
         },)*]
     };
 }
@@ -154,17 +157,17 @@ pub(crate) fn start(broker: &Broker, reader: &mut Reader<'_>) -> Result<Translat
     }
 }
 
-fn start_with<R: Api>(
+fn start_with<R: Api, A: Field + From<R::Response>>(
     broker: &Broker,
     reader: &mut Reader<'_>,
-    answer: impl AsyncFnOnce(&Broker, R) -> R::Response + 'static,
+    answer: impl AsyncFnOnce(&Broker, R) -> A + 'static,
 ) -> Result<Translating, DecodeError> {
     broker.header().begin_body::<R>(reader)?;
     let request = reader.read::<R>()?;
     let broker = broker.clone();
     Ok(Box::pin(async move {
         let response = answer(&broker, request).await;
-        encode_response::<R>(&response, broker.version(), broker.header().correlation)
+        encode_answer::<R>(&response, broker.version(), broker.header().correlation)
     }))
 }
 

@@ -48,6 +48,10 @@ impl Cluster {
         Self { broker: broker.clone(), live, placements }
     }
 
+    pub fn live(&self) -> &LiveView {
+        &self.live
+    }
+
     pub fn name(&self) -> String {
         ids::cluster_name(self.broker.identity().cluster)
     }
@@ -70,10 +74,13 @@ impl Cluster {
     pub fn topics_from<'a>(&'a self, first: &'a str) -> impl Iterator<Item = &'a Topic> {
         let state = self.live.view.state();
         let topics = state.topic(first).into_iter().chain(state.topics_after(first));
+        topics.map(|topic| &**topic).filter(|topic| self.is_listed(topic))
+    }
+
+    /// Whether the client sees this topic in a list of all topics.
+    pub fn is_listed(&self, topic: &Topic) -> bool {
         let rights = self.broker.rights(&self.live.view);
-        topics.map(|topic| &**topic).filter(move |topic| {
-            !is_internal_name(&topic.name) && rights.on_topic(Operation::Describe, &topic.name)
-        })
+        !is_internal_name(&topic.name) && rights.on_topic(Operation::Describe, &topic.name)
     }
 
     pub fn topic(&self, name: &str) -> Result<&Topic, KafkaError> {

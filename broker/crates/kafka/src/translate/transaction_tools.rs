@@ -45,6 +45,8 @@ const ABORT_POLL_INTERVAL: Nanos = Nanos::from_millis(100);
 /// Bounds of a pattern for ids, and of the memory that its program takes.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const PROGRAM_BYTES_MAX: usize = 16 << 10;
+/// The largest program takes about a millisecond for so many bytes of ids.
+const MATCHED_BYTES_PER_TURN: usize = 128;
 
 fn state_name(state: TransactionState) -> &'static str {
     STATE_NAMES[state as usize]
@@ -90,7 +92,6 @@ async fn list(
             && (request.duration_filter < 0
                 || status.began_ms > 0
                     && now.saturating_sub(status.began_ms) > request.duration_filter)
-            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&status.id))
     };
 
     let live =
@@ -112,25 +113,45 @@ async fn list(
             let page =
                 page(broker, TransactionList { home, after: from, ..Default::default() }).await;
             let page = page.or(Err(KafkaError::COORDINATOR_LOAD_IN_PROGRESS))?;
+            after = page.transactions.last().filter(|_| page.more).map(|last| last.id.clone());
+            let mut wanted: Vec<_> = page.transactions.into_iter().filter(is_wanted).collect();
+            if let Some(pattern) = &pattern {
+                wanted = matching(broker, pattern, wanted).await;
+            }
+
             let bytes_of = |status: &TransactionStatus| {
                 size_of::<ListTransactionsResponseState>() + status.id.len()
             };
-            broker
-                .reserve(
-                    page.transactions.iter().filter(|status| is_wanted(status)).map(bytes_of).sum(),
-                )
-                .await;
-            after = page.transactions.last().filter(|_| page.more).map(|last| last.id.clone());
-            states.extend(page.transactions.into_iter().filter(is_wanted).map(|status| {
-                ListTransactionsResponseState {
-                    producer_id: status.producer.0.cast_signed(),
-                    transaction_state: state_name(status.state).into(),
-                    transactional_id: status.id,
-                }
+            broker.reserve(wanted.iter().map(bytes_of).sum()).await;
+            states.extend(wanted.into_iter().map(|status| ListTransactionsResponseState {
+                producer_id: status.producer.0.cast_signed(),
+                transaction_state: state_name(status.state).into(),
+                transactional_id: status.id,
             }));
         }
     }
     Ok(states)
+}
+
+/// The client chooses the cost of a match, so the ids are matched a few at a time.
+async fn matching(
+    broker: &Broker,
+    pattern: &regex_lite::Regex,
+    all: Vec<TransactionStatus>,
+) -> Vec<TransactionStatus> {
+    let mut matched = Vec::new();
+    let mut bytes_left = 0;
+    for status in all {
+        if bytes_left == 0 {
+            broker.take_turn().await;
+            bytes_left = MATCHED_BYTES_PER_TURN;
+        }
+        bytes_left = bytes_left.saturating_sub(status.id.len());
+        if pattern.is_match(&status.id) {
+            matched.push(status);
+        }
+    }
+    matched
 }
 
 async fn page(

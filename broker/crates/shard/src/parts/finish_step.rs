@@ -321,6 +321,7 @@ impl Parts {
 
     fn order_turn(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
+        let has_paced_work = self.connections.has_paced_work(cx);
         self.timers.order_turn(cx, || {
             self.connections.ready_count() > 0
                 || self.connections.runnable_exchange_count() > 0
@@ -331,6 +332,7 @@ impl Parts {
                 || self.unconfirmed.has_work()
                 || self.queues.is_due(now)
                 || self.groups.wants_turn()
+                || has_paced_work
                 || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
         });
     }

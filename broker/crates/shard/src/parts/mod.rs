@@ -283,6 +283,9 @@ impl Parts {
         self.resume_waiting(cx);
         self.inspector.on_turn();
         self.offsets.on_turn();
+        if self.connections.has_paced_work(cx) {
+            self.connections.run_paced_work(cx);
+        }
         if self.groups.wants_turn() {
             self.groups.on_turn(cx);
         }

@@ -49,6 +49,9 @@ counters! {
     kafka_requests,
     /// Connections of Kafka's clients that were closed in place of a response. The log has the reasons.
     kafka_disconnects,
+    /// Slices that were encoded for lists of all topics, and responses that have used such a list.
+    kafka_topic_list_slices,
+    kafka_topic_lists_sent,
     frames_in,
     frames_out,
     bytes_in,

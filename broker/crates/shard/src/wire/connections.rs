@@ -17,6 +17,7 @@ use super::change_log::ChangeLog;
 use super::kafka::Exchanges;
 use super::links::Links;
 use super::login::Logins;
+use super::pacing::Pacing;
 use super::quotas::Quotas;
 use super::rights::GrantMemory;
 use super::session::outgoing::Outgoing;
@@ -47,6 +48,7 @@ pub(crate) struct Connections {
     pub(super) exchanges: Exchanges,
     /// Kafka connections that held more memory than an ordinary client when they were last counted.
     pub(super) large_holders: BTreeSet<Conn>,
+    pub(super) pacing: Pacing,
     pub(super) logins: Logins,
     pub(super) quotas: Quotas,
     pub(super) grant_memory: GrantMemory,
@@ -158,6 +160,7 @@ impl Connections {
         }
         session.outgoing.release(cx.memory);
         if let Some(kafka) = session.kafka.take() {
+            self.pacing.on_closed(cx, conn);
             self.exchanges.on_closed(cx, conn, *kafka);
         }
         match self.links.on_closed(cx, conn, session.role) {
@@ -215,6 +218,7 @@ impl Connections {
     /// Closes all connections, each after its sends.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         self.close_where(cx, |_| true);
+        self.pacing.release(cx);
     }
 
     /// Notes that the clients must go, for a later [`Self::close_clients`].
@@ -239,15 +243,16 @@ impl Connections {
         }
     }
 
-    /// Whether a timeout of some connection is running.
+    /// Whether a timeout of some connection, or of a list of topics, is running.
     #[inline]
     pub fn wants_ticks(&self) -> bool {
-        !self.watched.is_empty()
+        !self.watched.is_empty() || self.pacing.wants_ticks()
     }
 
     /// Advances the timeouts of all connections that have one running.
     pub fn on_tick(&mut self, cx: &mut Cx<'_>) {
         self.grant_memory.recount(cx);
+        self.pacing.on_tick(cx);
         let mut watched = std::mem::take(&mut self.watched);
         watched.retain(|&conn| {
             let stays = self.tick_session(cx, conn);

@@ -19,7 +19,7 @@ use corelog_kafka::codec::Encoded;
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
     BatchToAppend, Exchange, FetchSession, FetchSessionPool, Finished, GroupTimes, Identity,
-    ProduceStep, Produces, Progress, ShareSession, Surroundings,
+    ProduceStep, Produces, Progress, ShareSession, Surroundings, TopicList,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
@@ -59,6 +59,8 @@ pub struct KafkaSession {
     fetch: Option<FetchSession>,
     /// The connection is in [`Exchanges::runnable`].
     is_runnable: bool,
+    /// Size of the list of topics in the response to the latest request. Other connections share its buffers.
+    list_bytes: usize,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
 }
@@ -105,6 +107,18 @@ impl KafkaSession {
     /// Heap bytes of the open requests.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    pub(super) fn list_bytes(&self) -> usize {
+        self.list_bytes
+    }
+
+    /// Gives the exchange the turn or the list that it needs.
+    pub(super) fn resume(&mut self, cx: &mut Cx<'_>, list: Option<&TopicList>) {
+        if let Some(exchange) = &mut self.exchange {
+            exchange.resume(list, cx.memory);
+            self.list_bytes = list.map_or(0, TopicList::bytes);
+        }
     }
 
     /// Makes the Fetch that has just begun answer without records.
@@ -415,6 +429,7 @@ fn begin_request<E: Display>(
     if kafka.exchange.is_some() || !is_produce && !kafka.produces.is_empty() {
         return Ok(Read::WaitForResults);
     }
+    kafka.list_bytes = 0;
     if is_produce {
         kafka.produces.begin(len);
         return Ok(Read::Consumed(LENGTH_BYTES));
@@ -548,6 +563,9 @@ impl Connections {
         let progress = exchange.poll(surroundings(cx, &session.grants));
         let (has_calls, denial) = (exchange.has_calls(), exchange.take_denial());
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
+        if let Some(need) = exchange.take_need() {
+            self.pacing.add(conn, need);
+        }
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
         kafka.recount(cx);
         if answered.is_some() {

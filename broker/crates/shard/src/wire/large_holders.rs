@@ -56,7 +56,8 @@ impl Connections {
 
 fn excess_bytes(cx: &Cx<'_>, session: &Session) -> usize {
     let heap_bytes = session.kafka.as_ref().map_or(0, |kafka| kafka.held_bytes());
+    let list_bytes = session.kafka.as_ref().map_or(0, |kafka| kafka.list_bytes());
     heap_bytes.saturating_sub(ORDINARY_HEAP_BYTES)
         + session.incoming.buffer_bytes(cx.memory).saturating_sub(ORDINARY_BUFFER_BYTES)
-        + session.outgoing.pending_bytes().saturating_sub(SEND_BYTES_MAX)
+        + session.outgoing.pending_bytes().saturating_sub(SEND_BYTES_MAX + list_bytes)
 }

@@ -12,6 +12,7 @@
 //! | `receive` | cuts bytes into frames, and shares a step fairly between connections |
 //! | `native` | the native protocol: frames to requests, and replies to frames |
 //! | `kafka` | Kafka's protocol: the buffers and turns of its requests |
+//! | `pacing` | spreads long work for Kafka's clients over turns, and shares the list of all topics |
 //! | `large_holders` | closes the Kafka connections that hold too much memory |
 //! | `hello` | the first request of a client |
 //! | `login/` | logins of both protocols, and the end of sessions whose credential is gone |
@@ -33,6 +34,7 @@ mod large_holders;
 mod links;
 mod login;
 mod native;
+mod pacing;
 mod quotas;
 mod receive;
 mod replies;

@@ -52,6 +52,7 @@ mod silence;
 mod status;
 mod tail_cache;
 mod timestamps;
+mod topic_lists;
 mod transactions;
 mod users;
 

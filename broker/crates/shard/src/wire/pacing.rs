@@ -1,0 +1,186 @@
+//! Spreads the long work of Kafka's exchanges over turns, so that other requests wait for one slice at most.
+//!
+//! In each turn one exchange that has asked for a turn continues, one slice of a [`TopicList`] is encoded, and a complete
+//! list goes to a few of its clients. A shortage of memory delays a list, and closes no connection.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::connection::Conn;
+use corelog_kafka::{Need, TopicList};
+
+use super::Connections;
+use crate::Cx;
+use crate::step::admission::admitted_bytes;
+
+/// Sending takes the shard's time too. So one turn answers clients until their lists have this size together.
+const ANSWERED_BYTES_PER_TURN: usize = 1 << 20;
+const ANSWERS_PER_TURN: usize = 16;
+/// A slice needs so much room in the budget. The largest topic fits.
+const SLICE_BYTES_MAX: usize = 1 << 20;
+/// Complete lists without clients are kept for later ones: so many, for so many seconds, and only while memory is ample.
+const KEPT_LISTS_MAX: usize = 4;
+const KEPT_TICKS_MAX: u32 = 10;
+
+/// The exchanges that wait for a turn or for a list.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    turns: VecDeque<Conn>,
+    /// Least recently used first. Only the first incomplete list is being encoded.
+    lists: Vec<SharedList>,
+    /// A list has begun since the last tick.
+    has_begun_list: bool,
+}
+
+#[derive(Debug)]
+struct SharedList {
+    list: Box<TopicList>,
+    clients: VecDeque<Conn>,
+    /// Ticks since the last request for the list.
+    ticks: u32,
+}
+
+impl Pacing {
+    pub fn add(&mut self, conn: Conn, need: Need) {
+        let Need::TopicList(list) = need else { return self.turns.push_back(conn) };
+        match self.lists.iter_mut().find(|shared| shared.list.is_same(&list)) {
+            Some(shared) => {
+                shared.clients.push_back(conn);
+                shared.ticks = 0;
+            }
+            None => self.lists.push(SharedList { list, clients: [conn].into(), ticks: 0 }),
+        }
+    }
+
+    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        self.turns.retain(|other| *other != conn);
+        for shared in &mut self.lists {
+            shared.clients.retain(|other| *other != conn);
+        }
+        self.drop_unused(cx);
+    }
+
+    #[inline]
+    pub fn wants_ticks(&self) -> bool {
+        !self.lists.is_empty()
+    }
+
+    pub fn on_tick(&mut self, cx: &mut Cx<'_>) {
+        self.has_begun_list = false;
+        self.lists.iter_mut().for_each(|shared| shared.ticks += 1);
+        self.drop_unused(cx);
+    }
+
+    /// The shard stops, and has closed all connections.
+    pub fn release(&mut self, cx: &mut Cx<'_>) {
+        self.lists.drain(..).for_each(|shared| shared.list.release(cx.memory));
+    }
+
+    fn drop_unused(&mut self, cx: &mut Cx<'_>) {
+        let kept_max = if is_memory_ample(cx) { KEPT_LISTS_MAX } else { 0 };
+        let mut later = self.lists.iter().filter(|shared| shared.clients.is_empty()).count();
+        let dropped = self.lists.extract_if(.., |shared| {
+            if !shared.clients.is_empty() {
+                return false;
+            }
+            later -= 1;
+            later >= kept_max || shared.ticks > KEPT_TICKS_MAX || !shared.list.is_complete()
+        });
+        dropped.for_each(|shared| shared.list.release(cx.memory));
+    }
+
+    /// The position of the list whose next slice may be encoded now.
+    fn next_to_encode(&self, cx: &Cx<'_>) -> Option<usize> {
+        let (position, next) =
+            self.lists.iter().enumerate().find(|(_, shared)| !shared.list.is_complete())?;
+
+        // Clients that do not read their lists must not crowd out producers. Nor must producers keep out lists for ever.
+        let may_begin = is_memory_ample(cx) || !self.has_begun_list;
+        (cx.can_hold(SLICE_BYTES_MAX) && (may_begin || next.list.bytes() > 0)).then_some(position)
+    }
+
+    fn has_answers(&self) -> bool {
+        self.lists.iter().any(SharedList::has_answers)
+    }
+}
+
+impl SharedList {
+    fn has_answers(&self) -> bool {
+        self.list.is_complete() && !self.clients.is_empty()
+    }
+}
+
+fn is_memory_ample(cx: &Cx<'_>) -> bool {
+    cx.can_hold(cx.config.memory_bytes / 4)
+}
+
+impl Connections {
+    #[inline]
+    pub fn has_paced_work(&self, cx: &Cx<'_>) -> bool {
+        let pacing = &self.pacing;
+        !pacing.turns.is_empty()
+            || !pacing.lists.is_empty()
+                && (pacing.has_answers() || pacing.next_to_encode(cx).is_some())
+    }
+
+    /// Does the work of one turn. The exchanges that may continue are polled at the end of the step.
+    #[inline(never)]
+    pub fn run_paced_work(&mut self, cx: &mut Cx<'_>) {
+        if let Some(conn) = self.pacing.turns.pop_front()
+            && let Some(session) = self.sessions.answerable(conn)
+            && let Some(kafka) = &mut session.kafka
+        {
+            kafka.resume(cx, None);
+            self.make_runnable(conn);
+        }
+
+        self.encode_slice(cx);
+        self.answer_with_list(cx);
+        self.pacing.drop_unused(cx);
+    }
+
+    fn encode_slice(&mut self, cx: &mut Cx<'_>) {
+        let position = self.pacing.next_to_encode(cx);
+        let Some(shared) = position.and_then(|position| self.pacing.lists.get_mut(position)) else {
+            return;
+        };
+        let bytes_before = shared.list.bytes();
+        shared.list.encode_slice(cx.memory);
+        cx.counters.kafka_topic_list_slices += 1;
+
+        // Only a list with more than one piece is large enough to count as begun.
+        self.pacing.has_begun_list |=
+            bytes_before == 0 && shared.list.bytes() > 0 && !shared.list.is_complete();
+
+        // Waiting would not help here, and would keep the memory from other clients.
+        if shared.list.bytes() > admitted_bytes(cx.config.memory_bytes) / 2 {
+            for conn in std::mem::take(&mut shared.clients) {
+                self.disconnect(
+                    cx,
+                    conn,
+                    "the list of all topics needs a higher memory.shard_bytes",
+                );
+            }
+        }
+    }
+
+    fn answer_with_list(&mut self, cx: &mut Cx<'_>) {
+        // The list goes to the end, so that lists with a steady stream of clients take turns.
+        let Some(position) = self.pacing.lists.iter().position(SharedList::has_answers) else {
+            return;
+        };
+        let mut shared = self.pacing.lists.remove(position);
+
+        let count =
+            (ANSWERED_BYTES_PER_TURN / shared.list.bytes().max(1)).clamp(1, ANSWERS_PER_TURN);
+        for conn in shared.clients.drain(..count.min(shared.clients.len())) {
+            if let Some(session) = self.sessions.answerable(conn)
+                && let Some(kafka) = &mut session.kafka
+            {
+                kafka.resume(cx, Some(&shared.list));
+                self.make_runnable(conn);
+                cx.counters.kafka_topic_lists_sent += 1;
+            }
+        }
+        self.pacing.lists.push(shared);
+    }
+}
