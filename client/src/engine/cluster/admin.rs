@@ -96,6 +96,14 @@ impl Requests {
         about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
     }
 
+    /// Topic and number of each partition that a request is about.
+    pub(crate) fn partitions(&self) -> BTreeSet<(usize, u32)> {
+        self.pending
+            .values()
+            .filter_map(|pending| Some((pending.topic?, pending.request.partition()?.1)))
+            .collect()
+    }
+
     /// Ends all requests, and returns those of the driver.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
         std::mem::take(&mut self.pending)

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{PartitionPlace, TopicInfo, check_topic_name};
 use corelog_protocol::random::Random;
 
@@ -53,6 +53,8 @@ struct Refresh {
     is_active: bool,
     /// Consecutive answers that required another request.
     attempts: u32,
+    /// The answers also apply to the other topics of the same lanes, see `dispatch/scouts.rs`.
+    is_scout: bool,
 }
 
 /// Whether partitions beyond the known count may still appear.
@@ -219,10 +221,22 @@ impl Topic {
         is_awaited
     }
 
+    pub(crate) fn is_refreshing(&self) -> bool {
+        self.refresh.is_active
+    }
+
+    pub(crate) fn is_scout(&self) -> bool {
+        self.refresh.is_scout
+    }
+
+    /// Makes the topic a scout until its current refresh ends.
+    pub(crate) fn become_scout(&mut self) {
+        self.refresh.is_scout = true;
+    }
+
     /// Ends the refresh, since the last answer is final.
     pub(crate) fn finish_refresh(&mut self) {
-        self.refresh.is_active = false;
-        self.refresh.attempts = 0;
+        self.refresh = Refresh::default();
     }
 
     /// Records that the topic does not exist, or cannot be described.
@@ -239,6 +253,8 @@ pub(crate) struct Topics {
     list: Vec<Topic>,
     by_name: BTreeMap<Arc<str>, usize>,
     pub partitions: Vec<Partition>,
+    /// The cluster of the last hello.
+    cluster: Option<ClusterId>,
 }
 
 impl Index<usize> for Topics {
@@ -278,6 +294,17 @@ impl Topics {
         Ok(topic)
     }
 
+    /// The topics that exist, as far as the client knows.
+    pub(crate) fn known(&self) -> Vec<usize> {
+        (0..self.list.len()).filter(|topic| self[*topic].is_known).collect()
+    }
+
+    /// The lane of each partition of a topic.
+    pub(crate) fn lanes_of(&self, topic: usize) -> impl Iterator<Item = LaneId> {
+        let numbers = 0..self[topic].partition_count;
+        numbers.filter_map(move |number| Some(self.partition(topic, number)?.lane))
+    }
+
     /// A partition of a topic. None if it has never been described.
     pub(crate) fn partition(&self, topic: usize, number: u32) -> Option<&Partition> {
         let index = *self.list[topic].partitions.get(number as usize)?;
@@ -312,10 +339,10 @@ impl Context {
         }
     }
 
-    /// Refreshes the metadata of all known topics.
-    pub(crate) fn refresh_topics(&mut self) {
-        for topic in 0..self.topics.list.len() {
-            if self.topics[topic].is_known {
+    /// Describes all topics again if a lone broker has come back with other data. Their ids mean other partitions there.
+    pub(crate) fn on_cluster_greeted(&mut self, cluster: ClusterId) {
+        if self.topics.cluster.replace(cluster).is_some_and(|former| former != cluster) {
+            for topic in self.topics.known() {
                 self.describe_topic(topic);
             }
         }

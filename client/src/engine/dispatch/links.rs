@@ -297,6 +297,7 @@ impl<T> Engine<T> {
         let address = link.address;
         at.rejection = None;
         self.context.on_address_answered(connection, address);
+        self.context.on_cluster_greeted(hello.cluster);
         self.producer.pool.limit_batches(hello.frame_bytes_max as usize);
         self.context.peer_frame_bytes =
             self.context.peer_frame_bytes.min(hello.frame_bytes_max as usize);
@@ -460,7 +461,7 @@ impl<T> Engine<T> {
         }
         if was_open || broker != BOOTSTRAP {
             // The broker may restart with another number of shards, and its lanes may get new leaders.
-            cx.refresh_topics();
+            cx.send_scouts();
         }
     }
 

@@ -63,6 +63,9 @@ impl<T> Engine<T> {
         self.close_link(connection, effects);
         for request in requests {
             match request {
+                ControlRequest::Describe(topic) if self.context.topics[topic].is_scout() => {
+                    self.fail_known_topics(&error, effects)
+                }
                 ControlRequest::Describe(topic) => self.fail_topic(topic, &error, effects),
                 ControlRequest::Admin(id) => self.context.answer(id, Err(error.clone()), effects),
                 ControlRequest::ResolveOffset(id, generation) => {

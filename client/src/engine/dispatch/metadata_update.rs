@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
+use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{PartitionPlace, TopicInfo};
 
 use crate::engine::cluster::context::{Context, RETRY_NANOS};
@@ -35,7 +36,7 @@ impl<T> Engine<T> {
                 // The refresh remains active while the metadata is applied. Otherwise each partition without a leader
                 // would request it again at once.
                 match self.on_topic_info(connection, topic, &info, effects) {
-                    true => self.context.topics[topic].finish_refresh(),
+                    true => self.finish_refresh(topic),
                     false => self.context.retry_describe(topic, 0),
                 }
                 return Ok(());
@@ -60,9 +61,18 @@ impl<T> Engine<T> {
         Ok(())
     }
 
+    fn finish_refresh(&mut self, topic: usize) {
+        let was_scout = self.context.topics[topic].is_scout();
+        self.context.topics[topic].finish_refresh();
+        if was_scout {
+            self.replace_scout();
+        }
+    }
+
     /// Fails everything that waits for a topic that does not exist, or cannot be described.
     pub(crate) fn fail_topic(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
+        let was_scout = cx.topics[topic].is_scout();
         cx.topics[topic].on_denied();
         let of_records = cx.needing(error, Operation::Write, topic);
         producer.fail_pending(cx, topic, &of_records, effects);
@@ -71,6 +81,9 @@ impl<T> Engine<T> {
         }
         consumers.fail_topic(topic, &cx.needing(error, Operation::Read, topic), effects);
         cx.fail_requests(topic, error, effects);
+        if was_scout {
+            self.replace_scout();
+        }
     }
 
     /// Applies a topic description. Returns false if the topic must be described again.
@@ -110,6 +123,9 @@ impl<T> Engine<T> {
         consumers.follow_leaders(cx, topic, effects);
         cx.move_requests(topic, effects);
         self.close_suspect_links(topic, effects);
+        if self.context.topics[topic].is_scout() {
+            self.spread_leaders(topic, info, effects);
+        }
         let Self { context: cx, producer, consumers, .. } = self;
         producer.append_pending(cx, topic, effects);
         consumers.start_waiting(cx, topic, effects);
@@ -120,7 +136,7 @@ impl<T> Engine<T> {
 
     /// Closes suspected connections whose partition has a new leader. The batches in flight on them can then be sent to
     /// that leader.
-    fn close_suspect_links(&mut self, topic: usize, effects: &mut Effects<T>) {
+    pub(super) fn close_suspect_links(&mut self, topic: usize, effects: &mut Effects<T>) {
         for at in self.context.topics[topic].partitions.clone() {
             let queue = &self.producer.queues[at];
             let connection = queue.connection;
@@ -135,16 +151,29 @@ impl<T> Engine<T> {
     /// Whether the metadata is complete: every partition with waiting records, readers or requests has a leader that
     /// can be reached.
     fn is_complete(&self, topic: usize) -> bool {
+        let requested =
+            self.context.requests.about(topic).into_iter().map(|(_, partition)| partition);
+        self.stranded_lanes(topic, requested).is_empty()
+    }
+
+    /// The lanes without a reachable leader in which the topic has waiting records, readers or `requested` partitions.
+    pub(super) fn stranded_lanes(
+        &self,
+        topic: usize,
+        requested: impl Iterator<Item = u32>,
+    ) -> BTreeSet<LaneId> {
         let cx = &self.context;
+        let mut stranded = BTreeSet::new();
         if !cx.cluster.is_known() {
-            return true;
+            return stranded;
         }
+
         let readers = self.consumers.readers_of(topic);
         let read = readers.iter().filter_map(|id| self.consumers.assignments.get(id));
         let read = read.filter(|at| at.stage != Stage::Failed).map(|at| at.partition);
-        let requested = cx.requests.about(topic).into_iter().map(|(_, partition)| partition);
         let wanted: BTreeSet<u32> = read.chain(requested).collect();
-        cx.topics[topic].partitions.iter().all(|&at| {
+
+        for &at in &cx.topics[topic].partitions {
             let partition = &cx.topics.partitions[at];
             let is_reachable = partition.leader().is_some_and(|leader| {
                 let connection = &cx.connections[leader];
@@ -153,9 +182,13 @@ impl<T> Engine<T> {
                     None => connection.failures == 0,
                 }
             });
-            is_reachable
-                || self.producer.queues[at].is_empty() && !wanted.contains(&partition.number)
-        })
+            let is_awaited =
+                !self.producer.queues[at].is_empty() || wanted.contains(&partition.number);
+            if is_awaited && !is_reachable {
+                stranded.insert(partition.lane);
+            }
+        }
+        stranded
     }
 }
 
@@ -179,7 +212,7 @@ impl<T> Producer<T> {
         is_new
     }
 
-    fn update_partition(
+    pub(super) fn update_partition(
         &mut self,
         cx: &mut Context,
         at: usize,
@@ -280,7 +313,7 @@ impl Consumers {
 impl Context {
     /// Connection to a partition's leader. None: the partition has no leader, or its leader is not in the list of
     /// brokers.
-    fn connection_to_leader(&mut self, place: &PartitionPlace) -> Option<usize> {
+    pub(super) fn connection_to_leader(&mut self, place: &PartitionPlace) -> Option<usize> {
         if self.cluster.is_known() {
             self.cluster.get(place.broker)?;
         }

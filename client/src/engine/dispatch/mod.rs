@@ -7,6 +7,7 @@ pub(crate) mod links;
 pub(crate) mod login;
 pub(crate) mod members;
 pub(crate) mod metadata_update;
+mod scouts;
 pub(crate) mod silence;
 pub(crate) mod subscribe;
 pub(crate) mod suspect;

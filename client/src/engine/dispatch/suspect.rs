@@ -25,7 +25,7 @@ impl<T> Engine<T> {
     }
 
     /// Suspects a connection if it has been silent for too long. Requests that any broker can answer move to another
-    /// broker, and all topics are described again.
+    /// broker, and the leaders of all lanes are looked up again.
     fn suspect_if_silent(&mut self, connection: usize) {
         let cx = &mut self.context;
         if cx.next_suspicion(&cx.connections[connection]).is_none_or(|at| at > cx.now) {
@@ -55,7 +55,7 @@ impl<T> Engine<T> {
         }
         self.consumers.fall_back_from(cx, connection);
         if is_first {
-            cx.refresh_topics();
+            cx.send_scouts();
         }
     }
 }

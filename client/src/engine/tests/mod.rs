@@ -11,6 +11,7 @@ mod follower_fetch;
 mod hostile;
 mod idempotence;
 mod login;
+mod many_topics;
 mod members;
 pub mod peer;
 mod producing;

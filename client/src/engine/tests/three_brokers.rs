@@ -238,7 +238,8 @@ impl ThreeBrokers {
                 self.scene.refuse(&request, code, 0);
             }
             FrameKind::TopicDescribe => {
-                let reply = TopicDescribeReply { topic: self.describe(id) };
+                let name = TopicDescribe::decode(&request.control).unwrap().name;
+                let reply = TopicDescribeReply { topic: TopicInfo { name, ..self.describe(id) } };
                 self.scene.answer(&request, &reply);
             }
             FrameKind::TopicList => self.scene.answer(&request, &TopicListReply::default()),
