@@ -173,13 +173,10 @@ impl Log {
         Some(PartitionBytes { live, dead: partition.bytes - live })
     }
 
-    /// Live bytes of each partition that has any.
-    pub fn live_partitions(&self) -> impl Iterator<Item = (PartitionId, u64)> {
-        self.partitions
-            .list
-            .iter()
-            .map(|partition| (partition.id, self.live_bytes(partition)))
-            .filter(|(_, bytes)| *bytes > 0)
+    /// Live bytes of each partition from this position on. A partition keeps its position while the log is open.
+    pub fn live_partitions(&self, position: usize) -> impl Iterator<Item = (PartitionId, u64)> {
+        let partitions = self.partitions.list.iter().skip(position);
+        partitions.map(|partition| (partition.id, self.live_bytes(partition)))
     }
 
     fn live_bytes(&self, partition: &Partition) -> u64 {
@@ -202,7 +199,11 @@ impl Log {
 
     /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
     pub fn space(&self) -> LogSpace {
-        let live = self.partitions.list.iter().map(|partition| self.live_bytes(partition)).sum();
+        self.space_with(self.live_partitions(0).map(|(_, bytes)| bytes).sum())
+    }
+
+    /// Like [`Self::space`], for a caller that has added up [`Self::live_partitions`] itself.
+    pub fn space_with(&self, live: u64) -> LogSpace {
         let sealed: u64 = self.segments.sealed.iter().map(|sealed| sealed.file_bytes).sum();
         let (written, size) = self
             .segments

@@ -76,7 +76,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::{
-    GroupChanged, GroupListReply, GroupLoss, GroupReply, GroupRequest, GroupStandstill, GroupState,
+    GroupChanged, GroupListReply, GroupLoss, GroupReply, GroupRequest, GroupStandstill,
     GroupSummary, MEMBER_PARTITIONS_MAX, SUBSCRIPTION_TOPICS_MAX,
 };
 use handler::{GroupHandler, UNKNOWN_GROUP};
@@ -349,16 +349,9 @@ impl Coordinator {
         true
     }
 
-    /// The groups in the wanted states, by name.
-    pub fn summaries(
-        &self,
-        cx: &Context<'_>,
-        is_wanted: fn(GroupState) -> bool,
-    ) -> impl Iterator<Item = GroupSummary> {
-        self.groups
-            .values()
-            .filter(move |group| is_wanted(group.state(cx)))
-            .map(|group| group.summary(cx))
+    /// All groups, by name.
+    pub fn summaries(&self, cx: &Context<'_>) -> impl Iterator<Item = GroupSummary> {
+        self.groups.values().map(|group| group.summary(cx))
     }
 
     /// The problems of all groups, each with the name of its group.

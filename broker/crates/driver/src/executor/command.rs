@@ -35,6 +35,8 @@ pub enum Command {
     Counters(mpsc::Sender<ShardCounters>),
     /// Asks for the counters of a status reply.
     Status(mpsc::SyncSender<Vec<(String, u64)>>),
+    /// Collects a slice of the inventory, with at most so many groups. Answers whether the inventory is complete.
+    PrepareInventory(usize, mpsc::SyncSender<bool>),
     Observe(Depth, mpsc::SyncSender<Observation>),
     /// Asks for the metadata that the shard has applied. `None` until it has caught up.
     View(mpsc::SyncSender<Option<Arc<View>>>),

@@ -168,6 +168,11 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Status(reply) => {
             core.with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory)))
         }
+        Command::PrepareInventory(groups_max, reply) => core.with(|inner| {
+            inner.inspect(&reply, |shard, now, memory| {
+                shard.prepare_inventory(now, memory, groups_max)
+            });
+        }),
         Command::Observe(depth, reply) => core.with(|inner| {
             inner.inspect(&reply, |it, now, memory| it.observe(now, memory, depth));
         }),

@@ -25,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Replaces the interval until the broker has caught up, so that its readiness shows soon.
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
 const ROUNDS_PER_INVENTORY: u64 = 5;
+/// Time that a round may spend on inventories. Other brokers take a late report for a failure.
+const INVENTORY_TIME_MAX: Duration = Duration::from_millis(250);
 /// Time limit for a shard's answer, and age at which a result is outdated.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Rounds in the history of the shards' load.
@@ -102,12 +104,13 @@ impl Monitor {
         self.lock().keyring = keyring;
         let mut rounds = 0;
         let mut work = move || {
-            let depth = match rounds % ROUNDS_PER_INVENTORY {
-                0 => Depth::Inventory { groups_max },
-                _ => Depth::Lanes,
-            };
+            // The first report needs an inventory. A later one that is not complete in time continues in the next round.
+            let is_due = rounds % ROUNDS_PER_INVENTORY == 0;
+            let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
+            let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
+
             let membership = self.run_round(&shards, depth);
-            rounds += u64::from(membership.is_some());
+            rounds += u64::from(membership.is_some() && has_inventory == is_due);
             if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
         };
         PeriodicThread::start("corelog-health", work(), work)
@@ -174,6 +177,20 @@ impl Results {
         changes.iter().for_each(|change| self.changes.push_front((wall_ms, change.clone())));
         self.changes.truncate(CHANGES_MAX);
     }
+}
+
+/// Lets the shards collect their inventories, slice by slice. Returns whether all are complete.
+fn prepare_inventories(shards: &[ShardHandle], groups_max: usize) -> bool {
+    let started = Instant::now();
+    while started.elapsed() < INVENTORY_TIME_MAX
+        && let Ok(answers) =
+            ask_shards(shards, |reply| Command::PrepareInventory(groups_max, reply))
+    {
+        if answers.into_iter().all(|is_complete| is_complete) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the counters of all shards, by name.

@@ -6,6 +6,7 @@ use corelog_api::{DirectoryReport, ReplicaSize, SpacePage, Volume};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
+use corelog_log::LogSpace;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     DirectoryFiles, DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace,
@@ -67,7 +68,9 @@ impl DiskSpace {
             self.samples.clear();
         } else if self.samples.last().is_none_or(|(at, _)| now - *at >= GROWTH_PERIOD) {
             self.samples.drain(..self.samples.len().saturating_sub(1));
-            self.samples.push((now, self.directories(cx, lanes)));
+            // The growth needs only the sum of live and dead bytes, so no partition has to be looked at.
+            let sample = self.directories_with(cx, lanes, |lane| lane.log().space_with(0));
+            self.samples.push((now, sample));
         }
     }
 
@@ -128,13 +131,24 @@ impl DiskSpace {
         reports
     }
 
-    pub fn directories(&self, cx: &Cx<'_>, lanes: &Lanes) -> Vec<DirectorySpace> {
+    fn directories(&self, cx: &Cx<'_>, lanes: &Lanes) -> Vec<DirectorySpace> {
+        self.directories_with(cx, lanes, |lane| lane.log().space())
+    }
+
+    /// Adds up the space of the lanes in each data directory.
+    pub fn directories_with(
+        &self,
+        cx: &Cx<'_>,
+        lanes: &Lanes,
+        space_of: impl Fn(&Lane) -> LogSpace,
+    ) -> Vec<DirectorySpace> {
         let directory = |at: usize| {
             let free = self.free_bytes(at).unwrap_or(0).saturating_sub(reserve_bytes(cx.config));
             let mut sum = DirectorySpace { free, ..DirectorySpace::default() };
-            let logs = lanes.iter().map(|lane| lane.log());
-            for log in logs.filter(|log| usize::from(log.config().directory.0) == at) {
-                let corelog_log::LogSpace { live, dead, reserved, cleanable } = log.space();
+            for lane in
+                lanes.iter().filter(|lane| usize::from(lane.log().config().directory.0) == at)
+            {
+                let LogSpace { live, dead, reserved, cleanable } = space_of(lane);
                 sum.add(DirectorySpace {
                     live,
                     dead,

@@ -15,7 +15,7 @@
 //! | `transactions` | requests and messages of transactions |
 //! | `controller`, `links` | the metadata, and other brokers |
 //! | `lifecycle` | start, new views, stop |
-//! | `observe`, `test_access` | what health and tests see of a shard |
+//! | `observe`, `inventory`, `test_access` | what health and tests see of a shard |
 
 mod admin;
 mod confirm;
@@ -24,6 +24,7 @@ mod damage;
 mod denial;
 mod dispatch;
 mod finish_step;
+mod inventory;
 mod kafka;
 mod lifecycle;
 mod links;
@@ -86,6 +87,7 @@ pub(crate) struct Parts {
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
+    inventory: inventory::PartialInventory,
     inspector: Inspector,
     recorder: Recorder,
     /// The latest counters of the driver, for status replies.

@@ -8,13 +8,12 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
-use corelog_health::observation::{ClusterFacts, Depth, Follower, Inventory, Observation, Totals};
+use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::SlowRequests;
 
 use super::Parts;
-use crate::data::transactions;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
@@ -51,15 +50,11 @@ impl Shard {
             slowest: parts.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
             ..Observation::default()
         };
-        let mut partitions = Vec::new();
         for lane in parts.lanes.indexes() {
             if parts.lanes.is_removed(lane) {
                 continue;
             }
             observe_lane(&mut parts.lanes[lane], cx.config.broker, now, &mut observation);
-            if depth != Depth::Lanes {
-                partitions.extend(parts.lanes[lane].log().live_partitions());
-            }
         }
         if parts.controller.as_ref().is_some_and(|controller| controller.has_failed())
             && !cx.view.is_self_removed()
@@ -70,16 +65,7 @@ impl Shard {
             });
         }
         if let Depth::Inventory { groups_max } = depth {
-            let directories = parts.space.directories(cx, &parts.lanes);
-            let groups = parts.groups.summaries(cx, groups_max);
-            let consumer_faults = [
-                parts.groups.faults(cx),
-                parts.queues.faults(cx),
-                transactions::faults(cx, &parts.lanes),
-            ]
-            .concat();
-            observation.inventory =
-                Some(Inventory { directories, partitions, groups, consumer_faults });
+            observation.inventory = Some(parts.take_inventory(cx, groups_max));
         }
         observation
     }

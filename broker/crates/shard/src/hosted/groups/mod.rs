@@ -24,7 +24,7 @@ use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    GROUPS_TOPIC, GroupReply, GroupRequest, GroupState, GroupSummary, TRANSACTIONS_TOPIC,
+    GROUPS_TOPIC, GroupReply, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC,
 };
 use home::{Home, Parked};
 
@@ -38,8 +38,6 @@ use crate::{Cx, LaneIndex};
 
 /// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
-/// Problems of groups that one shard reports.
-const FAULTS_MAX: usize = 8;
 /// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance writes
 /// them all, and must be committed within the time for which a reply is held.
 const CLASSIC_BYTES_MIN: usize = 4 << 20;
@@ -139,8 +137,7 @@ impl Groups {
         }
 
         self.refill_budget(cx);
-        let has_waiting = self.coordinators().any(Coordinator::has_waiting);
-        self.has_waiting = has_waiting;
+        self.has_waiting = self.homes.values().any(|home| home.machine().has_waiting());
     }
 
     fn refill_budget(&self, cx: &mut Cx<'_>) {
@@ -159,32 +156,18 @@ impl Groups {
         sum
     }
 
-    /// Returns up to `count_max` groups: stuck groups first, empty groups last.
-    pub fn summaries(&self, cx: &Cx<'_>, count_max: usize) -> Vec<GroupSummary> {
-        let context = &self.context(cx, cx.view);
-        let ranks: [fn(GroupState) -> bool; 3] = [
-            |state| state == GroupState::Stuck,
-            |state| matches!(state, GroupState::Stable | GroupState::Rebalancing),
-            |state| state == GroupState::Empty,
-        ];
-        let mut summaries = Vec::new();
-        for has_rank in ranks {
-            for coordinator in self.coordinators() {
-                let room = count_max - summaries.len();
-                summaries.extend(coordinator.summaries(context, has_rank).take(room));
-            }
-        }
-        summaries
+    /// The groups of the home with this number, if this shard coordinates them.
+    pub fn summaries(&self, cx: &Cx<'_>, home: u32) -> Vec<GroupSummary> {
+        let Some(coordinator) = self.coordinator(home) else { return Vec::new() };
+        coordinator.summaries(&self.context(cx, cx.view)).collect()
     }
 
-    /// The problems of this shard's groups, for the health.
-    pub fn faults(&self, cx: &Cx<'_>) -> Vec<Fault> {
+    /// The first problems of these groups, for the health.
+    pub fn faults(&self, cx: &Cx<'_>, home: u32, count_max: usize) -> Vec<Fault> {
+        let Some(coordinator) = self.coordinator(home) else { return Vec::new() };
         let context = &self.context(cx, cx.view);
-        let problems = self.coordinators().flat_map(|coordinator| coordinator.problems(context));
-        problems
-            .take(FAULTS_MAX)
-            .map(|(name, problem)| fault_of(context, name.into(), problem))
-            .collect()
+        let problems = coordinator.problems(context).take(count_max);
+        problems.map(|(name, problem)| fault_of(context, name.into(), problem)).collect()
     }
 
     /// A client's connection to this shard or to another one has closed.
@@ -194,9 +177,9 @@ impl Groups {
         }
     }
 
-    /// The coordinators of the homes that are replayed.
-    fn coordinators(&self) -> impl Iterator<Item = &Coordinator> {
-        self.homes.values().filter(|home| home.is_replayed()).map(Home::machine)
+    /// The coordinator of the home with this number, once it is replayed.
+    fn coordinator(&self, number: u32) -> Option<&Coordinator> {
+        self.homes.get(&self.home(number)?).filter(|home| home.is_replayed()).map(Home::machine)
     }
 
     /// A read from the disk for a loading home is complete.

@@ -54,8 +54,6 @@ const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
 const RUNS_PER_TURN: usize = 16;
-/// Problems of queues that a shard reports at a time.
-const FAULTS_MAX: usize = 8;
 
 const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
@@ -144,13 +142,16 @@ impl Queues {
         }
     }
 
-    /// The problems of this shard's queues, for the health.
-    pub fn faults(&self, cx: &Cx<'_>) -> Vec<Fault> {
-        let faults = self.hosted.iter().filter_map(|(&partition, hosted)| {
-            let topic = cx.view.state().topic_of(partition)?;
-            Some(hosted.host.machine().faults(cx.now.monotonic, topic, topic.index_of(partition)?))
-        });
-        faults.flatten().take(FAULTS_MAX).collect()
+    /// The partitions whose queues are in memory, ascending from `first`.
+    pub fn loaded_from(&self, first: PartitionId) -> impl Iterator<Item = PartitionId> {
+        self.hosted.range(first..).map(|(partition, _)| *partition)
+    }
+
+    /// The problems of a partition's queues, for the health. `None` if they are not in memory, or their topic is deleted.
+    pub fn faults(&self, cx: &Cx<'_>, partition: PartitionId) -> Option<Vec<Fault>> {
+        let queues = self.hosted.get(&partition)?.host.machine();
+        let topic = cx.view.state().topic_of(partition)?;
+        Some(Vec::from_iter(queues.faults(cx.now.monotonic, topic, topic.index_of(partition)?)))
     }
 
     /// Whether a queue has a problem that keeps it in memory.

@@ -20,6 +20,7 @@ mod groups;
 mod growth;
 mod held_replies;
 mod idempotence;
+mod inventory;
 mod kafka_connections;
 mod kafka_consumers;
 mod kafka_metadata;

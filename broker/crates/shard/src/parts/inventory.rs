@@ -1,0 +1,155 @@
+//! Collects a shard's inventory for the health and the metrics, in slices between which the shard serves its clients.
+//!
+//! So the parts of an inventory are from slightly different moments. No decision of the shard depends on them.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Now;
+use corelog_health::observation::Inventory;
+use corelog_health::report::Fault;
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{GROUP_HOMES, GroupState};
+
+use super::Parts;
+use crate::data::transactions;
+use crate::step::effect::Effects;
+use crate::{Cx, LaneIndex, Shard};
+
+/// Partitions and groups that one slice looks at. The groups of one home are not split.
+const SLICE_ITEMS: usize = 2_048;
+/// Problems that one shard reports: of groups, and again of queues.
+const FAULTS_MAX: usize = 8;
+
+/// An inventory in the making.
+#[derive(Debug, Default)]
+pub(super) struct PartialInventory {
+    next: Stage,
+    inventory: Inventory,
+    live_bytes: BTreeMap<LaneId, u64>,
+    queue_faults: Vec<Fault>,
+}
+
+/// The place at which the next slice begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Partitions { lane: LaneIndex, position: usize },
+    Groups { home: u32 },
+    Queues { from: PartitionId },
+    Complete,
+}
+
+impl Default for Stage {
+    fn default() -> Self {
+        Self::Partitions { lane: LaneIndex(0), position: 0 }
+    }
+}
+
+impl Shard {
+    /// Collects one slice of the inventory that the next deep [`Self::observe`] returns. Returns whether it is complete.
+    pub fn prepare_inventory(
+        &mut self,
+        now: Now,
+        memory: &mut dyn Memory,
+        groups_max: usize,
+    ) -> bool {
+        let mut effects = Effects::default();
+        let (parts, cx) = &mut self.split(now, memory, &mut effects);
+        parts.collect_slice(cx, groups_max)
+    }
+}
+
+impl Parts {
+    /// Returns the inventory, and first collects the slices that were not prepared.
+    pub(super) fn take_inventory(&mut self, cx: &Cx<'_>, groups_max: usize) -> Inventory {
+        while !self.collect_slice(cx, groups_max) {}
+
+        let PartialInventory { mut inventory, live_bytes, queue_faults, .. } =
+            std::mem::take(&mut self.inventory);
+        inventory.directories = self.space.directories_with(cx, &self.lanes, |lane| {
+            lane.log().space_with(live_bytes.get(&lane.id()).copied().unwrap_or(0))
+        });
+        inventory.consumer_faults.extend(queue_faults);
+        inventory.consumer_faults.extend(transactions::faults(cx, &self.lanes));
+        inventory
+    }
+
+    fn collect_slice(&mut self, cx: &Cx<'_>, groups_max: usize) -> bool {
+        let mut items = 0;
+        while items < SLICE_ITEMS {
+            let room = SLICE_ITEMS - items;
+            items += match self.inventory.next {
+                Stage::Partitions { lane, position } => {
+                    self.collect_partitions(lane, position, room)
+                }
+                Stage::Groups { home } => self.collect_groups(cx, home, groups_max),
+                Stage::Queues { from } => self.collect_queues(cx, from, room),
+                Stage::Complete => return true,
+            };
+        }
+        false
+    }
+
+    /// Like the next two, moves the stage on and returns the number of items that it has looked at.
+    fn collect_partitions(&mut self, index: LaneIndex, position: usize, room: usize) -> usize {
+        let partial = &mut self.inventory;
+        if index >= self.lanes.next_index() {
+            partial.next = Stage::Groups { home: 0 };
+            return 0;
+        }
+
+        let mut count = 0;
+        if !self.lanes.is_removed(index) {
+            let lane = &self.lanes[index];
+            let lane_bytes = partial.live_bytes.entry(lane.id()).or_default();
+            for (partition, bytes) in lane.log().live_partitions(position).take(room) {
+                count += 1;
+                *lane_bytes += bytes;
+                if bytes > 0 {
+                    partial.inventory.partitions.push((partition, bytes));
+                }
+            }
+        }
+
+        partial.next = match count < room {
+            true => Stage::Partitions { lane: LaneIndex(index.0 + 1), position: 0 },
+            false => Stage::Partitions { lane: index, position: position + count },
+        };
+        count
+    }
+
+    fn collect_groups(&mut self, cx: &Cx<'_>, home: u32, groups_max: usize) -> usize {
+        self.inventory.next = match home + 1 {
+            GROUP_HOMES => Stage::Queues { from: PartitionId(0) },
+            home => Stage::Groups { home },
+        };
+
+        let Inventory { groups, consumer_faults, .. } = &mut self.inventory.inventory;
+        let summaries = self.groups.summaries(cx, home);
+        let count = summaries.len();
+        groups.extend(summaries);
+        groups.sort_by_key(|group| match group.state {
+            GroupState::Stuck => 0,
+            GroupState::Stable | GroupState::Rebalancing => 1,
+            GroupState::Empty => 2,
+        });
+        groups.truncate(groups_max);
+
+        consumer_faults.extend(self.groups.faults(cx, home, FAULTS_MAX - consumer_faults.len()));
+        count
+    }
+
+    fn collect_queues(&mut self, cx: &Cx<'_>, from: PartitionId, room: usize) -> usize {
+        let partial = &mut self.inventory;
+        let mut partitions = self.queues.loaded_from(from);
+        let mut count = 0;
+        for partition in partitions.by_ref().take(room) {
+            count += 1;
+            partial.queue_faults.extend(self.queues.faults(cx, partition).into_iter().flatten());
+            partial.queue_faults.truncate(FAULTS_MAX);
+        }
+
+        partial.next = partitions.next().map_or(Stage::Complete, |from| Stage::Queues { from });
+        count
+    }
+}
