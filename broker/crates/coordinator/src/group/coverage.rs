@@ -55,7 +55,7 @@ impl Subscribed {
 /// The result of the sweeps of one group.
 #[derive(Debug, Default)]
 pub struct Coverage {
-    /// Since when each sweep has found partitions without an owner.
+    /// The time since which every sweep has found partitions without an owner.
     incomplete_since: Option<Monotonic>,
     classic: Option<ClassicCount>,
 }

@@ -195,7 +195,7 @@ fn spend(cx: &Context<'_>, units: usize) -> Result<(), Pause> {
 
 #[derive(Debug)]
 struct Selection {
-    /// Its names are sorted.
+    /// The names in this subscription are sorted.
     subscription: Arc<Subscription>,
     subject: Subject,
     program: Program,

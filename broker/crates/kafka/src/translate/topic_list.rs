@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// One list, from the first request for it until its release.
 pub struct TopicList {
-    /// Of the first client that has asked.
+    /// Taken from the first client that has asked.
     broker: Broker,
     cluster: Cluster,
     /// `None` if the list is the same for all clients that may describe every topic.

@@ -42,7 +42,7 @@ pub struct Sieve {
 /// The batches that were found for one want.
 #[derive(Debug)]
 pub struct Batches {
-    /// Its offsets are those that are planned, and not found yet.
+    /// The want's offsets are those that are planned, and not found yet.
     pub want: Want,
     /// Whole entries, in slots of the [`Output`].
     pub pieces: Vec<Piece>,
