@@ -88,7 +88,7 @@ enum WatchState {
     None,
     /// The shard will report the next change behind the current position.
     Added,
-    /// A change may have been missed, so the partition stays due until it is read.
+    /// A change was reported or may have been missed, so the partition stays due until it is read.
     Lost,
 }
 
@@ -258,7 +258,7 @@ impl Session {
         let missed = usize::from(is_planted(Bug::SessionMissesPartition));
         for &partition in partitions.iter().skip(missed) {
             if let Some(entry) = find(&mut self.entries, partition) {
-                entry.watch = WatchState::None;
+                entry.watch = WatchState::Lost;
             }
             self.make_due(partition);
         }
