@@ -232,7 +232,10 @@ impl GroupHandler<'_> {
             {
                 *rebalance = Rebalance::Due;
             }
-            has_changed?;
+            if has_changed? {
+                // An earlier refusal for lack of memory was about other partitions.
+                self.group.pause = None;
+            }
             self.note_late_members();
         }
 

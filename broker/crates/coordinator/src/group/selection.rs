@@ -102,6 +102,7 @@ impl Selections {
             self.has_changed |= member.selection.replace(id) != Some(id);
             used.insert(id);
         }
+        self.has_changed |= used.len() < self.all.len();
         self.all.retain(|id, _| used.contains(id));
     }
 
