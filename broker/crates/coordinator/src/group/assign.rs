@@ -4,7 +4,7 @@
 //! 2. Stickiness: a partition stays with its owner.
 //! 3. Racks: a partition that moves goes to a member in the rack of one of its replicas.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_protocol::ids::{PartitionId, TopicId};
@@ -45,8 +45,7 @@ struct Plan<'a, F> {
     loads: Vec<usize>,
     /// Load and index of each member that may gain partitions.
     takers: BTreeSet<(usize, usize)>,
-    /// Topics at which searches have looked in vain.
-    jumps: Cell<usize>,
+    searches: RefCell<Searches>,
 }
 
 /// Returns the partitions of each member, ascending. `is_in_rack`: whether a partition has a replica in a rack.
@@ -66,7 +65,7 @@ pub fn assign(
         loads[owner.unwrap_or(free)] += 1;
     }
     let takers = (0..free).filter(|&at| members[at].may_gain).map(|at| (loads[at], at)).collect();
-    let mut plan = Plan { members, is_in_rack, pools, loads, takers, jumps: Cell::new(0) };
+    let mut plan = Plan { members, is_in_rack, pools, loads, takers, searches: RefCell::default() };
     plan.place(free);
     plan.balance();
     let sorted = |pool: Pool| Vec::from_iter(BTreeSet::from_iter(pool.into_values().flatten()));
@@ -87,14 +86,14 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 
     /// Moves partitions from the fullest members to the emptiest.
     fn balance(&mut self) {
-        self.jumps.set(0);
+        self.searches.get_mut().jumps = 0;
         let (mut has_moved, mut searches) = (true, 0..BALANCE_SEARCHES_MAX);
         while std::mem::take(&mut has_moved) {
             let mut donors: BTreeSet<_> =
                 (0..self.members.len()).map(|at| (self.loads[at], at)).collect();
             while let Some((load, donor)) = donors.pop_last() {
                 let poorer = self.takers.iter().take_while(|(other, _)| {
-                    other + 1 < load && self.jumps.get() < BALANCE_JUMPS_MAX
+                    other + 1 < load && self.searches.borrow().jumps < BALANCE_JUMPS_MAX
                 });
                 // Each member that is tried uses up one search.
                 let found = poorer.zip(&mut searches).find_map(|(&(other, taker), _)| {
@@ -114,7 +113,8 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         let Candidate { topics, rack, .. } = self.members[taker];
         let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
         let mut best = None;
-        for (topic, offered) in common(&self.pools[donor], topics, &self.jumps).take(SEARCHED_MAX) {
+        for topic in self.searches.borrow_mut().common(donor, &self.pools[donor], topics) {
+            let offered = &self.pools[donor][&topic];
             let mut searched = (0..offered.len()).rev().take(searched_max);
             let in_rack = searched.find(|&index| (self.is_in_rack)(offered[index], rack));
             let owned = self.pools[taker].get(&topic).map_or(0, Vec::len);
@@ -133,6 +133,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
             self.pools[donor].remove(&topic);
         }
         self.pools[taker].entry(topic).or_default().push(partition);
+        self.searches.get_mut().starts.remove(&taker);
         for (member, load) in [(donor, self.loads[donor] - 1), (taker, self.loads[taker] + 1)] {
             let old_load = std::mem::replace(&mut self.loads[member], load);
             if self.takers.remove(&(old_load, member)) {
@@ -142,23 +143,46 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
     }
 }
 
-/// The entries of a pool whose topics are wanted. Jumps over the runs that only one side has.
-fn common<'a>(
-    pool: &'a Pool,
-    wanted: &'a BTreeSet<TopicId>,
-    jumps: &'a Cell<usize>,
-) -> impl Iterator<Item = (TopicId, &'a Vec<PartitionId>)> {
-    let mut from = TopicId(0);
-    std::iter::from_fn(move || {
-        loop {
-            let (&topic, partitions) = pool.range(wanted.range(from..).next()?..).next()?;
-            from = TopicId(topic.0.checked_add(1)?);
+/// Finds the topics that a donor has and a taker wants.
+#[derive(Default)]
+struct Searches {
+    /// For a donor, and the address of a set of wanted topics: they have nothing in common below this topic.
+    /// Without this, each move would pass all the topics that earlier moves have passed.
+    starts: BTreeMap<usize, BTreeMap<*const BTreeSet<TopicId>, TopicId>>,
+    /// Topics at which searches have looked in vain.
+    jumps: usize,
+}
+
+impl Searches {
+    /// Returns the first wanted topic of a pool, and a few that follow closely. Jumps over the runs that only one side has.
+    fn common(&mut self, donor: usize, pool: &Pool, wanted: &BTreeSet<TopicId>) -> Vec<TopicId> {
+        let starts = self.starts.entry(donor).or_default();
+        let key = std::ptr::from_ref(wanted);
+        let mut from = starts.get(&key).copied().unwrap_or(TopicId(0));
+        let mut found = Vec::new();
+        let mut later_jumps = 0;
+
+        while found.len() < SEARCHED_MAX
+            && later_jumps < SEARCHED_MAX
+            && let Some(next_wanted) = wanted.range(from..).next()
+            && let Some((&topic, _)) = pool.range(next_wanted..).next()
+            && let Some(next) = topic.0.checked_add(1)
+        {
+            from = TopicId(next);
             if wanted.contains(&topic) {
-                return Some((topic, partitions));
+                found.push(topic);
+                continue;
             }
-            jumps.set(jumps.get() + 1);
+
+            self.jumps += 1;
+            if found.is_empty() {
+                starts.insert(key, from);
+            } else {
+                later_jumps += 1;
+            }
         }
-    })
+        found
+    }
 }
 
 #[cfg(test)]
@@ -221,5 +245,23 @@ mod tests {
         let targets =
             assign(&members, &partitions(6, 1), |id, rack| (id.0 < 3) == (rack == "east"));
         assert_eq!(targets, [[0, 1, 2].map(PartitionId), [3, 4, 5].map(PartitionId)]);
+    }
+
+    #[test]
+    fn newcomer_for_every_second_of_many_topics_gets_them_all() {
+        let partitions: BTreeMap<_, _> =
+            (1..=10_000).map(|id| (PartitionId(id), TopicId(id))).collect();
+        let all: BTreeSet<_> = partitions.values().copied().collect();
+        let even: BTreeSet<_> = all.iter().copied().filter(|topic| topic.0 % 2 == 0).collect();
+        let members = [
+            Candidate {
+                topics: &all,
+                rack: "",
+                assigned: partitions.keys().copied().collect(),
+                may_gain: true,
+            },
+            Candidate { topics: &even, rack: "", assigned: Vec::new(), may_gain: true },
+        ];
+        assert_eq!(assign(&members, &partitions, |_, _| false)[1].len(), 5_000);
     }
 }
