@@ -271,6 +271,8 @@ impl GroupHandler<'_> {
         // The targets may be computed long after the join that has asked for memory.
         let present: usize =
             members.values().map(|member| member.target.len().max(member.owned.len())).sum();
+        // Handing on the partitions of a member that has left is no growth.
+        let present = present.max(*target_bytes / size_of::<PartitionId>());
         let lacks_room = |wanted: &Subscribed| {
             self.cx.room == Room::None && wanted.count() > present + SMALL_GROWTH_PARTITIONS
         };
