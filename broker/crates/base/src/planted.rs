@@ -525,6 +525,7 @@ impl Bug {
         Bug::LevelOverstated,
         Bug::DurableEndTooHigh,
         Bug::ZerosOverwriteCommit,
+        Bug::PointTooShort,
         Bug::TornTailKept,
         Bug::LogStartForgotten,
         Bug::FullDiskNeverRetried,

@@ -9,10 +9,11 @@ use corelog_base::limits::BLOCK_BYTES;
 use super::World;
 use super::corruption::is_data;
 use super::machine::DueCut;
-use super::plan::{CutStyle, DiskFault};
+use super::plan::{CutStyle, DiskFault, Theme};
 use crate::check::entries::entries;
 use crate::check::medium::promises;
 use crate::disk::{Fault, Image, SECTOR_BYTES};
+use crate::trace::Violation;
 
 const HEADER_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
@@ -101,6 +102,20 @@ impl World {
                 Some(Fault::Refuse(DiskError::Io))
             }
             _ => Some(Fault::Refuse(DiskError::Io)),
+        }
+    }
+
+    /// I23: on disks that have kept every byte and answered every read, the index leads to each batch.
+    pub(super) fn check_index_was_exact(&mut self) {
+        let walks = self.counts.get("reads_walked");
+        let is_excused = self.checks.disks.is_damaged
+            || self.counts.get("fault read refused") > 0
+            || matches!(self.plan.theme, Theme::Corruption | Theme::Decay);
+        if walks > 0 && !is_excused && self.violation.is_none() {
+            self.violated(Violation::new(
+                "I23",
+                format!("{walks} reads have walked through an intact segment"),
+            ));
         }
     }
 

@@ -265,6 +265,7 @@ impl World {
         for broker in 0..self.machines.len() {
             self.count_broker(broker);
         }
+        self.check_index_was_exact();
         Outcome {
             violation: self.violation,
             hash: self.trace.hash(),
