@@ -296,7 +296,7 @@ fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rou
 fn produce_does_not_allocate_in_steady_state() {
     for level in [Durability::QuorumDurable, Durability::LeaderMemory, Durability::None] {
         // Batches that linger share their commits, so the tail cache needs more of them to fill.
-        let warm = if level == Durability::QuorumDurable { 3_000 } else { 30_000 };
+        let warm = if level == Durability::QuorumDurable { 7_500 } else { 30_000 };
         measure(level, 1, 1, warm, 4 * warm / 3);
         measure(level, 16, 16, 200, 200);
         measure(level, 200, 4, 60, 60);
@@ -321,7 +321,7 @@ fn batch_larger_than_the_receive_buffer_does_not_allocate_in_steady_state() {
         rig.receive_in_pieces(conn, &frame);
     }
     assert_eq!(rig.shard.counters().acks_out, 3 * BATCHES);
-    // These batches fill one segment, and a roll allocates some twenty times.
+    // These batches fill one segment, and a roll allocates some forty times.
     let allocated = rig.allocated_in_step;
     assert!(allocated * 20 < BATCHES, "{allocated} allocations for {BATCHES} batches");
 }
@@ -340,7 +340,8 @@ fn quotas_of_a_batch_do_not_allocate() {
 }
 
 fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {
-    const BATCHES: u64 = 3_000;
+    // The warm-up passes the first, small segments. A roll allocates some forty times.
+    const BATCHES: u64 = 7_500;
     let mut rig = Rig::with(Some(security()));
     let superuser = rig.connect_with(0, Transport::ClusterKey(KeyHolder::Superuser));
     let principal = Principal::certificate("CN=shop").unwrap();
