@@ -1,8 +1,12 @@
 //! Writes the footer of a sealed segment in the background, once all its commits are durable. Until the footer is
 //! durable, the index stays in memory. A recovery that finds no footer scans the segment.
+//!
+//! A start checks the image, but reads no page. So the trailer is written only when the pages are durable. Otherwise a
+//! power cut could leave a valid footer with torn pages, and their readers would walk the segment for ever.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
-use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::Lsn;
 
@@ -15,18 +19,28 @@ use super::segment::{IndexLocation, SealedSegment};
 use super::segments::Segments;
 
 /// A footer that is being written, then flushed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct FooterJob {
     sequence: u64,
     file: FileId,
     trailer: Trailer,
+    /// The latest write is complete, and its flush is in flight.
     is_written: bool,
+    /// The second write of a footer with pages, until it is ordered.
+    last_block: Option<LastBlock>,
+}
+
+/// The last block of a file, with the trailer.
+#[derive(Debug)]
+struct LastBlock {
+    position: u64,
+    bytes: Vec<u8>,
 }
 
 impl Segments {
     /// True while the footer of this segment is being written.
     pub fn is_writing_footer(&self, sequence: u64) -> bool {
-        self.footer.is_some_and(|job| job.sequence == sequence)
+        self.footer.as_ref().is_some_and(|job| job.sequence == sequence)
     }
 
     /// Begins the next footer if one is due. One at a time.
@@ -54,9 +68,22 @@ impl Segments {
             sealed.index_location = IndexLocation::MemoryForGood;
             return;
         };
+
+        let last_block = trailer.is_paged().then(|| {
+            let block = &mut io.memory.bytes_mut(slot)[len as usize - BLOCK_BYTES..len as usize];
+            let bytes = block.to_vec();
+            block[BLOCK_BYTES - TRAILER_BYTES..].fill(0);
+            LastBlock { position: sealed.file_bytes - BLOCK_BYTES as u64, bytes }
+        });
+
         let file = sealed.file;
-        self.footer =
-            Some(FooterJob { sequence: sealed.sequence, file, trailer, is_written: false });
+        self.footer = Some(FooterJob {
+            sequence: sealed.sequence,
+            file,
+            trailer,
+            is_written: false,
+            last_block,
+        });
         common.counters.bytes_footer += u64::from(len);
         let order = DiskOrder::Write { file, position: trailer.image_position, slot, len };
         common.order(io, Purpose::Footer, order);
@@ -70,10 +97,25 @@ impl Segments {
             return;
         }
         if !job.is_written {
-            self.footer = Some(FooterJob { is_written: true, ..job });
             common.order(io, Purpose::Footer, DiskOrder::Flush { file: job.file });
+            self.footer = Some(FooterJob { is_written: true, ..job });
             return;
         }
+
+        if let Some(LastBlock { position, bytes }) = job.last_block {
+            if common.failure.is_none() {
+                let Piece { slot, len, .. } = io.memory.copy_in(&bytes);
+                common.counters.bytes_footer += u64::from(len);
+                common.order(
+                    io,
+                    Purpose::Footer,
+                    DiskOrder::Write { file: job.file, position, slot, len },
+                );
+                self.footer = Some(FooterJob { is_written: false, last_block: None, ..job });
+            }
+            return;
+        }
+
         common.counters.footers_written += 1;
         if let Some(sealed) = self.sealed.iter_mut().find(|sealed| sealed.sequence == job.sequence)
         {

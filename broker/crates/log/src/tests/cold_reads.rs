@@ -217,6 +217,27 @@ fn trailer_of(rig: &Rig, name: &str) -> Option<Trailer> {
 }
 
 #[test]
+fn trailer_reaches_the_disk_only_after_its_pages_are_durable() {
+    let mut rig = Rig::started(LogConfig { segment_bytes: 512 << 10, ..config() }, Disk::new());
+    rig.commit_each(P, 0..100, 6_000);
+    let footers_before = rig.log.counters().footers_written;
+
+    rig.call(|log, io| log.stop_for_restart(io));
+    while !rig.orders.is_empty() {
+        rig.complete(|_| true);
+        for name in rig.disk.segments() {
+            let Some(trailer) = trailer_of(&rig, name) else { continue };
+            let start = trailer.image_position as usize;
+            let index = start..start + trailer.index_bytes() as usize;
+            let file = &rig.disk.files[name];
+            assert!(file.durable[index.clone()] == file.live[index], "{name}");
+        }
+    }
+    assert!(rig.log.counters().footers_written > footers_before);
+    rig.stop();
+}
+
+#[test]
 fn damaged_or_unreadable_page_costs_no_record() {
     let mut rig = quiet_beside_loud(uncached());
     let [first, second] = [0, 1].map(|at| rig.disk.segments()[at].to_owned());
