@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::{
     Builder, Client, Compression, ConsumedRecord, Consumer, ConsumerConfig, Durability, Error,
@@ -568,11 +568,10 @@ fn consumer_far_behind_is_served_from_read_ahead() {
     let values: Vec<_> = (0..1_000u32).map(|it| it.to_be_bytes().repeat(3_000)).collect();
     let records: Vec<_> = values.iter().map(|it| Record::to("t").value(it)).collect();
     client.producer().send_all(&records).wait().expect("waits for room in the budget");
-    let deadline = Instant::now() + PATIENCE;
-    while client.admin().status("").unwrap().total("tail_cache_bytes") > Some(5 << 20) {
-        assert!(Instant::now() < deadline, "the records stay in the tail cache");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    eventually(PATIENCE, || {
+        let cached = client.admin().status("").unwrap().total("tail_cache_bytes");
+        (cached <= Some(5 << 20)).then_some(()).ok_or("the records stay in the tail cache")
+    });
 
     assert!(read(&client, 0, 1_000) == values);
     assert!(client.admin().status("").unwrap().total("log_reads_ahead_served") > Some(0));
