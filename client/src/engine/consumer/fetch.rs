@@ -157,7 +157,7 @@ impl Consumers {
             // Skipped assignments wait for a fetch of their own. A shorter wait of this one lets them go soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
-            // With watches, a fetch that waits would only take the place of one for a changed partition.
+            // Watches do the waiting. A long poll would only block the fetch of a partition that has changed.
             let wait_ms_max = match self.uses_watches(cx, consumer, connection) {
                 true => WAIT_MS_MIN,
                 false => config.wait_ms_max,

@@ -170,7 +170,7 @@ pub struct ConnectionId {
 pub enum Problem {
     /// A rebalance has made no progress for a session timeout.
     RebalanceStuck,
-    /// For a session timeout, subscribed partitions have had no owner.
+    /// Subscribed partitions have had no owner for a whole session timeout.
     Unowned {
         partitions: usize,
     },

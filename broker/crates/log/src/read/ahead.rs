@@ -19,7 +19,7 @@ use crate::partitions::Partition;
 const DEPTH: u32 = 4;
 /// Segments that are read for one fetch.
 const SEGMENTS_MAX: usize = 8;
-/// With less memory than this, no gather is started for a fetch.
+/// Free memory that a log needs to start a gather for a fetch.
 const FREE_BYTES_MIN: usize = 32 << 10;
 
 /// The partitions of one lane in which a fetch is behind.

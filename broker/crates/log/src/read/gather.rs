@@ -53,7 +53,7 @@ pub enum Receiver {
     Reader,
     /// The batches wait on the shelf for a fetch that has asked for them.
     Fetch,
-    /// As `Fetch`, but that fetch is only expected.
+    /// Read-ahead: the batches wait on the shelf for a fetch that has not arrived yet.
     NextFetch,
     Canceled,
 }

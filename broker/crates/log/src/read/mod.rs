@@ -142,7 +142,7 @@ impl Reads {
         self.jobs.len() + self.gathers.len()
     }
 
-    /// Returns the id for a new read of this segment. `None` if it has to wait for others.
+    /// Returns the id for a new read of this segment. `None` if that read must wait until other reads end.
     fn admit(&mut self, cx: &mut ReadContext<'_, '_>, segment: ReadableSegment) -> Option<ReadId> {
         let config = &cx.common.config;
         let of_walks =

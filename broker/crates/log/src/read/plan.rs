@@ -136,7 +136,7 @@ impl Plan {
             plan.ends[next.want] = Some(end_offset);
             let further_bytes =
                 plan.add(Run { bytes: start..end.min(file_end), first_lsn: Lsn(point.lsn), last });
-            // Without a length the run is mostly too long, and the read ends early.
+            // A point of the old format does not count: its run is mostly too long, and the read ends early.
             file_bytes += if point.length > 0 { further_bytes } else { 0 };
 
             if let Some(following) = following
