@@ -181,6 +181,13 @@ impl RequestTable {
         taken
     }
 
+    pub(crate) fn fetches_mut(&mut self) -> impl Iterator<Item = &mut FetchRequest> {
+        self.slots.iter_mut().filter_map(|slot| match &mut slot.in_flight.as_mut()?.request {
+            Request::Fetch(fetch) => Some(fetch),
+            _ => None,
+        })
+    }
+
     /// Earliest deadline. May be that of a request that has been answered: see [`Self::forget_answered`].
     pub(crate) fn first_deadline(&self) -> Option<Monotonic> {
         self.deadlines.iter().filter_map(|list| list.front()).map(|&(deadline, _)| deadline).min()

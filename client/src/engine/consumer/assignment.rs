@@ -66,6 +66,8 @@ pub(crate) struct Assignment {
     /// Increases with every seek or change of replica. Answers to requests of an earlier generation are ignored.
     pub generation: u64,
     pub fetch: FetchState,
+    /// The last fetch has ended with a small batch, and has left records at the broker.
+    pub has_small_backlog: bool,
     /// Connection of the last fetch or offset query.
     pub connection: Option<usize>,
     pub leader: LeaderState,
@@ -166,6 +168,7 @@ impl Assignment {
             offset_confirmed: false,
             generation: 0,
             fetch: FetchState::Idle,
+            has_small_backlog: false,
             connection: None,
             leader: LeaderState::default(),
             follower_fetch: FollowerFetch::default(),
@@ -181,6 +184,7 @@ impl Assignment {
     /// Invalidates the fetch in flight.
     pub(crate) fn cancel_fetch(&mut self) {
         self.generation += 1;
+        self.has_small_backlog = false;
         self.end_fetch();
     }
 
@@ -220,7 +224,7 @@ impl Consumers {
         let topic = cx.topic(name).ok();
         self.assignments.insert(id, Assignment::new(consumer, topic, name.into(), partition));
         if let Some(topic) = topic {
-            self.readers.entry(topic).or_default().all.push(id);
+            self.readers.entry(topic).or_default().all.insert((partition, id));
         }
         self.start(cx, id, position, effects);
         id
@@ -233,10 +237,12 @@ impl Consumers {
         consumer.used -= gone.buffer.bytes;
         consumer.assignment_count -= 1;
         consumer.paused.remove(&id);
-        consumer.readable.retain(|&other| other != id);
+        if gone.buffer.is_listed {
+            consumer.readable.retain(|&other| other != id);
+        }
         if let Some(readers) = gone.topic.and_then(|topic| self.readers.get_mut(&topic)) {
             readers.waiting.retain(|&other| other != id);
-            readers.all.retain(|&other| other != id);
+            readers.all.remove(&(gone.partition, id));
         }
         self.resume_starved(cx, gone.consumer);
     }
@@ -493,7 +499,7 @@ impl Consumers {
     pub(crate) fn fail_topic<T>(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
         let Some(readers) = self.readers.get_mut(&topic) else { return };
         readers.waiting.clear();
-        for id in readers.all.clone() {
+        for id in self.readers_of(topic) {
             if self.assignments.get(&id).is_some_and(|at| at.stage != Stage::Failed) {
                 self.fail(id, error.clone(), effects);
             }

@@ -115,10 +115,11 @@ pub(crate) struct Consumers {
     codec: Codec,
 }
 
-/// Assignments of one topic's partitions, in the order of creation.
+/// Assignments of one topic's partitions.
 #[derive(Debug, Default)]
 pub(crate) struct TopicReaders {
-    pub all: Vec<AssignmentId>,
+    /// Sorted by partition.
+    pub all: BTreeSet<(u32, AssignmentId)>,
     /// Assignments that wait for the topic's metadata.
     pub waiting: Vec<AssignmentId>,
     pub subscribers: Vec<super::subscription::Subscriber>,
@@ -187,9 +188,10 @@ impl Consumers {
         own.map(|(&id, _)| id).collect()
     }
 
-    /// Assignments of a topic's partitions, in the order of creation.
+    /// Assignments of a topic, in the order of its partitions.
     pub(crate) fn readers_of(&self, topic: usize) -> Vec<AssignmentId> {
-        self.readers.get(&topic).map(|readers| readers.all.clone()).unwrap_or_default()
+        let all = self.readers.get(&topic).into_iter().flat_map(|readers| &readers.all);
+        all.map(|&(_, id)| id).collect()
     }
 
     /// Takes the next batch or error of a consumer, from its assignments in turn. The freed budget is used for the next

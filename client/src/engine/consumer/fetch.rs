@@ -15,6 +15,7 @@ use corelog_protocol::message::{
 
 use super::accept::{FetchedBatch, accept_entries};
 use super::assignment::{FetchState, Stage};
+use super::backlog::SMALL_BATCH_BYTES_MAX;
 use super::consumers::Consumers;
 use crate::engine::cluster::context::{Context, RETRY_NANOS, Retry};
 use crate::engine::cluster::redirects::means_stale_metadata;
@@ -329,12 +330,15 @@ impl Consumers {
     pub(crate) fn on_fetch_reply<T>(
         &mut self,
         cx: &mut Context,
+        connection: usize,
         fetch: &FetchRequest,
         frame: Frame<'_>,
         effects: &mut Effects<T>,
     ) -> Result<(), ProtocolViolation> {
         self.end_fetch(fetch);
         let outcome = self.accept_reply(cx, &fetch.items, frame, effects);
+        self.merge_backlogs(cx, connection, fetch);
+
         // A broker fills its reply in the order of the request. So the partitions behind the last one with records come first now.
         let has_records = |item: &FetchItem| {
             self.assignments
@@ -415,8 +419,12 @@ impl Consumers {
                 if is_follower {
                     cx.counters.records_of_followers += batch.record_count();
                 }
+                at.has_small_backlog = batch.bytes() <= SMALL_BATCH_BYTES_MAX;
                 at.buffer.push(batch);
             });
+        at.has_small_backlog &=
+            at.next_offset < isolation.end(fetched.stable_end, fetched.committed_end);
+
         if fetched.error.is_none() {
             at.leader.redirects.count = 0;
             // A follower with a shorter log cannot confirm the offset.

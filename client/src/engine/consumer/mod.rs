@@ -4,6 +4,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod assignment;
+mod backlog;
 pub(crate) mod consumed;
 pub(crate) mod consumers;
 pub(crate) mod fetch;

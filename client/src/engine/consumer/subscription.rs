@@ -39,11 +39,9 @@ impl Consumers {
         topic: usize,
         partition: u32,
     ) -> Option<AssignmentId> {
-        self.readers.get(&topic)?.all.iter().copied().find(|id| {
-            self.assignments
-                .get(id)
-                .is_some_and(|at| (at.consumer, at.partition) == (consumer, partition))
-        })
+        let of_partition = (partition, AssignmentId(0))..=(partition, AssignmentId(u64::MAX));
+        let mut readers = self.readers.get(&topic)?.all.range(of_partition).map(|&(_, id)| id);
+        readers.find(|id| self.assignments.get(id).is_some_and(|at| at.consumer == consumer))
     }
 
     /// Describes a topic again and again, while it has subscribers.

@@ -256,7 +256,9 @@ impl<T> Engine<T> {
                 consumers.on_fetch_refused(cx, &fetch, &refusal, effects);
                 Ok(())
             }
-            (Request::Fetch(fetch), None) => consumers.on_fetch_reply(cx, &fetch, frame, effects),
+            (Request::Fetch(fetch), None) => {
+                consumers.on_fetch_reply(cx, connection, &fetch, frame, effects)
+            }
             (Request::Control(request), refusal) => {
                 self.on_control_reply(connection, request, refusal, (header.kind, control), effects)
             }

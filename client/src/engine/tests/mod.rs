@@ -1,6 +1,7 @@
 //! Scenarios of the engine with scripted brokers: one in `peer.rs`, three in `three_brokers.rs`.
 
 mod alter_topic;
+mod backlog;
 mod bad_broker;
 mod compacted;
 mod compressing;

@@ -1,0 +1,65 @@
+//! Merges the fetches of a consumer that reads a backlog of small batches.
+//!
+//! Small batches of different partitions share the blocks of the broker's disk. One fetch reads such a block once, and
+//! eight fetches read it eight times. Large batches share nothing, so their fetches stay apart and run in parallel.
+
+use corelog_protocol::message::FETCH_PARTITIONS_MAX;
+
+use super::assignment::FetchState;
+use super::consumers::Consumers;
+use crate::engine::cluster::context::Context;
+use crate::engine::connection::request_table::{FetchItem, FetchRequest};
+
+/// A batch of this size fills most of the blocks that it touches.
+pub(super) const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
+
+impl Consumers {
+    /// Lets the partitions of an answered fetch wait for a larger fetch in flight, if both read such a backlog.
+    ///
+    /// They count as partitions that the larger fetch's reply has left out, so the next fetch has them all. Each merge at least
+    /// doubles their fetch, which bounds the number of such waits.
+    pub(super) fn merge_backlogs(
+        &mut self,
+        cx: &mut Context,
+        connection: usize,
+        answered: &FetchRequest,
+    ) {
+        let Some(link) = cx.connections[connection].open_link() else { return };
+        let waits_for_bytes = self[answered.consumer].config.bytes_min > 1;
+        if link.fetches == 0 || waits_for_bytes || !self.has_small_backlog(&answered.items) {
+            return;
+        }
+
+        let count = answered.items.len();
+        let sizes = count..=FETCH_PARTITIONS_MAX.saturating_sub(count);
+        let larger = link.requests.fetches_mut().find(|fetch| {
+            fetch.consumer == answered.consumer
+                && sizes.contains(&fetch.items.len())
+                && self.has_small_backlog(&fetch.items)
+        });
+        let Some(larger) = larger else { return };
+
+        let mut joined = Vec::new();
+        for item in &answered.items {
+            if self.is_current(item)
+                && let Some(assignment) = self.assignments.get_mut(&item.assignment)
+                && assignment.fetch == FetchState::Idle
+            {
+                assignment.fetch = FetchState::InFlight;
+                joined.push(*item);
+            }
+        }
+
+        // In front they count as served, so the larger fetch's unserved partitions come first in the next one.
+        larger.items.splice(..0, joined);
+    }
+
+    /// A broker answers a fetch of these items without a wait for new records.
+    fn has_small_backlog(&self, items: &[FetchItem]) -> bool {
+        items.iter().any(|item| {
+            self.assignments.get(&item.assignment).is_some_and(|assignment| {
+                assignment.generation == item.generation && assignment.has_small_backlog
+            })
+        })
+    }
+}
