@@ -321,7 +321,7 @@ impl Reads {
         let Stage::Sieving(sieve) = gather.stage else {
             unreachable!("the plan follows the last page")
         };
-        let (found, output) = sieve.finish(cx.io.memory);
+        let (found, output) = sieve.finish();
         self.announce_room(cx.common);
         match gather.receiver {
             Receiver::Reader => {

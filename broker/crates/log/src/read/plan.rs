@@ -52,7 +52,8 @@ pub struct Plan {
     pub runs: VecDeque<Run>,
     /// For each want: the runs have all its batches below this offset. `None`: the plan was full before its turn.
     pub ends: Vec<Option<Offset>>,
-    /// Estimate of the wanted bytes in the runs.
+    /// Estimate of the wanted bytes in the runs: of each want, and of all.
+    pub bytes_by_want: Vec<u64>,
     pub wanted_bytes: u64,
 }
 
@@ -62,8 +63,6 @@ struct Next {
     position: u32,
     want: usize,
     point: usize,
-    /// Estimate of the want's bytes in its earlier points.
-    planned_bytes: u64,
 }
 
 impl Want {
@@ -77,17 +76,12 @@ impl Want {
 impl Plan {
     /// Plans about `bytes_max` wanted bytes. `points` has a page for each want. The file is readable below `file_end`.
     pub fn new(wants: &[Want], points: &[Points<'_>], bytes_max: u32, file_end: u64) -> Self {
-        let mut plan = Self::default();
+        let mut plan = Self { bytes_by_want: vec![0; wants.len()], ..Self::default() };
         let mut queue = BinaryHeap::with_capacity(wants.len());
         for (at, (want, points)) in wants.iter().zip(points).enumerate() {
             let first = points.last_reached(|point| point.offset <= want.offsets.start.0);
             let next = first.and_then(|point| {
-                Some(Next {
-                    position: points.get(point)?.position,
-                    want: at,
-                    point,
-                    planned_bytes: 0,
-                })
+                Some(Next { position: points.get(point)?.position, want: at, point })
             });
             // A want without a point has had its turn, and gets nothing.
             plan.ends.push(next.is_none().then_some(want.offsets.start));
@@ -127,11 +121,12 @@ impl Plan {
             {
                 break;
             }
-            let planned_bytes = next.planned_bytes + bytes;
-            if next.planned_bytes > 0 && planned_bytes > want.bytes_max.into() {
+            let planned_bytes = &mut plan.bytes_by_want[next.want];
+            if *planned_bytes > 0 && *planned_bytes + bytes > want.bytes_max.into() {
                 continue;
             }
 
+            *planned_bytes += bytes;
             plan.wanted_bytes += bytes;
             plan.ends[next.want] = Some(end_offset);
             let further_bytes =
@@ -144,12 +139,7 @@ impl Plan {
                 && following.position > point.position
             {
                 let position = following.position;
-                queue.push(Reverse(Next {
-                    position,
-                    point: next.point + 1,
-                    planned_bytes,
-                    ..next
-                }));
+                queue.push(Reverse(Next { position, point: next.point + 1, ..next }));
             }
         }
         plan

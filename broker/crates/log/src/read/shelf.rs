@@ -135,6 +135,18 @@ impl Shelf {
         {
             self.overdue.remove(&partition);
             let Item { batches, served_bytes } = &mut load.items[at];
+
+            // Mostly a fetch takes all batches. Then their headers, which have left the processor's cache, are not read.
+            if next == batches.want.asked && batches.bytes > 0 && bytes + batches.bytes <= bytes_max
+            {
+                batches.pieces.iter().for_each(|piece| hand_out(memory, *piece, pieces));
+                load.unserved_count -= usize::from(*served_bytes < batches.bytes);
+                *served_bytes = batches.bytes;
+                bytes += batches.bytes;
+                next = batches.end();
+                continue;
+            }
+
             let mut passed_bytes = 0;
             for piece in &batches.pieces {
                 // `run` moves past the earlier entries, and then grows over the wanted ones.

@@ -16,6 +16,9 @@ use super::plan::{Plan, Run, Want};
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::format::{blocks, is_possible};
 
+/// Room that a partition gets at once by its estimate.
+const ROOM_STEP_BYTES: usize = 64 << 10;
+
 const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
 const _: () = assert!(COMMIT_HEADER_BYTES == ENTRY_HEADER_BYTES);
 
@@ -47,6 +50,10 @@ pub struct Batches {
     /// Whole entries, in slots of the [`Output`].
     pub pieces: Vec<Piece>,
     pub bytes: u32,
+    /// Room behind the last piece. Small batches of one partition lie together, since many pieces would slow the socket.
+    spare: Option<Piece>,
+    /// The part of the plan's estimate for which no room is set aside yet.
+    unplaced_bytes: usize,
 }
 
 /// The slots into which batches are copied, with one reference to each.
@@ -84,10 +91,11 @@ impl Sieve {
     /// `wants`: those of the plan, sorted by partition.
     pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
         let mut found = Vec::new();
-        for (want, end) in wants.iter().zip(plan.ends) {
+        for ((want, end), planned_bytes) in wants.iter().zip(plan.ends).zip(plan.bytes_by_want) {
             let Some(end) = end else { continue };
             let want = Want { offsets: want.offsets.start..end, ..*want };
-            found.push(Batches { want, pieces: Vec::new(), bytes: 0 });
+            let unplaced_bytes = planned_bytes.min(want.bytes_max.min(bytes_max).into()) as usize;
+            found.push(Batches { want, pieces: Vec::new(), bytes: 0, spare: None, unplaced_bytes });
         }
 
         let expected_bytes = plan.wanted_bytes.min(bytes_max.into()) as usize;
@@ -161,7 +169,7 @@ impl Sieve {
         }
 
         if let Some(at) = self.choose(&header)? {
-            let target = self.output.take(memory, header.entry_bytes());
+            let target = self.found[at].place(memory, &mut self.output, header.entry_bytes());
             memory.bytes_mut(target.slot)[target.range()][..ENTRY_HEADER_BYTES]
                 .copy_from_slice(&bytes);
             self.copy = Some(BatchCopy { header, at, target, copied_bytes: ENTRY_HEADER_BYTES });
@@ -229,24 +237,8 @@ impl Sieve {
     }
 
     /// Returns the batches by partition, and their slots. A partition that is listed without any needs the cursor.
-    pub fn finish(mut self, memory: &mut dyn Memory) -> (Vec<Batches>, Output) {
-        let piece_count: usize = self.found.iter().map(|batches| batches.pieces.len()).sum();
-        if piece_count <= 2 * self.found.len() || piece_count * BLOCK_BYTES <= self.bytes as usize {
-            return (self.found, self.output);
-        }
-
-        // Thousands of small pieces would cost the socket more than a second copy, which sorts them by partition.
-        let mut sorted = Output { expected_bytes: self.bytes as usize, ..Output::default() };
-        for batches in &mut self.found {
-            for piece in std::mem::take(&mut batches.pieces) {
-                let copy = sorted.take(memory, piece.len as usize);
-                let (source, target) = memory.pair(piece.slot, copy.slot);
-                target[copy.range()].copy_from_slice(&source[piece.range()]);
-                push_joined(&mut batches.pieces, copy);
-            }
-        }
-        self.output.release(memory);
-        (self.found, sorted)
+    pub fn finish(self) -> (Vec<Batches>, Output) {
+        (self.found, self.output)
     }
 }
 
@@ -255,8 +247,8 @@ impl Output {
         self.slot_bytes
     }
 
-    /// Returns room for `bytes`, in one piece.
-    fn take(&mut self, memory: &mut dyn Memory, bytes: usize) -> Piece {
+    /// Returns room for `bytes` in one piece, and for up to `wished_bytes` if the slot has them.
+    fn take(&mut self, memory: &mut dyn Memory, bytes: usize, wished_bytes: usize) -> Piece {
         let free = self.free.filter(|free| free.len as usize >= bytes).unwrap_or_else(|| {
             let slot = memory.allocate(self.expected_bytes.min(READ_BYTES_MAX as usize).max(bytes));
             self.slots.push(slot);
@@ -264,9 +256,9 @@ impl Output {
             Piece::new(slot, 0, memory.capacity(slot))
         });
 
-        let len = bytes as u32;
+        let len = wished_bytes.clamp(bytes, free.len as usize) as u32;
         self.free = Some(Piece { start: free.start + len, len: free.len - len, ..free });
-        self.expected_bytes = self.expected_bytes.saturating_sub(bytes);
+        self.expected_bytes = self.expected_bytes.saturating_sub(len as usize);
         Piece { len, ..free }
     }
 
@@ -323,6 +315,25 @@ fn push_joined(pieces: &mut Vec<Piece>, next: Piece) {
 }
 
 impl Batches {
+    /// Returns the room for this partition's next batch.
+    fn place(&mut self, memory: &mut dyn Memory, output: &mut Output, bytes: usize) -> Piece {
+        let room = self.spare.filter(|spare| spare.len as usize >= bytes).unwrap_or_else(|| {
+            // The room comes in steps, since the estimate may be too high or too low.
+            let further_bytes = match self.unplaced_bytes {
+                0 => self.bytes as usize / 16,
+                estimate => estimate.min(ROOM_STEP_BYTES),
+            };
+            let wished_bytes = if bytes < BLOCK_BYTES { further_bytes } else { bytes };
+            let room = output.take(memory, bytes, wished_bytes);
+            self.unplaced_bytes = self.unplaced_bytes.saturating_sub(room.len as usize);
+            room
+        });
+
+        let len = bytes as u32;
+        self.spare = Some(Piece { start: room.start + len, len: room.len - len, ..room });
+        Piece { len, ..room }
+    }
+
     /// Offset behind the last batch.
     #[expect(clippy::misnamed_getters, reason = "the offsets that are still wanted start there")]
     pub fn end(&self) -> Offset {
