@@ -3,6 +3,7 @@
 //! It reaches the topic as an ordinary producer with the cluster key. It never waits for the topic, so the broker's log
 //! gets its lines also without a quorum, or with a full disk. `corelog_driver::audit` collects the lines.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -11,7 +12,9 @@ use std::{io, thread};
 
 use corelog::{Client, Delivery, Error, ErrorCode, Record};
 use corelog_controller::topic::AUDIT_TOPIC;
-use corelog_driver::audit::{AuditEvent, AuditLine, AuditLog, LineQueue, WINDOW};
+use corelog_driver::audit::{
+    AuditEvent, AuditLine, AuditLog, ChangeDescription, LineQueue, WINDOW,
+};
 use corelog_driver::keys::{KeyHolder, Keyring};
 use corelog_protocol::ids::BrokerId;
 use serde::Serialize;
@@ -78,6 +81,9 @@ impl Drop for AuditWriter {
 }
 
 fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
+    // A key that was changed while the broker was stopped shows as another fingerprint at its start.
+    let mut audited_key_version = store.audit_key("load cluster key");
+
     let mut window_start = Instant::now();
     let _done = loop {
         match finish_requests.recv_timeout(INTERVAL) {
@@ -85,6 +91,10 @@ fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {}
         }
+        if store.keyring.key_version() != audited_key_version {
+            audited_key_version = store.audit_key("rotate cluster key");
+        }
+
         let ends_window = window_start.elapsed() >= WINDOW;
         if ends_window {
             window_start = Instant::now();
@@ -129,6 +139,15 @@ struct Store {
 }
 
 impl Store {
+    /// Records the cluster key that is in use, and returns its version.
+    fn audit_key(&self, operation: &'static str) -> u64 {
+        let version = self.keyring.key_version();
+        let change = ChangeDescription::of_cluster(operation)
+            .with("fingerprint", self.keyring.key().fingerprint());
+        self.log.record(AuditEvent::on_host(change));
+        version
+    }
+
     fn add(&mut self, lines: impl IntoIterator<Item = AuditLine>) {
         let dropped = lines.into_iter().map(|line| self.waiting.push(line)).sum();
         self.log.count_unstored(dropped);
@@ -208,6 +227,7 @@ struct Fields<'a> {
     mechanism: &'a str,
     operation: &'a str,
     resource: &'a str,
+    details: &'a BTreeMap<String, String>,
     result: &'a str,
     rule: &'a str,
     reason: &'a str,
@@ -215,7 +235,7 @@ struct Fields<'a> {
 }
 
 fn to_json(broker: BrokerId, line: &AuditLine) -> String {
-    let AuditEvent { actor, operation, resource, result, rule, reason } = &line.event;
+    let AuditEvent { actor, operation, resource, details, result, rule, reason } = &line.event;
     let fields = Fields {
         time: humantime::format_rfc3339_millis(line.time.max(UNIX_EPOCH)).to_string(),
         broker: broker.0,
@@ -225,6 +245,7 @@ fn to_json(broker: BrokerId, line: &AuditLine) -> String {
         mechanism: actor.mechanism,
         operation,
         resource,
+        details,
         result: result.name(),
         rule,
         reason,

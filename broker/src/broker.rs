@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use corelog_driver::audit::{AuditEvent, ChangeDescription};
 use corelog_driver::config::Config;
 use corelog_driver::monitor::Monitor;
 use corelog_driver::{Driver, StartError};
@@ -34,6 +35,11 @@ impl Broker {
         let admin_port =
             AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
         let audit = Arc::clone(monitor.audit());
+        if let Some(version) = prepared.recovered_version().filter(|_| config.has_key()) {
+            let recovery =
+                ChangeDescription::of_cluster("recover cluster").with("metadata_version", version);
+            audit.record(AuditEvent::on_host(recovery));
+        }
         let driver = Driver::start(&config, prepared, monitor)?;
         let audit_writer = driver.keyring().map(|keyring| {
             AuditWriter::start(config.cluster.broker_id(), driver.address(), keyring, audit)

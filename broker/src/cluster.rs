@@ -24,6 +24,8 @@ pub struct LocalCluster {
     /// The common settings for Kafka's clients, and the number of ports that they give each broker.
     kafka: KafkaSettings,
     kafka_ports: usize,
+    /// The settings name no budget, so the brokers share the default of one.
+    has_default_budget: bool,
     admin_profile: Option<Profile>,
 }
 
@@ -91,7 +93,7 @@ impl LocalCluster {
         let addresses = addresses(settings.listen, count)?;
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
-        // Each broker alone would take the whole cgroup for its own.
+        // Each broker alone would take the whole host or cgroup for its own.
         let (sizing, _) = corelog_driver::check_sizing(settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
@@ -101,6 +103,7 @@ impl LocalCluster {
             kafka,
             kafka_ports,
             admin_profile: None,
+            has_default_budget: settings.memory.shard_bytes == 0,
         };
         for (number, address) in (1..).zip(&addresses) {
             let mut config = settings.clone();
@@ -145,6 +148,13 @@ impl LocalCluster {
             return Err(StartError::Config(ConfigError(text)));
         };
         let mut config = first.clone();
+        if self.has_default_budget {
+            // Running brokers cannot give memory back, but the new one takes only its part of the larger cluster.
+            config.memory.shard_bytes = 0;
+            let (sizing, _) = corelog_driver::check_sizing(&config, at + 1)?;
+            config.memory.shard_bytes = sizing.shard_bytes;
+        }
+
         let number = at as u32 + 1;
         // The first broker starts at the first core.
         let cores = config.cores.len().max(1);

@@ -1,4 +1,4 @@
-//! Users, roles, rules and quotas of a cluster with a key. [`Admin`](crate::Admin) changes and lists them.
+//! Users, roles, rules and quotas. [`Admin`](crate::Admin) changes and lists them.
 //!
 //! ```no_run
 //! use corelog::access::{AccessEdit, Operation, Pattern, Principal, ResourceKind, Rule};
@@ -12,9 +12,9 @@
 //! ```
 
 pub use corelog_protocol::access::{
-    BuiltInRole, CLUSTER_NAME, Denial, Membership, NameError, Operation, Operations, Pattern,
-    Permission, Principal, QUOTA_LIMIT_MAX, Quota, QuotaKind, ResourceKind, Rule, WILDCARD,
-    check_user_name,
+    BuiltInRole, CLUSTER_NAME, Denial, DiskQuotaUse, Membership, NameError, Operation, Operations,
+    Pattern, Permission, Principal, QUOTA_LIMIT_MAX, Quota, QuotaEntity, QuotaKind, ResourceKind,
+    Rule, WILDCARD, check_user_name,
 };
 pub use corelog_protocol::message::{
     ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, PasswordInfo,

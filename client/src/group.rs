@@ -4,8 +4,8 @@
 //! Start with [`Client::join`](crate::Client::join), which returns a [`GroupConsumer`].
 
 pub use corelog_protocol::message::{
-    CommittedOffset, GroupDescribeReply, GroupLoss, GroupMember, GroupPartition, GroupStandstill,
-    GroupState, GroupSummary, Subscription,
+    CommittedOffset, GroupDescribeReply, GroupLoss, GroupMember, GroupPartition, GroupPrune,
+    GroupStandstill, GroupState, GroupSummary, Subscription,
 };
 
 pub use crate::engine::{Commits, GroupConfig, GroupError, Rebalance, TopicPartition};

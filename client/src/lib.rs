@@ -39,7 +39,7 @@ pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
 pub use corelog_protocol::message::{
-    BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ClientConnection,
+    AccountUse, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ClientConnection,
     ClientListReply, ConfigAction, ConfigChange, DirectorySpace, Disturbance,
     PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SlowOutcome,
     SlowRequest, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,

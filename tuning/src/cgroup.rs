@@ -24,6 +24,8 @@ pub struct Cgroup {
     pub cpuset: Option<Vec<usize>>,
     /// Memory at which the kernel throttles or kills the group's processes.
     pub memory_bytes: Option<u64>,
+    /// Memory of the whole host, which is the limit of the root group.
+    pub host_memory_bytes: Option<u64>,
     /// Lines such as `259:0 wbps=1000000`.
     pub io_limits: Vec<String>,
 }
@@ -76,8 +78,14 @@ impl Cgroup {
             throttled_share,
             cpuset: cpusets.first().and_then(|list| parse_cores(list)),
             memory_bytes: memory.filter(|bytes| *bytes < UNLIMITED_BYTES).min(),
+            host_memory_bytes: host_memory_bytes(files),
             io_limits,
         }
+    }
+
+    /// Returns the memory of the host, or the group's limit if that is lower.
+    pub fn usable_memory_bytes(&self) -> Option<u64> {
+        self.memory_bytes.into_iter().chain(self.host_memory_bytes).min()
     }
 
     /// Returns the part of the processor time and of the memory that each of so many brokers in one process gets.
@@ -87,6 +95,7 @@ impl Cgroup {
         Self {
             quota_cores: self.quota_cores.map(|cores| cores / brokers as f64),
             memory_bytes: self.memory_bytes.map(|bytes| bytes / brokers as u64),
+            host_memory_bytes: self.host_memory_bytes.map(|bytes| bytes / brokers as u64),
             ..self
         }
     }
@@ -107,6 +116,13 @@ fn folders(files: Files<'_>, mounts: &[MountInfo], controller: &str) -> Option<V
     Some(below.ancestors().map(folder).collect())
 }
 
+fn host_memory_bytes(files: Files<'_>) -> Option<u64> {
+    let meminfo = files("proc/meminfo")?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    kib.checked_mul(1_024)
+}
+
 fn quota(files: Files<'_>, folder: &str) -> Option<f64> {
     let text = |name| files(&format!("{folder}/{name}"));
     let version_1 =
@@ -124,6 +140,13 @@ mod tests {
         let cgroup =
             Cgroup::read(&|path| Some(files.iter().find(|(name, _)| *name == path)?.1.to_owned()));
         (cgroup.quota_cores, cgroup.memory_bytes)
+    }
+
+    #[test]
+    fn process_without_a_cgroup_may_use_the_memory_of_its_host() {
+        let meminfo = "MemTotal:       2048 kB\nMemFree:         512 kB";
+        let cgroup = Cgroup::read(&|path| (path == "proc/meminfo").then(|| meminfo.to_owned()));
+        assert_eq!(cgroup.usable_memory_bytes(), Some(2 << 20));
     }
 
     #[test]

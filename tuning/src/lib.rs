@@ -20,7 +20,7 @@ pub use facts::{
 pub use io_backend::{
     IoBackend, MEMLOCK_BYTES_MIN, check_io_uring, cure_of_shortage, try_io_uring,
 };
-pub use sizing::{SHARD_BYTES_DEFAULT, SHARD_BYTES_MIN, Sizing};
+pub use sizing::{SHARD_BYTES_BASE, SHARD_BYTES_MIN, Sizing, default_shard_bytes};
 
 /// Requirements of a broker.
 #[derive(Clone, Debug, Default)]

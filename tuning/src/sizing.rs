@@ -1,10 +1,12 @@
 //! Chooses the number of shards and their memory where the settings leave that open, and compares the result with the
-//! cores of the process and the limits of its cgroup.
+//! cores of the process and the limits of its host and cgroup.
 
 use crate::{Cgroup, Finding, Topic, Wanted, core_list};
 
-/// Memory budget of a shard, unless the settings or the cgroup say otherwise.
-pub const SHARD_BYTES_DEFAULT: u64 = 256 << 20;
+/// Budget from which a shard's buffers and caches have their full size. A larger one holds more groups and clients.
+pub const SHARD_BYTES_BASE: u64 = 256 << 20;
+/// Largest default budget. One core must be able to load the state in it after a failover.
+const SHARD_BYTES_DEFAULT_MAX: u64 = 4 << 30;
 /// Smallest budget with which two lanes keep four commits in flight each.
 pub const SHARD_BYTES_MIN: u64 = 32 << 20;
 /// Open files for each default shard. An idle shard holds about 30, and connections may take three quarters.
@@ -13,8 +15,7 @@ const SHARD_OPEN_FILES: u64 = 256;
 /// The shards of a broker.
 ///
 /// By default there is one per core, but at most one per whole core of the quota: when a quota runs out, the kernel
-/// pauses all shards. Their budgets take at most half of the memory limit. The rest is for indexes and sockets.
-/// Each shard also needs 256 of the open files.
+/// pauses all shards. Each shard also needs 256 of the open files. For their budgets, see [`default_shard_bytes`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizing {
     /// One per shard.
@@ -46,7 +47,7 @@ impl Sizing {
             shards => shards,
         };
         let shard_bytes = match wanted.shard_bytes {
-            0 => (for_budgets / shards as u64).clamp(SHARD_BYTES_MIN, SHARD_BYTES_DEFAULT),
+            0 => default_shard_bytes(cgroup.usable_memory_bytes(), shards as u64),
             bytes => bytes,
         };
         let findings = [
@@ -63,6 +64,19 @@ impl Sizing {
         };
         (sizing, findings.into_iter().flatten().collect())
     }
+}
+
+/// Returns the default budget of each of so many shards, in a broker that may use `memory_bytes`.
+///
+/// The shards divide a quarter of the memory. The rest is for indexes, sockets and other programs. If that gives a shard
+/// less than [`SHARD_BYTES_BASE`], they take up to half. A budget is only a bound: a shard allocates when it has a use.
+pub fn default_shard_bytes(memory_bytes: Option<u64>, shards: u64) -> u64 {
+    let Some(memory_bytes) = memory_bytes else { return SHARD_BYTES_BASE };
+    let bytes_each = memory_bytes / shards.max(1);
+
+    let bytes = SHARD_BYTES_BASE.clamp(bytes_each / 4, bytes_each / 2);
+    let whole_mib = (bytes >> 20) << 20;
+    whole_mib.clamp(SHARD_BYTES_MIN, SHARD_BYTES_DEFAULT_MAX)
 }
 
 fn check_cores(wanted: &Wanted, allowed: &[usize], shards: usize) -> Option<Finding> {
@@ -150,13 +164,41 @@ mod tests {
     fn defaults_follow_the_limits_without_a_warning() {
         for (quota, memory_mib, shards, shard_mib, is_pinned) in [
             (None, None, 8, 256, true),
-            (Some(8.0), Some(65_536), 8, 256, true),
+            (Some(8.0), Some(65_536), 8, 2_048, true),
             (Some(2.5), None, 2, 256, false),
             (Some(2.0), Some(512), 2, 128, false),
             (None, Some(256), 4, 32, true),
         ] {
             let expected = (shards, shard_mib, is_pinned, String::new());
             assert_eq!(sized(&Wanted::default(), quota, memory_mib), expected);
+        }
+    }
+
+    #[test]
+    fn default_budget_follows_the_lower_of_host_and_cgroup_and_brokers_of_one_process_share_it() {
+        for (host_gib, limit_gib, brokers, shard_mib) in [
+            (24_u64, None, 1, 3_072),
+            (24, Some(8_u64), 1, 1_024),
+            (24, Some(64), 1, 3_072),
+            (24, None, 3, 1_024),
+            (1, None, 1, 256),
+            (1, None, 2, 128),
+            (512, None, 1, 4_096),
+        ] {
+            let cgroup = Cgroup {
+                host_memory_bytes: Some(host_gib << 30),
+                memory_bytes: limit_gib.map(|gib| gib << 30),
+                ..Cgroup::default()
+            };
+            let (sizing, findings) =
+                Sizing::new(&Wanted::default(), &[0, 1], &cgroup.divided_by(brokers));
+
+            assert_eq!(
+                sizing.shard_bytes >> 20,
+                shard_mib,
+                "{host_gib} GiB, {limit_gib:?}, {brokers} brokers"
+            );
+            assert_eq!(findings, []);
         }
     }
 

@@ -48,7 +48,6 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{}", conditions::machine());
     let start = |name: &str, mut config: Config, partitions| -> Result<(Brokers, Client)> {
         config.cluster.balance_leaders = false;
-        config.network.connections_per_address_max = config.network.connections_max;
         let program = Program::corelogd(arguments.broker.as_deref());
         let brokers = Brokers::running(program, &folder.join(name), 3, &config)?;
         let client = connect(&brokers.addresses())?;

@@ -85,7 +85,9 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     os::demand_open_files(connections as u64 + 5_000)?;
     let watch = Watch::start();
     let mut config = base_config(1);
-    config.network.connections_max = config.network.connections_max.max(connections as u32 + 1_000);
+    config.network.connections_max = config.network.connections_max.max(2 * connections as u32);
+    // The budget is a bound of this test, which must not grow with the host.
+    config.memory.shard_bytes = 256 << 20;
     let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
     let mut test = HostileTest {
         subject: Subject::new(brokers, 16)?,

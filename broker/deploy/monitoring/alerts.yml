@@ -94,10 +94,23 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A broker is close to its limit of open files. Run `corelog cluster status` for the next step." }
+      - alert: CorelogShareNearlyFull
+        expr: max by (job) (corelog_health_findings{condition="share_nearly_full"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "An application has nearly used up its share of memory or connections. Run `corelog cluster status` for its name and the next step." }
       - alert: CorelogConnectionsRefused
         expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
         labels: { severity: warning }
         annotations: { summary: "A broker refuses connections. Run `corelog cluster status` for the next step." }
+      - alert: CorelogDiskQuotaFull
+        expr: max by (job) (corelog_health_findings{condition="disk_quota_full"}) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Topics refuse records, because their disk quota is full. Run `corelog quota list`." }
+      - alert: CorelogDiskQuotaNearlyFull
+        expr: max by (job) (corelog_health_findings{condition="disk_quota_nearly_full"}) > 0
+        labels: { severity: warning }
+        annotations: { summary: "Topics use 80 % of their disk quota. Run `corelog quota list`." }
       - alert: CorelogProducersEvicted
         expr: max by (job) (max_over_time(corelog_health_findings{condition="producers_evicted"}[5m])) > 0
         labels: { severity: warning }
@@ -121,6 +134,11 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "A work queue holds back jobs or dead letters. Run `corelog cluster status` for the next step." }
+      - alert: CorelogWorkerFailing
+        expr: max by (job) (corelog_health_findings{condition="worker_failing"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "A worker of a queue fails every job. `corelog cluster status` names it." }
       - alert: CorelogQueueLostJobs
         expr: max by (job) (corelog_health_findings{condition="queue_lost_jobs"}) > 0
         labels: { severity: warning }
@@ -153,7 +171,7 @@ groups:
         expr: sum by (job, instance) (rate(corelog_requests_overloaded_total[5m])) > 0
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "{{ $labels.instance }} keeps refusing requests. Look at `corelog top`, and at `memory.shard_bytes`." }
+        annotations: { summary: "{{ $labels.instance }} keeps refusing requests. Look at `corelog clients`, and at `memory.shard_bytes`." }
       - alert: CorelogGroupLagGrowing
         expr: max by (job, group, topic) (corelog_group_lag_records > 10000 and deriv(corelog_group_lag_records[10m]) > 0)
         for: 15m

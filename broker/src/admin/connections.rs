@@ -1,8 +1,8 @@
-//! The console's list of connected clients.
+//! The console's list of accounts and connected clients.
 
 use std::sync::Arc;
 
-use corelog_admin::clients::{Connection, busiest_first};
+use corelog_admin::clients::{Account, Connection, busiest_first, largest_accounts};
 use corelog_admin::results;
 
 use super::Site;
@@ -10,14 +10,19 @@ use super::api::{ListQuery, Page};
 use super::http::HttpError;
 use super::viewer::Viewer;
 
+/// The filter finds further accounts.
+const ACCOUNTS_SHOWN: usize = 10;
+
 results! {
-    struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>) {
+    struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>, accounts: Vec<Account>) {
         #[serde(flatten)]
         page: Page<Connection>,
         /// Idler connections that only a filter finds.
         omitted: usize,
         /// The brokers that have not answered.
         unreachable: Vec<u32>,
+        /// The ten largest accounts that match the filter.
+        accounts: Vec<Account>,
     }
 }
 
@@ -38,11 +43,15 @@ pub fn list(
         }
     }
 
+    let mut accounts = largest_accounts(&replies);
+    accounts.truncate(ACCOUNTS_SHOWN);
+
     let total: usize = replies.iter().map(|(_, reply)| reply.total as usize).sum();
     let all = busiest_first(replies);
     Ok(ClientsView::of(
         Page::of(&all, skip, Clone::clone),
         total.saturating_sub(all.len()),
         unreachable,
+        accounts,
     ))
 }

@@ -2,6 +2,8 @@
 
 use std::fmt::{Display, Write};
 
+use corelog_admin::shell::is_deceptive;
+
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub type Labels<'a> = [(&'a str, &'a dyn Display)];
@@ -45,10 +47,32 @@ impl Exposition {
     pub fn part(&mut self, suffix: &str, labels: &Labels<'_>, value: impl Display) {
         _ = write!(self.text, "{}{suffix}", self.family);
         for (at, (name, text)) in labels.iter().enumerate() {
-            let text =
-                text.to_string().replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+            let text = label_value(&text.to_string());
             _ = write!(self.text, "{}{name}=\"{text}\"", if at == 0 { '{' } else { ',' });
         }
         _ = writeln!(self.text, "{} {value}", if labels.is_empty() { "" } else { "}" });
+    }
+}
+
+/// Escapes a name from a client. The format has only three escapes, so other deceptive characters are spelled out.
+fn label_value(text: &str) -> String {
+    let mut value = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\\' | '"' | '\n' => value.extend(letter.escape_default()),
+            _ if is_deceptive(letter) => _ = write!(value, "\\{}", letter.escape_unicode()),
+            _ => value.push(letter),
+        }
+    }
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn label_has_no_character_that_controls_a_terminal() {
+        assert_eq!(label_value("ä\"\n\\\u{1b}\u{202e}"), r#"ä\"\n\\\\u{1b}\\u{202e}"#);
     }
 }

@@ -1,5 +1,5 @@
-//! The page `/metrics`. A broker exports its own work, so sums over brokers count nothing twice. Only the health and
-//! the numbers of brokers and topics describe the whole cluster.
+//! The page `/metrics`. A broker exports its own work, so sums over brokers count nothing twice. Only the health, the
+//! disk quotas and the numbers of brokers and topics describe the whole cluster.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,7 +14,7 @@ use super::consumer_metrics::OwnConsumers;
 use super::exposition::Exposition;
 use super::http::HttpError;
 use super::usage_metrics::Usage;
-use super::{Site, shard_metrics};
+use super::{Site, account_metrics, shard_metrics};
 
 /// Name and help of a family, and how to read its value from a row.
 type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
@@ -24,6 +24,8 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     let results = site.monitor.results()?;
     write_health(&mut page, &results);
     write_disks(&mut page, own_report(&results).map_or(&[], |it| &it.disks));
+    account_metrics::write(&mut page, &results, site.settings.series_max as usize);
+    write_disk_quotas(&mut page, &results);
     if let Some(keyring) = &results.keyring {
         write_certificates(&mut page, keyring);
         write_audit(&mut page, site.monitor.audit().counts());
@@ -67,6 +69,21 @@ fn write_health(page: &mut Exposition, results: &Results) {
         page.sample(&[("peer", id)], broker.clock_ahead_ms as f64 / 1e3);
     }
     page.family("topics", "Topics of the cluster.").sample(&[], view.state().topics().size());
+}
+
+fn write_disk_quotas(page: &mut Exposition, results: &Results) {
+    page.family("quota_disk_limit_bytes", "Limit of a quota on disk space.");
+    for (topics, limit) in results.view.access().disk_quotas() {
+        page.sample(&[("topics", topics)], limit);
+    }
+
+    page.family(
+        "quota_disk_used_bytes",
+        "Size of one copy of the records under a quota, in the whole cluster.",
+    );
+    for used in results.evaluator.disk_quotas().uses() {
+        page.sample(&[("topics", &used.topics)], used.bytes);
+    }
 }
 
 fn write_certificates(page: &mut Exposition, keyring: &Keyring) {

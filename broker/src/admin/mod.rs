@@ -6,7 +6,7 @@
 //! | connections, requests, responses | `server`, `stream`, `http`; `host` for the guard against DNS rebinding |
 //! | logins, with a cluster key | `login`, `sessions`; `viewer` for the rights of a request's sender |
 //! | the fuzz target of the parsers | `fuzz` |
-//! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `exposition` |
+//! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `account_metrics`, `exposition` |
 //! | the sources of all answers | `site`, `clients`, `cached` |
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
@@ -14,6 +14,7 @@
 //! | the HTTP API, which the console uses too | `api`; `actions` for the console's buttons |
 //! | the console's pages | `console/`: plain files without a build step |
 
+mod account_metrics;
 mod actions;
 mod api;
 mod cached;
@@ -194,7 +195,7 @@ impl Site {
             Some(logins) => logins.identify(request, || self.login_view()),
             // No rule applies, so the console's files need no view, and load during the recovery too.
             None => Ok(Viewer {
-                subject: Subject::Unsecured,
+                subject: Subject::UNSECURED,
                 view: Arc::default(),
                 login: None,
                 token: None,

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog::access::{Membership, Operation, Principal, Quota};
-use corelog_admin::access::{ListedQuota, ListedRule};
+use corelog_admin::access::ListedRule;
+use corelog_admin::quota::ListedQuota;
 use corelog_admin::results;
 
 use super::Site;
@@ -24,8 +25,7 @@ results! {
         has_password: bool = user.has_password,
         roles: Vec<String> = user.roles.clone(),
         /// Null if the viewer may not see them.
-        quotas: Option<Vec<ListedQuota>> =
-            quotas.map(|all| all.iter().map(ListedQuota::of).filter(|quota| quota.principal == name).collect()),
+        quotas: Option<Vec<ListedQuota>> = quotas.map(|all| quotas_of(name, all)),
     }
 }
 
@@ -83,4 +83,10 @@ pub fn rules(
         rule.principal.as_str().contains(&filter) || rule.pattern.name().contains(&filter)
     });
     Ok(Some(Page::of(&rules, skip, ListedRule::of)))
+}
+
+/// The quotas of a user, with those of its client ids.
+fn quotas_of(name: &str, all: &[Quota]) -> Vec<ListedQuota> {
+    let is_own = |quota: &&Quota| quota.entity.user().is_some_and(|user| user.as_str() == name);
+    all.iter().filter(is_own).map(|quota| ListedQuota::of(quota, None)).collect()
 }

@@ -52,15 +52,15 @@ fn each_change_is_logged_with_origin_and_outcome_whichever_broker_executes_it() 
         (r#"create topic "t0""#, "done"),
         (r#"create topic "t0""#, "refused"),
         ("7777777", "done"),
-        ("trim orders/1 before offset 1", "done"),
-        (r#"reset group "a\nb": t0/0 to offset 0"#, "done"),
+        (r#"trim topic "orders" before="1" partition="1""#, "done"),
+        (r#"reset group "a\nb" offsets="t0/0 to offset 0""#, "done"),
         (r#"delete group "a\nb""#, "done"),
-        (r#"create queue "default" of t0/0"#, "done"),
-        (r#"alter queue "default" of t0/0"#, "done"),
-        (r#"delete queue "default" of t0/0"#, "done"),
+        (r#"create queue "default""#, "done"),
+        (r#"alter queue "default""#, "done"),
+        (r#"delete queue "default""#, "done"),
         ("the cleaner", "done"),
         (r#"delete topic "t1""#, "done"),
-        ("change the cluster: Undrain", "begun"),
+        ("undrain broker", "begun"),
     ] {
         let is_wanted = |line: &&str| {
             line.contains(change)

@@ -1,4 +1,4 @@
-//! Reports about the users, rules and quotas of a cluster with a key.
+//! Reports about the users and rules of a cluster with a key.
 
 use corelog::access::{self, BuiltInRole, Membership, NameError, Pattern, Principal, UserInfo};
 
@@ -27,12 +27,6 @@ results! {
         prefixed: bool = matches!(rule.pattern, Pattern::Prefixed(_)),
         /// Null: any.
         host: Option<String> = rule.host.map(|host| host.to_string()),
-    }
-
-    struct ListedQuota(quota: &access::Quota) {
-        principal: String = quota.principal.as_str().into(),
-        quota: &'static str = quota.kind.name(),
-        limit: u64 = quota.limit,
     }
 }
 

@@ -45,9 +45,9 @@ impl Cause {
             ),
             Self::MemoryPressure => (
                 "memory pressure",
-                "The shard's memory budget was used up, so it refused batches.",
-                "Raise `memory.shard_bytes`, or let producers keep fewer bytes in flight. Consumers that do not \
-                 read their replies hold memory too.",
+                "An account had used up its memory, so batches waited or were refused.",
+                "Find the largest account with `corelog clients`. Let its producers keep fewer bytes in flight, \
+                 restart its consumers that do not read their replies, or raise `memory.shard_bytes`.",
             ),
             Self::StolenCore => (
                 "stolen core",
@@ -59,7 +59,7 @@ impl Cause {
                 "busy core",
                 "The shard had more work than its core can do.",
                 "Send larger batches, spread the load with more partitions and `corelog cluster balance`, or add \
-                 shards.",
+                 shards. `corelog clients` shows whose work it is.",
             ),
             Self::ZeroFilling => (
                 "zero-filling",

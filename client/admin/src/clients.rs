@@ -1,8 +1,8 @@
-//! The connections of clients, on all brokers.
+//! The connections and accounts of clients, on all brokers.
 
 use std::cmp::Reverse;
 
-use corelog::{BrokerId, ClientConnection, ClientListReply};
+use corelog::{AccountUse, BrokerId, ClientConnection, ClientListReply};
 
 use crate::{Operation, Result, Session, input, results};
 
@@ -11,12 +11,39 @@ input! {
     ///
     /// Each broker lists at most 500. A client has a connection to each shard that it uses.
     pub struct ListClients {
-        /// Only connections whose address, user, name or software contains this text.
+        /// Only connections whose address, account, name or software contains this text.
+        filter: Option<String>,
+    }
+}
+
+input! {
+    /// List the accounts that use the most memory, connections and work.
+    ///
+    /// An account is a user, or without a login an application at an address. The list has at most 100.
+    #[derive(Default)]
+    pub struct ListAccounts {
+        /// Only accounts whose name contains this text, or that have a connection that matches it.
         filter: Option<String>,
     }
 }
 
 results! {
+    /// The use of all brokers by one account.
+    struct Account(used: AccountUse) {
+        account: String = used.account,
+        /// The used part of its share, in the fullest resource and shard. At 100 it waits or is refused.
+        share_percent: u8 = used.share_percent,
+        /// Estimated processor time of the last seconds. 100 is one core.
+        work_percent: u32 = used.work_percent,
+        connections: u64 = used.connections,
+        request_bytes: u64 = used.request_bytes,
+        reply_bytes: u64 = used.reply_bytes,
+        session_bytes: u64 = used.session_bytes,
+        group_bytes: u64 = used.group_bytes,
+        queue_bytes: u64 = used.queue_bytes,
+        transaction_bytes: u64 = used.transaction_bytes,
+    }
+
     struct Connection(broker: BrokerId, connection: ClientConnection) {
         broker: u32 = broker.0,
         shard: u16 = connection.shard.0,
@@ -47,6 +74,31 @@ impl Operation for ListClients {
         }
         Ok(busiest_first(replies))
     }
+}
+
+impl ListClients {
+    /// The list of accounts with the same filter.
+    pub fn accounts(&self) -> ListAccounts {
+        ListAccounts { filter: self.filter.clone() }
+    }
+}
+
+impl Operation for ListAccounts {
+    type Output = Vec<Account>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let filter = self.filter.as_deref().unwrap_or_default();
+        let replies = session.ask_each(|admin| admin.list_clients(filter))?.replies;
+        for (broker, _) in replies.iter().filter(|(_, reply)| reply.accounts.is_none()) {
+            session.warn(format!("broker {broker} runs a release without accounts"));
+        }
+        Ok(largest_accounts(&replies))
+    }
+}
+
+pub fn largest_accounts(replies: &[(BrokerId, ClientListReply)]) -> Vec<Account> {
+    let parts = replies.iter().flat_map(|(_, reply)| reply.accounts.iter().flatten());
+    AccountUse::join(parts.cloned()).into_iter().map(Account::of).collect()
 }
 
 pub fn busiest_first(replies: Vec<(BrokerId, ClientListReply)>) -> Vec<Connection> {

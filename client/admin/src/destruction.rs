@@ -112,7 +112,8 @@ impl fmt::Display for Preview {
         let losses = self.destroys.iter().map(|loss| &loss.text);
         let sentences = self.refusal.iter().chain(losses).chain(&self.notes);
         // Clients choose names, which must not control the operator's terminal.
-        let lines: Vec<_> = sentences.map(|text| text.replace(char::is_control, "?")).collect();
+        let lines: Vec<_> =
+            sentences.map(|text| text.replace(crate::shell::is_deceptive, "?")).collect();
         formatter.write_str(&lines.join("\n"))
     }
 }

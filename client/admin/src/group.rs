@@ -3,15 +3,18 @@
 use clap::ArgGroup;
 use corelog::ErrorCode;
 use corelog::group::{
-    self, GroupDescribeReply, GroupLoss, GroupMember, GroupStandstill, GroupSummary, Reset,
-    ResetTo, Subscription, kind_name,
+    self, GroupDescribeReply, GroupLoss, GroupMember, GroupPrune, GroupStandstill, GroupSummary,
+    Reset, ResetTo, Subscription, kind_name,
 };
 
 use crate::operation::non_empty;
 use crate::place::Place;
 use crate::transaction::{HeldBack, held_back_warning};
-use crate::units::counted;
+use crate::units::{Span, counted};
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
+
+/// Groups that the preview of a prune names.
+const NAMED_GROUPS_MAX: usize = 10;
 
 results! {
     struct Group(summary: &GroupSummary) {
@@ -20,6 +23,8 @@ results! {
         members: u32 = summary.members,
         /// `incremental`, `share`, or `classic:` and a type of protocol.
         kind: String = kind_name(&summary.protocol_type),
+        /// The user, or the application and its address, that pays for the group's memory.
+        account: String = summary.account.clone(),
     }
 
     /// A group with its lag, which is null if a broker has not answered in time.
@@ -95,6 +100,13 @@ results! {
         partition: u32 = reset.partition.partition,
         from: Option<u64> = reset.from.map(|offset| offset.0),
         to: u64 = reset.to.0,
+    }
+
+    struct Pruned(pruned: Vec<String>, kept: Vec<String>) {
+        /// The groups that were deleted, or that have lost their offsets of the topic.
+        pruned: Vec<String>,
+        /// The chosen groups that turned out to be in use.
+        kept: Vec<String>,
     }
 
     struct Removed(group: &str, member: &str) {
@@ -366,5 +378,117 @@ impl Change for DeleteGroup {
             counted(count, "committed offset")
         );
         Ok(refusal_for_members(session, &self.group)?.loss(count, "offsets", text))
+    }
+}
+
+input! {
+    /// Delete all groups without members that match every filter, or only their offsets of one topic.
+    #[command(group(ArgGroup::new("filter").required(true).multiple(true)))]
+    pub struct PruneGroups {
+        /// Choose groups that have had no member and no commit for this time, such as 1h.
+        #[arg(long, value_name = "TIME", group = "filter")]
+        idle: Option<Span>,
+        /// Choose groups whose names begin with this.
+        #[arg(long, group = "filter")]
+        prefix: Option<String>,
+        /// Choose the groups of this account, as `group list` shows it.
+        #[arg(long, group = "filter")]
+        account: Option<String>,
+        /// Choose the group with this name.
+        #[arg(long, group = "filter")]
+        group: Option<String>,
+        /// Keep the groups, and delete their offsets of this topic. They may have members that read other topics.
+        #[arg(long)]
+        pub topic: Option<String>,
+    }
+}
+
+impl PruneGroups {
+    fn plan(&self, session: &Session) -> Result<Vec<GroupPrune>> {
+        // An unset variable of a script must not choose everything.
+        let names = [&self.prefix, &self.account, &self.group];
+        let has_filter = self.idle.is_some() || names.iter().any(|name| name.is_some());
+        if !has_filter || names.into_iter().chain([&self.topic]).flatten().any(String::is_empty) {
+            let fix = "give `idle`, `prefix`, `account` or `group`, and no empty name";
+            return Err(ErrorKind::Input.error("the choice of groups is unclear", fix));
+        }
+        if let Some(topic) = &self.topic {
+            session.admin.describe_topic(topic)?;
+        }
+
+        let mut plan = Vec::new();
+        for group in session.admin.list_groups()? {
+            if self.matches(&group) && self.can_prune(session, &group)? {
+                let topic = self.topic.clone().unwrap_or_default();
+                plan.push(GroupPrune {
+                    group: group.name,
+                    topic,
+                    idle_ms_min: self.idle.map_or(0, |idle| idle.ms),
+                });
+            }
+        }
+        Ok(plan)
+    }
+
+    fn matches(&self, group: &GroupSummary) -> bool {
+        self.idle.is_none_or(|idle| group.idle_ms >= idle.ms)
+            && self.prefix.as_ref().is_none_or(|prefix| group.name.starts_with(prefix))
+            && self.account.as_ref().is_none_or(|account| group.account == *account)
+            && self.group.as_ref().is_none_or(|name| group.name == *name)
+    }
+
+    fn can_prune(&self, session: &Session, group: &GroupSummary) -> Result<bool> {
+        let Some(topic) = &self.topic else { return Ok(group.members == 0) };
+        let partitions = match session.admin.group_offsets(&group.name) {
+            Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => Vec::new(),
+            partitions => partitions?,
+        };
+        Ok(partitions
+            .iter()
+            .any(|partition| partition.topic == *topic && partition.committed.is_some()))
+    }
+}
+
+impl Operation for PruneGroups {
+    type Output = Pruned;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let plan = self.plan(session)?;
+        // The plan is sorted by name, and so are the kept groups.
+        let kept = session.admin.prune_groups(&plan)?;
+        let names = plan.into_iter().map(|request| request.group);
+        let pruned = names.filter(|name| kept.binary_search(name).is_err()).collect();
+        Ok(Pruned::of(pruned, kept))
+    }
+}
+
+impl Change for PruneGroups {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        let plan = self.plan(session)?;
+        let count = plan.len() as u64;
+        let groups = counted(count, "group");
+        let text = match &self.topic {
+            Some(topic) => {
+                format!("Deletes the offsets of topic {topic} in {groups}. The records stay.")
+            }
+            None => format!("Deletes {groups} with all committed offsets. The records stay."),
+        };
+        let mut preview = Preview::default().loss(count, "groups", text);
+
+        let first: Vec<_> = plan
+            .iter()
+            .take(NAMED_GROUPS_MAX)
+            .map(|request| format!("{:?}", request.group))
+            .collect();
+        if !first.is_empty() {
+            preview = preview.note(format!("The list begins with {}.", first.join(", ")));
+        }
+        if self.idle.is_none() {
+            preview = preview.note(
+                "A running consumer that assigns its own partitions is no member. \
+                 An idle time spares its group.",
+            );
+        }
+        Ok(preview)
     }
 }

@@ -20,6 +20,7 @@ mod operation;
 pub mod place;
 pub mod produce;
 pub mod queue;
+pub mod quota;
 mod session;
 pub mod shell;
 pub mod topic;
@@ -47,6 +48,7 @@ pub const OPERATIONS: &[Route] = &[
     Route::change::<group::ResetGroup>("group/reset"),
     Route::change::<group::RemoveMember>("group/remove-member"),
     Route::change::<group::DeleteGroup>("group/delete"),
+    Route::change::<group::PruneGroups>("group/prune"),
     Route::report::<queue::ListQueues>("queue/list"),
     Route::report::<queue::DescribeQueue>("queue/describe"),
     Route::change::<queue::AlterQueue>("queue/alter"),
@@ -60,7 +62,11 @@ pub const OPERATIONS: &[Route] = &[
     Route::report::<transaction::ListProducers>("transaction/producers"),
     Route::change::<transaction::AbortTransaction>("transaction/abort"),
     Route::report::<clients::ListClients>("clients/list"),
+    Route::report::<clients::ListAccounts>("clients/accounts"),
     Route::report::<cluster::ShowStatus>("cluster/status"),
     Route::report::<access::ListUsers>("user/list"),
     Route::report::<access::ListRules>("acl/list"),
+    Route::report::<quota::ListQuotas>("quota/list"),
+    Route::change::<quota::SetQuotas>("quota/set"),
+    Route::change::<quota::RemoveQuotas>("quota/remove"),
 ];

@@ -2,6 +2,17 @@
 
 use std::fmt::Write;
 
+/// Whether a character can control a terminal, reverse the text behind it, or make two names look the same.
+pub fn is_deceptive(letter: char) -> bool {
+    let changes_direction =
+        matches!(letter, '\u{61c}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_invisible = matches!(
+        letter,
+        '\u{200b}'..='\u{200f}' | '\u{2028}' | '\u{2029}' | '\u{2060}' | '\u{feff}'
+    );
+    letter.is_control() || changes_direction || is_invisible
+}
+
 /// Quotes a word for a shell, if necessary.
 ///
 /// Clients choose the names of groups and members. So a word with characters that could control a terminal, or hide a

@@ -70,7 +70,7 @@ pub enum Command {
     Status(Status),
     Top(crate::top::Top),
     WhySlow(crate::why_slow::WhySlow),
-    Clients(corelog_admin::clients::ListClients),
+    Clients(crate::clients::Clients),
     /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
     Cleaner {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]
@@ -100,7 +100,7 @@ pub enum Command {
         #[command(subcommand)]
         command: crate::access::AclCommand,
     },
-    /// Limit the load of users: bytes, requests, connections, producer ids and partitions.
+    /// Limit the load of users and client ids, and the disk space of topics.
     Quota {
         #[command(subcommand)]
         command: crate::access::QuotaCommand,

@@ -119,6 +119,9 @@ fn to_text(line: &Value) -> String {
             .map(|name| field(name).unwrap_or("-"));
     let mut text = format!("{time}  {result:7}  {principal}  {operation}");
     text.extend(field("resource").map(|resource| format!(" {resource}")));
+    for (name, value) in line["details"].as_object().into_iter().flatten() {
+        text += &format!(" {name}={value}");
+    }
     text += &format!("  (from {address} at the {port} port of broker {}", line["broker"]);
     text.extend(field("mechanism").map(|mechanism| format!(", {mechanism}")));
     text.extend(field("rule").map(|rule| format!("; rule: {rule}")));

@@ -117,7 +117,7 @@ impl NewPartitions {
         for partition in topic.map_or(0..0, |topic| 0..topic.settings.partitions) {
             if begun.elapsed() < PARTITION_CHECK_TIME_MAX
                 && !self.known.contains(&partition)
-                && spans.add(&self.context, client, command, Place::Beginning, partition).is_ok()
+                && spans.add(&self.context, client, command, Place::Beginning, &[partition]).is_ok()
             {
                 self.known.insert(partition);
                 read(consumer, command, spans.open().filter(|(open, _)| *open == partition));

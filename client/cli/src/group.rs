@@ -1,4 +1,4 @@
-//! `corelog group`: lists, describes, resets and deletes consumer groups, shows their lag, and removes members.
+//! `corelog group`: lists, describes, resets, deletes and prunes consumer groups, shows their lag, and removes members.
 
 use std::time::Duration;
 
@@ -6,9 +6,10 @@ use clap::Subcommand;
 use corelog::group::GroupState;
 use corelog::{Admin, Error, ErrorCode};
 use corelog_admin::group::{
-    DeleteGroup, DescribeGroup, GroupDescription, ListGroups, LostRecords, RankedGroup,
-    RemoveMember, ResetGroup, ShowLag, Standstill,
+    DeleteGroup, DescribeGroup, GroupDescription, ListGroups, LostRecords, PruneGroups, Pruned,
+    RankedGroup, RemoveMember, ResetGroup, ShowLag, Standstill,
 };
+use corelog_admin::units::counted;
 use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure, Result};
@@ -28,12 +29,14 @@ pub enum GroupCommand {
     Reset(Guarded<ResetGroup>),
     RemoveMember(Guarded<RemoveMember>),
     Delete(Guarded<DeleteGroup>),
+    Prune(Guarded<PruneGroups>),
 }
 
 pub fn run(runner: Runner<'_>, command: &GroupCommand) -> Result<()> {
     match command {
-        GroupCommand::List(list) => runner
-            .report(list, Failure::from, |groups| table_of("group state members kind", groups)),
+        GroupCommand::List(list) => runner.report(list, Failure::from, |groups| {
+            table_of("group state members kind account", groups)
+        }),
         GroupCommand::Describe(describe) => {
             runner.report(describe, of_group(&describe.group), description_text)
         }
@@ -50,7 +53,21 @@ pub fn run(runner: Runner<'_>, command: &GroupCommand) -> Result<()> {
         }
         GroupCommand::Delete(delete) => runner
             .change(delete, of_group(&delete.group), |_| format!("deleted group {}", delete.group)),
+        GroupCommand::Prune(prune) => runner
+            .change(prune, Failure::from, |result| pruned_text(prune.topic.as_deref(), result)),
     }
+}
+
+fn pruned_text(topic: Option<&str>, result: &Pruned) -> String {
+    let groups = counted(result.pruned.len() as u64, "group");
+    let mut text = vec![match topic {
+        Some(topic) => format!("deleted the offsets of topic {topic} in {groups}"),
+        None => format!("deleted {groups}"),
+    }];
+    text.extend(
+        result.kept.iter().map(|group| format!("kept group {}, which is in use", shown(group))),
+    );
+    lines(text)
 }
 
 fn description_text(description: &GroupDescription) -> String {

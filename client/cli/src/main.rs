@@ -37,6 +37,7 @@ use operation::Runner;
 use output::Output;
 
 fn main() -> ExitCode {
+    queue::guard::serve_if_asked();
     corelog_manual::write_if_asked(Arguments::command);
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
@@ -91,9 +92,7 @@ fn dispatch(context: &Context, output: &mut Output, command: Command) -> Result<
         Command::Transaction { command } => transaction::run(runner, &command)?,
         Command::Status(command) => status::run(context, output, &command)?,
         Command::Top(command) => top::run(context, output, &command)?,
-        Command::Clients(command) => {
-            runner.report(&command, Failure::from, |all| clients::text(all))?
-        }
+        Command::Clients(command) => clients::run(runner, &command)?,
         Command::WhySlow(command) => why_slow::run(context, output, &command)?,
         Command::Cleaner { action } => space::cleaner(context, output, action)?,
         Command::Cluster { command } => cluster::run(context, output, command)?,

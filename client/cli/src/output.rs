@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 
 use comfy_table::{CellAlignment, Table, presets};
+use corelog_admin::shell::is_deceptive;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -76,7 +77,7 @@ impl Output {
         if self.json {
             return self.json(value);
         }
-        text(value).lines().try_for_each(|line| self.line(line))
+        text(value).lines().try_for_each(|line| self.line(&line.replace(is_deceptive, "?")))
     }
 
     pub fn table(
@@ -147,9 +148,9 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     table(&columns, cells)
 }
 
-/// Names and texts come from other clients, so control characters are not passed to the terminal. An empty one is `-`.
+/// Names and texts come from other clients, so deceptive characters are not passed to the terminal. An empty one is `-`.
 pub fn shown(text: &str) -> String {
-    if text.is_empty() { "-".into() } else { text.replace(char::is_control, "?") }
+    if text.is_empty() { "-".into() } else { text.replace(is_deceptive, "?") }
 }
 
 pub fn cell(value: &Value) -> String {

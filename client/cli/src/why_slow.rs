@@ -5,19 +5,23 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog::{Admin, BrokerId, SlowOutcome, SlowRequest};
+use corelog_admin::Operation;
 use corelog_admin::causes::{
     ExplainedRequest, RankedCause, SHARE_MIN, WorstCost, causes_of, longest_stage, outcome_name,
     rank, slow_from_us,
 };
+use corelog_admin::clients::{Account, ListAccounts};
 use corelog_admin::units::{duration, span};
 use serde_json::json;
 
+use crate::clients::account_table;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::{Output, table};
 use crate::status::micros;
 
 const TEXT_WIDTH: usize = 80;
+const ACCOUNTS_SHOWN: usize = 5;
 
 /// Rank the causes of the slowest produce requests, and name their cures.
 ///
@@ -45,6 +49,8 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     requests.retain(|(_, request)| u64::from(request.total_us) >= over_us);
     let ranking = rank(&requests);
     requests.truncate(command.requests);
+    let accounts = largest_accounts(context, output);
+
     if output.json {
         let requests: Vec<_> = requests
             .iter()
@@ -52,8 +58,19 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
             .collect();
         return output.json(&json!({
             "slowest_us": slowest_us, "over_us": over_us, "causes": ranking, "requests": requests,
+            "accounts": accounts,
         }));
     }
+
+    // An account at its share waits before the broker has read its request, so the causes below may not show that.
+    if !accounts.is_empty() && slowest_us.is_some() {
+        writeln!(
+            output,
+            "The largest accounts now:\n{}\n",
+            account_table(&accounts, ACCOUNTS_SHOWN)
+        )?;
+    }
+
     let last = duration(command.last);
     let Some(slowest_us) = slowest_us else {
         return writeln!(output, "No produce request was answered in the last {last}.");
@@ -83,6 +100,18 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         output.line("")?;
     }
     output.line(&request_table(requests.iter().map(|(broker, request)| (*broker, request))))
+}
+
+/// The causes are of use without the accounts, so a failure is only a warning.
+fn largest_accounts(context: &Context, output: &Output) -> Vec<Account> {
+    let listed =
+        context.in_session(output, Failure::from, |session| ListAccounts::default().run(session));
+    let Ok(mut accounts) = listed else {
+        output.warn("the result lacks the accounts: try `corelog clients --accounts`");
+        return Vec::new();
+    };
+    accounts.truncate(ACCOUNTS_SHOWN);
+    accounts
 }
 
 /// The slowest requests of all brokers that answer, slowest first. Names the other brokers on stderr.

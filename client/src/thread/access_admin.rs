@@ -7,8 +7,9 @@ use corelog_protocol::scram::{ITERATIONS_MIN, SALT_BYTES, Verifier};
 
 use super::AsyncAdmin;
 use crate::access::{
-    ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Mechanism,
-    Membership, PasswordInfo, PasswordVerifier, Principal, Quota, QuotaKind, Rule, UserInfo,
+    ACCESS_EDITS_MAX, AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, DiskQuotaUse,
+    Mechanism, Membership, PasswordInfo, PasswordVerifier, Quota, QuotaEntity, QuotaKind, Rule,
+    UserInfo,
 };
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal, seed};
@@ -117,25 +118,33 @@ impl AsyncAdmin {
         self.change_access(&edits).await
     }
 
-    /// Removes quotas of a principal, so that the defaults hold for it. It is no error if it has none.
+    /// Removes quotas of an entity, so that the defaults hold for it. It is no error if it has none.
     ///
     /// # Errors
     /// As [`Self::change_access`].
     pub async fn remove_quotas(
         &self,
-        principal: &Principal,
+        entity: &QuotaEntity,
         kinds: &[QuotaKind],
     ) -> Result<AccessChangeReply, Error> {
-        let removal = |&kind| AccessEdit::RemoveQuota { principal: principal.clone(), kind };
+        let removal = |&kind| AccessEdit::RemoveQuota { entity: entity.clone(), kind };
         self.change_access(&kinds.iter().map(removal).collect::<Vec<_>>()).await
     }
 
-    /// Lists all quotas, sorted by principal. The defaults are those of [`Principal::everyone`].
+    /// Lists all quotas, sorted by entity.
     ///
     /// # Errors
     /// As [`Self::list_users`].
     pub async fn list_quotas(&self) -> Result<Vec<Quota>, Error> {
         Ok(self.list_access(AccessSubject::Quotas).await?.quotas)
+    }
+
+    /// Lists the use of the quotas on disk space. It is a few seconds old, so a new quota may be missing.
+    ///
+    /// # Errors
+    /// As [`Self::list_users`].
+    pub async fn list_disk_quota_uses(&self) -> Result<Vec<DiskQuotaUse>, Error> {
+        Ok(self.list_access(AccessSubject::DiskUses).await?.disk_uses)
     }
 
     /// Returns whether a client would be allowed an operation, and the rule that decides it.
@@ -160,6 +169,7 @@ impl AsyncAdmin {
                 list.memberships.extend(page.memberships);
                 list.rules.extend(page.rules);
                 list.quotas.extend(page.quotas);
+                list.disk_uses.extend(page.disk_uses);
                 list.more = page.more;
             } else {
                 list = AccessDescribeReply::default();

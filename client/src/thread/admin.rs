@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use super::{AsyncAdmin, Inner};
 use crate::access::{
-    AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, Membership, Principal, Quota,
-    QuotaKind, Rule, UserInfo,
+    AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, DiskQuotaUse, Membership, Quota,
+    QuotaEntity, QuotaKind, Rule, UserInfo,
 };
 use crate::cluster::{
     ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, bytes_left, standing,
 };
 use crate::engine::{PartitionOffsets, Position};
 use crate::group::{
-    GroupDescribeReply, GroupPartition, GroupSummary, PartitionLag, RankedGroup, Reset, ResetTo,
+    GroupDescribeReply, GroupPartition, GroupPrune, GroupSummary, PartitionLag, RankedGroup, Reset,
+    ResetTo,
 };
 use crate::message::Call;
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
@@ -91,6 +92,7 @@ impl Admin {
         alter_topic_with_configs(name: &str, changes: TopicChanges, configs: &[ConfigChange]) -> TopicInfo;
         delete_topic(name: &str) -> ();
         offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
+        offsets_of(topic: &str, partitions: &[u32], at: Position) -> Vec<PartitionOffsets>;
         delete_records(topic: &str, partition: u32, before: Offset) -> Offset;
         space() -> SpaceReply;
         topic_space() -> Vec<TopicSpace>;
@@ -110,8 +112,9 @@ impl Admin {
         list_rules() -> Vec<Rule>;
         list_role_members() -> Vec<Membership>;
         set_quotas(quotas: &[Quota]) -> AccessChangeReply;
-        remove_quotas(principal: &Principal, kinds: &[QuotaKind]) -> AccessChangeReply;
+        remove_quotas(entity: &QuotaEntity, kinds: &[QuotaKind]) -> AccessChangeReply;
         list_quotas() -> Vec<Quota>;
+        list_disk_quota_uses() -> Vec<DiskQuotaUse>;
         explain_access(question: &AccessQuestion) -> AccessDecision;
         list_groups() -> Vec<GroupSummary>;
         list_groups_of_home(home: u32) -> Vec<GroupSummary>;
@@ -123,6 +126,7 @@ impl Admin {
         reset_group(group: &str, plan: &[Reset]) -> ();
         remove_group_member(group: &str, member: &str) -> ();
         delete_group(group: &str) -> ();
+        prune_groups(requests: &[GroupPrune]) -> Vec<String>;
         create_queue(config: &QueueConfig, start: QueueStart) -> QueueSettings;
         alter_queue(config: &QueueConfig) -> ();
         queue_settings(topic: &str, queue: &str) -> QueueSettings;

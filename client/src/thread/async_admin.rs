@@ -18,6 +18,9 @@ use crate::{
     TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
 
+/// Lookups of offsets that are in flight together. A broker takes 256 open requests of this kind from a connection.
+const OFFSET_LOOKUPS_MAX: usize = 64;
+
 /// Manages topics and consumer groups from async code. [`AsyncClient`](crate::AsyncClient) has an example.
 #[derive(Clone, Debug)]
 pub struct AsyncAdmin {
@@ -200,6 +203,31 @@ impl AsyncAdmin {
         }
     }
 
+    /// Like [`Self::offsets`], for many partitions at a time. The result has the order of `partitions`.
+    ///
+    /// # Errors
+    /// The error of the first partition that has one.
+    pub async fn offsets_of(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        at: Position,
+    ) -> Result<Vec<PartitionOffsets>, Error> {
+        let ask = |&partition: &u32| {
+            self.ask(AdminRequest::Offsets { topic: topic.to_owned(), partition, at })
+        };
+
+        let mut found = Vec::with_capacity(partitions.len());
+        for chunk in partitions.chunks(OFFSET_LOOKUPS_MAX) {
+            let in_flight: Vec<_> = chunk.iter().map(ask).collect();
+            for answer in in_flight {
+                let AdminReply::Offsets(offsets) = answer.await? else { return Err(WRONG_KIND) };
+                found.push(offsets);
+            }
+        }
+        Ok(found)
+    }
+
     /// Deletes the records of a partition below an offset, and returns the new log start once it is committed. Their
     /// disk space is given back in the background. Repeating the call is safe.
     ///
@@ -283,8 +311,8 @@ impl AsyncAdmin {
         self.call(SlowRequests { within_ms }).await
     }
 
-    /// Returns the 500 busiest client connections of the broker that answers, of those whose address, principal, name or
-    /// software contains `filter`.
+    /// Returns the 500 busiest client connections of the broker that answers, of those whose address, account, name or
+    /// software contains `filter`. Also returns its 100 largest accounts.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for a filter of more than 128 bytes. Otherwise as [`Self::status`].

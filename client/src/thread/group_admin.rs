@@ -1,4 +1,4 @@
-//! Administration of consumer groups: list, describe, lag, reset, remove a member, delete.
+//! Administration of consumer groups: list, describe, lag, reset, remove a member, delete, prune.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_HOMES, GROUP_PAGE_MAX, GroupDelete, GroupDescribe, GroupDescribeReply,
-    GroupList, GroupOffsets, GroupPartition, GroupRemoveMember, GroupReply, GroupRequest,
-    GroupReset, GroupSummary,
+    GroupList, GroupOffsets, GroupPartition, GroupPrune, GroupRemoveMember, GroupReply,
+    GroupRequest, GroupReset, GroupSummary,
 };
 
 use super::async_admin::AsyncAdmin;
@@ -238,6 +238,38 @@ impl AsyncAdmin {
     /// A refusal with `UnknownGroup` or `GroupNotEmpty`, or the reason for which the coordinator could not be asked.
     pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
         self.ask_group(GroupRequest::Delete(GroupDelete { group: group.into() })).await.map(drop)
+    }
+
+    /// Deletes many dead groups, or their offsets of a topic. Returns the groups that were kept because they are in use.
+    ///
+    /// # Errors
+    /// The reason for which a coordinator could not be asked. Some groups may be pruned then: repeat the call.
+    pub async fn prune_groups(&self, requests: &[GroupPrune]) -> Result<Vec<String>, Error> {
+        requests
+            .iter()
+            .try_for_each(GroupPrune::check)
+            .map_err(|error| Error::InvalidArgument(error.reason))?;
+
+        let mut kept = Vec::new();
+        for part in requests.chunks(LOOKUPS_MAX) {
+            let mut asked = Vec::new();
+            for request in part {
+                asked.push(
+                    self.ask(AdminRequest::Group(Box::new(GroupRequest::Prune(request.clone())))),
+                );
+            }
+
+            for (request, answer) in part.iter().zip(asked) {
+                let Err(error) = answer.await else { continue };
+                match error.code() {
+                    Some(ErrorCode::GroupNotEmpty) => kept.push(request.group.clone()),
+                    // The group has expired meanwhile, or an earlier call has deleted it.
+                    Some(ErrorCode::UnknownGroup) => {}
+                    _ => return Err(error),
+                }
+            }
+        }
+        Ok(kept)
     }
 
     async fn ask_group(&self, request: GroupRequest) -> Result<GroupReply, Error> {

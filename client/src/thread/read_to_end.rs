@@ -36,8 +36,10 @@ impl Client {
     /// after [`Error::Unreachable`] does that partition continue.
     pub fn read_to_end(&self, topic: &str) -> Result<ReadToEnd, Error> {
         let (admin, mut consumer, mut ends) = (self.admin(), self.consumer(), BTreeMap::new());
-        for partition in 0..admin.describe_topic(topic)?.settings.partitions {
-            let offsets = admin.offsets(topic, partition, Position::End)?;
+        let partitions: Vec<u32> = (0..admin.describe_topic(topic)?.settings.partitions).collect();
+        let bounds = admin.offsets_of(topic, &partitions, Position::End)?;
+
+        for (partition, offsets) in partitions.into_iter().zip(bounds) {
             if offsets.log_start < offsets.stable_end {
                 consumer.assign(topic, partition, Position::Offset(offsets.log_start));
                 ends.insert(partition, offsets.stable_end);

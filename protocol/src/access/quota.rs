@@ -1,13 +1,17 @@
-//! Quotas: limits on the load of one principal.
+//! Quotas: limits on the load of a user or a client id, and on the disk space of topics.
 
 use std::fmt;
 
-use super::{NameError, Principal};
+use super::{NameError, Pattern, Principal, WILDCARD};
+use crate::message::{CLIENT_LABEL_BYTES_MAX, check_topic_name};
 
-/// The highest limit of any quota.
+/// The highest limit of any quota but that of disk space.
 pub const QUOTA_LIMIT_MAX: u64 = 1 << 40;
 
-/// The thing that a quota limits. All kinds but `Partitions` hold for each broker by itself.
+/// Maximum number of quotas on disk space. Brokers tell each other the use of each, once a second.
+pub const DISK_QUOTAS_MAX: usize = 1_024;
+
+/// The thing that a quota limits. All kinds but `Partitions` and `Disk` hold for each broker by itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum QuotaKind {
     /// Bytes of produced batches per second.
@@ -22,17 +26,20 @@ pub enum QuotaKind {
     ProducerIds = 5,
     /// Partitions of the topics that the principal has created, in the whole cluster.
     Partitions = 6,
+    /// Bytes of the records that some topics keep together, in the whole cluster. Each record counts once.
+    Disk = 7,
 }
 
 impl QuotaKind {
     /// All kinds, ordered by number.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::BytesIn,
         Self::BytesOut,
         Self::Requests,
         Self::Connections,
         Self::ProducerIds,
         Self::Partitions,
+        Self::Disk,
     ];
 
     /// Returns the kind with this number.
@@ -57,45 +64,184 @@ impl QuotaKind {
             Self::Connections => "connections",
             Self::ProducerIds => "producer-ids",
             Self::Partitions => "partitions",
-        }
-    }
-
-    /// Checks that a principal can have quotas.
-    ///
-    /// # Errors
-    /// If the principal is a role.
-    pub fn check_principal(principal: &Principal) -> Result<(), NameError> {
-        match principal.role_name() {
-            Some(_) => Err(NameError { rule: "a role has no quotas: name a user, or User:*" }),
-            None => Ok(()),
+            Self::Disk => "disk",
         }
     }
 }
 
-/// One limit of one principal.
+/// The clients or topics that a quota is set for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum QuotaEntity {
+    /// An identity, or [`Principal::everyone`] for the default. Each identity gets the whole default for itself.
+    User(Principal),
+    /// The clients with one client id. A client chooses its id, so this guards against mistakes, not against attacks.
+    Client {
+        /// Only the clients of this user, or of each user by itself. `None`: the clients of all users together.
+        user: Option<Principal>,
+        /// Kafka's `client.id`, or the name of a native client. [`WILDCARD`] is the default for each id.
+        id: Box<str>,
+    },
+    /// All topics that match, together.
+    Topics(Pattern),
+}
+
+impl QuotaEntity {
+    /// The entities whose quotas may hold for a client, in Kafka's order. For each kind, the first quota wins.
+    #[must_use]
+    pub fn candidates(user: Option<&Principal>, client_id: Option<&str>) -> Vec<Self> {
+        let clients_of = |user: Option<Principal>| {
+            let ids = client_id.into_iter().flat_map(|id| [id, WILDCARD]);
+            ids.map(move |id| Self::Client { user: user.clone(), id: id.into() })
+        };
+
+        let mut candidates = Vec::new();
+        for user in user.into_iter().flat_map(|user| [user.clone(), Principal::everyone()]) {
+            candidates.extend(clients_of(Some(user.clone())));
+            candidates.push(Self::User(user));
+        }
+        candidates.extend(clients_of(None));
+        candidates
+    }
+
+    /// The user, if the entity names one. Only a cluster with a key has such entities.
+    #[must_use]
+    pub fn user(&self) -> Option<&Principal> {
+        match self {
+            Self::User(user) => Some(user),
+            Self::Client { user, .. } => user.as_ref(),
+            Self::Topics(_) => None,
+        }
+    }
+
+    /// The client id, if the entity names one.
+    #[must_use]
+    pub fn client_id(&self) -> Option<&str> {
+        match self {
+            Self::Client { id, .. } => Some(id),
+            Self::User(_) | Self::Topics(_) => None,
+        }
+    }
+
+    /// The topics, if the entity names some.
+    #[must_use]
+    pub fn topics(&self) -> Option<&Pattern> {
+        match self {
+            Self::Topics(pattern) => Some(pattern),
+            Self::User(_) | Self::Client { .. } => None,
+        }
+    }
+
+    /// Checks that the entity can have a quota of this kind.
+    ///
+    /// # Errors
+    /// If a name is invalid, or the kind belongs to other entities.
+    pub fn check(&self, kind: QuotaKind) -> Result<(), NameError> {
+        let is_client_id = |id: &str| {
+            (1..=CLIENT_LABEL_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control)
+        };
+        let names_topics = |pattern: &Pattern| {
+            *pattern == Pattern::from_text(WILDCARD) || check_topic_name(pattern.name()).is_ok()
+        };
+
+        let rule = match (self, kind) {
+            _ if self.user().and_then(Principal::role_name).is_some() => {
+                "a role has no quotas: name a user, or User:*"
+            }
+            (Self::Client { id, .. }, _) if !is_client_id(id) => {
+                "a client id with a quota has 1 to 128 bytes, and no control characters"
+            }
+            (Self::Client { .. }, QuotaKind::Connections | QuotaKind::Partitions) => {
+                "only a user has the quotas connections and partitions: name no client id"
+            }
+            (Self::Topics(pattern), _) if !names_topics(pattern) => {
+                "name a topic, a prefix such as logs-*, or * for all topics together"
+            }
+            (Self::Topics(_), QuotaKind::Disk) => return Ok(()),
+            (Self::Topics(_), _) => "topics have only the quota disk",
+            (_, QuotaKind::Disk) => "only topics have the quota disk",
+            _ => return Ok(()),
+        };
+        Err(NameError { rule })
+    }
+
+    /// The text in messages and in the metadata. Only a user's is a principal, so an older broker refuses the rest.
+    #[must_use]
+    pub fn to_wire(&self) -> String {
+        match self {
+            Self::Client { user: Some(user), id } => format!("Client:{id}\n{user}"),
+            _ => self.to_string(),
+        }
+    }
+
+    /// Reads the text of [`Self::to_wire`].
+    ///
+    /// # Errors
+    /// If a principal in it is invalid.
+    pub fn from_wire(text: &str) -> Result<Self, NameError> {
+        if let Some(pattern) = text.strip_prefix("Topic:") {
+            return Ok(Self::Topics(Pattern::from_text(pattern)));
+        }
+        let Some(client) = text.strip_prefix("Client:") else {
+            return Principal::parse(text).map(Self::User);
+        };
+        Ok(match client.split_once('\n') {
+            Some((id, user)) => Self::Client { user: Some(Principal::parse(user)?), id: id.into() },
+            None => Self::Client { user: None, id: client.into() },
+        })
+    }
+}
+
+impl From<Principal> for QuotaEntity {
+    fn from(user: Principal) -> Self {
+        Self::User(user)
+    }
+}
+
+impl fmt::Display for QuotaEntity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(user) => write!(f, "{user}"),
+            Self::Client { user: Some(user), id } => write!(f, "{user} Client:{id}"),
+            Self::Client { user: None, id } => write!(f, "Client:{id}"),
+            Self::Topics(pattern) => write!(f, "Topic:{pattern}"),
+        }
+    }
+}
+
+/// One limit of one entity.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Quota {
-    /// An identity, or [`Principal::everyone`] for the default. Each identity without a quota of this kind gets the whole
-    /// default for itself.
-    pub principal: Principal,
+    /// The clients or topics that are limited.
+    pub entity: QuotaEntity,
     /// The thing that is limited.
     pub kind: QuotaKind,
-    /// 1 to [`QUOTA_LIMIT_MAX`], in the unit of the kind.
+    /// 1 to [`QUOTA_LIMIT_MAX`], in the unit of the kind. Disk space may be more.
     pub limit: u64,
 }
 
 impl Quota {
-    /// Checks the principal and the limit, as the broker does.
+    /// Checks the entity and the limit, as the broker does.
     ///
     /// # Errors
-    /// If the principal is a role, or the limit is out of range.
+    /// If the entity cannot have this quota, or the limit is out of range.
     pub fn check(&self) -> Result<(), NameError> {
-        QuotaKind::check_principal(&self.principal)?;
-        match self.limit {
-            1..=QUOTA_LIMIT_MAX => Ok(()),
-            _ => Err(NameError { rule: "the limit of a quota is 1 to 2^40" }),
+        self.entity.check(self.kind)?;
+        match (self.kind, self.limit) {
+            (QuotaKind::Disk, 1..) | (_, 1..=QUOTA_LIMIT_MAX) => Ok(()),
+            _ => {
+                Err(NameError { rule: "the limit of a quota is 1 to 2^40, or more for disk space" })
+            }
         }
     }
+}
+
+/// The measured use of a quota on disk space.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DiskQuotaUse {
+    /// The topics of the quota.
+    pub topics: Pattern,
+    /// Size of one copy of the records that they keep.
+    pub bytes: u64,
 }
 
 impl fmt::Display for QuotaKind {

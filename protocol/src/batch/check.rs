@@ -1,5 +1,6 @@
 //! Checks the records of a producer's batch incrementally, since one step of a shard processes 64 KiB at most.
 
+use super::effort::Effort;
 use super::error::{BatchError, RecordFault};
 use super::header::{BatchHeader, Compression};
 use super::record::{Header, Record};
@@ -33,7 +34,7 @@ impl RecordCheck {
         let stop = self.position.saturating_add(bytes_max);
         let mut rest = all.get(self.position..).unwrap_or_default();
         while self.index < header.record_count {
-            let record = take_produced(&mut rest, header, self.index)?;
+            let record = take_produced(&mut rest, header, self.index, |_| true)?;
             self.max_timestamp = self.max_timestamp.max(record.timestamp);
             self.index += 1;
             self.position = all.len() - rest.len();
@@ -102,12 +103,17 @@ impl Delays {
 
 impl RecordSummary {
     /// Checks all records, given uncompressed. Ignores the maximum timestamp of the header.
-    pub(crate) fn of(header: &BatchHeader, mut records: &[u8]) -> Result<Self, BatchError> {
+    pub(crate) fn of(
+        header: &BatchHeader,
+        mut records: &[u8],
+        effort: &mut Effort,
+    ) -> Result<Self, BatchError> {
         header.check_produced()?;
         let mut summary =
             Self { max_timestamp: i64::MIN, has_keys: true, delays: Delays::default() };
         for index in 0..header.record_count {
-            let record = take_produced(&mut records, header, index)?;
+            let may_read = |headers| effort.spend_on_items(1 + headers);
+            let record = take_produced(&mut records, header, index, may_read)?;
             summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
             summary.has_keys &= record.key.is_some();
             summary.delays.add(record.headers());
@@ -125,8 +131,9 @@ fn take_produced<'a>(
     records: &mut &'a [u8],
     header: &BatchHeader,
     index: u32,
+    may_read: impl FnOnce(u64) -> bool,
 ) -> Result<Record<'a>, BatchError> {
-    match Record::take(records, header, index) {
+    match Record::take_if(records, header, index, may_read) {
         Ok(record) if record.offset_delta == index => Ok(record),
         Ok(_) => Err(BatchError::Record { index, fault: RecordFault::OffsetDelta }),
         Err(fault) => Err(BatchError::Record { index, fault }),

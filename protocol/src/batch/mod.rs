@@ -18,6 +18,7 @@
 
 mod builder;
 mod check;
+mod effort;
 mod error;
 mod header;
 mod marker;
@@ -29,6 +30,7 @@ mod view;
 
 pub use builder::{BatchBuilder, PushError};
 pub use check::{Delays, RecordCheck, RecordSummary};
+pub use effort::Effort;
 pub use error::{BatchError, RecordFault};
 pub use header::{
     BATCH_FORMAT, BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression, PRODUCER_EPOCH_MAX,

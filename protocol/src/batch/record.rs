@@ -171,6 +171,11 @@ impl<'a> Record<'a> {
         self.headers
     }
 
+    /// Size of the key, the value and the encoded headers.
+    pub fn content_bytes(&self) -> usize {
+        nullable_len(self.key) + nullable_len(self.value) + self.headers.bytes.len()
+    }
+
     /// Reads the next record from the front of `bytes`. Checks every part of it, including its headers. The timestamp is
     /// the producer's.
     #[inline(always)]
@@ -178,6 +183,17 @@ impl<'a> Record<'a> {
         bytes: &mut &'a [u8],
         header: &BatchHeader,
         offset_delta_min: u32,
+    ) -> Result<Self, RecordFault> {
+        Self::take_if(bytes, header, offset_delta_min, |_| true)
+    }
+
+    /// As [`Self::take`]. Fails without reading the headers unless `may_read` accepts their number.
+    #[inline(always)]
+    pub(crate) fn take_if(
+        bytes: &mut &'a [u8],
+        header: &BatchHeader,
+        offset_delta_min: u32,
+        may_read: impl FnOnce(u64) -> bool,
     ) -> Result<Self, RecordFault> {
         let Some((_attributes, mut inner)) = take_bytes_of_length(bytes)?.split_first() else {
             return Err(RecordFault::Length);
@@ -191,7 +207,7 @@ impl<'a> Record<'a> {
         let key = take_nullable(&mut inner)?;
         let value = take_nullable(&mut inner)?;
         let count = decode_length(take_part(&mut inner)?);
-        if count > inner.len() as u64 {
+        if count > inner.len() as u64 || !may_read(count) {
             return Err(RecordFault::HeaderCount);
         }
         let headers = Headers { remaining: count as u32, bytes: inner };

@@ -3,6 +3,7 @@
 use std::iter::FusedIterator;
 
 use super::check::RecordCheck;
+use super::effort::Effort;
 use super::error::BatchError;
 use super::header::{BATCH_HEADER_BYTES, BatchHeader, Compression};
 use super::record::Record;
@@ -31,7 +32,7 @@ impl<'a> BatchView<'a> {
         let view = Self::check_header(bytes)?;
         view.check_crc()?;
         if view.header.compression == Compression::None {
-            view.check_stored_records()?;
+            view.check_stored_records(&mut Effort::unlimited())?;
         }
         Ok(view)
     }
@@ -72,12 +73,21 @@ impl<'a> BatchView<'a> {
         }
     }
 
-    /// Checks that all records can be read. Accepts a compacted batch.
-    pub(crate) fn check_stored_records(&self) -> Result<(), BatchError> {
-        for record in self.records() {
-            record?;
+    /// Checks that all records of an uncompressed batch can be read. Accepts a compacted batch.
+    pub(crate) fn check_stored_records(&self, effort: &mut Effort) -> Result<(), BatchError> {
+        let mut rest = self.record_bytes();
+        let mut offset_delta_min = 0;
+        for index in 0..self.header.record_count {
+            let may_read = |headers| effort.spend_on_items(1 + headers);
+            let record = Record::take_if(&mut rest, &self.header, offset_delta_min, may_read)
+                .map_err(|fault| BatchError::Record { index, fault })?;
+            offset_delta_min = record.offset_delta + 1;
         }
-        Ok(())
+
+        match rest.len() {
+            0 => Ok(()),
+            bytes => Err(BatchError::TrailingBytes { bytes: bytes as u64 }),
+        }
     }
 
     /// Checks the structure, number, offset deltas, timestamps and header names of a producer's records. Reads lengths

@@ -23,6 +23,12 @@ pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {
     encoder.write_all(records).is_ok() && encoder.finish().is_ok()
 }
 
+/// The size of a block that a frame declares. The decoder prepares a buffer of that size, however short the frame is.
+pub(super) fn block_bytes(frame: &[u8]) -> u64 {
+    let descriptor = frame.get(MAGIC.len() + 1).copied().unwrap_or_default();
+    256 << (2 * ((descriptor >> 4) & 7))
+}
+
 /// Appends the decompressed frame to `out`, up to a total of `bytes_max`. The decoder holds two blocks of the size that
 /// the frame declares (64 KiB to 4 MiB), and the history for back references.
 pub(super) fn unpack(frame: &[u8], out: &mut Vec<u8>, bytes_max: usize) -> Result<(), PackFault> {

@@ -4,6 +4,7 @@
 //! The compressed content may be unchecked, so this module trusts nothing in it. Output ends at
 //! [`UNPACKED_BYTES_MAX`], the compressed data must end with the batch, and every record is validated.
 
+mod excerpt;
 mod filter;
 mod gzip;
 mod lz4;
@@ -12,9 +13,11 @@ mod snappy;
 mod tests;
 mod zstd;
 
+use std::borrow::Cow;
 use std::fmt;
 
-use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, RecordSummary};
+pub use self::excerpt::Excerpt;
+use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, Effort, RecordSummary};
 
 /// Maximum decompressed bytes of the records of one batch. The client compresses no larger one, since an uncompressed
 /// batch must fit into a frame.
@@ -22,6 +25,11 @@ pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 
 /// Buffers that grew beyond this for one large batch are not reused.
 const SPARE_BYTES_MAX: usize = 1 << 20;
+
+/// Work of building the tables of one block of Zstandard. A block can be as short as a few bytes.
+const ZSTD_BLOCK_WORK: u64 = 4_000;
+/// The blocks of gzip cannot be counted beforehand, so each compressed byte pays for a part of one.
+const GZIP_BYTE_WORK: u64 = 24;
 
 /// Reason for which a compressed batch cannot be decompressed. Its checksum is correct, so the producer built it that
 /// way.
@@ -95,34 +103,53 @@ impl Codec {
     /// # Errors
     /// As [`unpack_batch`].
     pub fn unpack(&mut self, batch: &[u8]) -> Result<Vec<u8>, PackFault> {
+        self.open(batch, &mut Effort::unlimited()).map(Cow::into_owned)
+    }
+
+    /// As [`Self::unpack`], within an effort. An uncompressed batch is checked, and not copied.
+    ///
+    /// # Errors
+    /// As [`unpack_batch`], or the effort is exhausted.
+    pub fn open<'a>(
+        &mut self,
+        batch: &'a [u8],
+        effort: &mut Effort,
+    ) -> Result<Cow<'a, [u8]>, PackFault> {
         let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
-        // Space for the header, then the records.
-        let mut plain = vec![0; BATCH_HEADER_BYTES];
-        self.append_records(&view, &mut plain)?;
-        view.header().seal(Compression::None, &mut plain);
-        let check = BatchView::check_header(&plain).and_then(|view| view.check_stored_records());
+        let mut plain = Cow::Borrowed(batch);
+        if view.header().compression != Compression::None {
+            // Space for the header, then the records.
+            let mut unpacked = vec![0; BATCH_HEADER_BYTES];
+            self.append_records(&view, &mut unpacked, effort)?;
+            view.header().seal(Compression::None, &mut unpacked);
+            plain = Cow::Owned(unpacked);
+        }
+
+        let check =
+            BatchView::check_header(&plain).and_then(|view| view.check_stored_records(effort));
         check.map(|()| plain).map_err(PackFault::Records)
     }
 
     /// Checks the records of a producer's batch, compressed or not. Accepts any maximum timestamp in the header.
-    /// Adds the bytes that were decompressed to `unpacked_bytes`, also after a fault.
     ///
     /// # Errors
-    /// As [`unpack_batch`], or a rule for a producer's batch is broken.
+    /// As [`Self::open`], or a rule for a producer's batch is broken.
     pub fn summarize(
         &mut self,
         batch: &BatchView<'_>,
-        unpacked_bytes: &mut usize,
+        effort: &mut Effort,
     ) -> Result<RecordSummary, PackFault> {
-        let summarize =
-            |records: &[u8]| RecordSummary::of(batch.header(), records).map_err(PackFault::Records);
+        let summarize = |records: &[u8], effort: &mut Effort| {
+            RecordSummary::of(batch.header(), records, effort).map_err(PackFault::Records)
+        };
         if batch.header().compression == Compression::None {
-            return summarize(batch.record_bytes());
+            return summarize(batch.record_bytes(), effort);
         }
         let mut records = std::mem::take(&mut self.spare);
         records.clear();
-        let summary = self.append_records(batch, &mut records).and_then(|()| summarize(&records));
-        *unpacked_bytes += records.len();
+        let summary = self
+            .append_records(batch, &mut records, effort)
+            .and_then(|()| summarize(&records, effort));
         if records.capacity() <= SPARE_BYTES_MAX {
             self.spare = records;
         }
@@ -134,16 +161,37 @@ impl Codec {
         &mut self,
         batch: &BatchView<'_>,
         out: &mut Vec<u8>,
+        effort: &mut Effort,
     ) -> Result<(), PackFault> {
-        let (records, bytes_max) = (batch.record_bytes(), out.len() + UNPACKED_BYTES_MAX);
-        match batch.header().compression {
-            Compression::None => out.extend_from_slice(records),
-            Compression::Gzip => gzip::unpack(records, out, bytes_max)?,
-            Compression::Snappy => snappy::unpack(records, out, bytes_max)?,
-            Compression::Lz4 => lz4::unpack(records, out, bytes_max)?,
-            Compression::Zstd => self.zstd.unpack(records, out, bytes_max)?,
+        let records = batch.record_bytes();
+        let compression = batch.header().compression;
+        let input_work = match compression {
+            Compression::Gzip => records.len() as u64 * GZIP_BYTE_WORK,
+            Compression::Zstd => {
+                zstd::block_count(records, effort.left() / ZSTD_BLOCK_WORK + 1) * ZSTD_BLOCK_WORK
+            }
+            Compression::Lz4 => lz4::block_bytes(records) / 4 + records.len() as u64 / 4,
+            Compression::None | Compression::Snappy => records.len() as u64 / 4,
+        };
+        if !effort.spend(input_work) {
+            return Err(PackFault::TooLarge);
         }
-        Ok(())
+
+        // Each decompressed byte is one unit of work.
+        let start = out.len();
+        let room = effort.left().min(UNPACKED_BYTES_MAX as u64);
+        let bytes_max = start + room as usize;
+        let result = match compression {
+            Compression::None => unreachable!("the callers read such records in place"),
+            Compression::Gzip => gzip::unpack(records, out, bytes_max),
+            Compression::Snappy => snappy::unpack(records, out, bytes_max),
+            Compression::Lz4 => lz4::unpack(records, out, bytes_max),
+            Compression::Zstd => self.zstd.unpack(records, out, bytes_max),
+        };
+
+        let is_cut = result == Err(PackFault::TooLarge);
+        effort.spend(if is_cut { room + 1 } else { (out.len() - start) as u64 });
+        result
     }
 }
 

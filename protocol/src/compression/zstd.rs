@@ -91,6 +91,27 @@ impl Zstd {
     }
 }
 
+/// Counts the blocks of a frame by their headers (RFC 8878, section 3.1.1), up to `count_max`.
+pub(super) fn block_count(frame: &[u8], count_max: u64) -> u64 {
+    let descriptor = usize::from(frame.get(4).copied().unwrap_or_default());
+    let is_single_segment = descriptor & 0x20 != 0;
+    let window_bytes = usize::from(!is_single_segment);
+    let dictionary_bytes = [0, 1, 2, 4][descriptor & 3];
+    let size_bytes = [usize::from(is_single_segment), 2, 4, 8][descriptor >> 6];
+
+    let mut position = 5 + window_bytes + dictionary_bytes + size_bytes;
+    let mut count = 0;
+    while count < count_max
+        && let Some(&[low, middle, high]) = frame.get(position..position + 3)
+    {
+        let header = u32::from_le_bytes([low, middle, high, 0]) as usize;
+        let repeats_one_byte = (header >> 1) & 3 == 1;
+        position += 3 + if repeats_one_byte { 1 } else { header >> 3 };
+        count += 1;
+    }
+    count
+}
+
 impl fmt::Debug for Zstd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Zstd").finish_non_exhaustive()

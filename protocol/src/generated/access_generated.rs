@@ -494,7 +494,7 @@ impl<'a> ::flatbuffers::Follow<'a> for AccessQuota<'a> {
 }
 
 impl<'a> AccessQuota<'a> {
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 4;
+  pub const VT_ENTITY: ::flatbuffers::VOffsetT = 4;
   pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
   pub const VT_LIMIT: ::flatbuffers::VOffsetT = 8;
 
@@ -509,18 +509,18 @@ impl<'a> AccessQuota<'a> {
   ) -> ::flatbuffers::WIPOffset<AccessQuota<'bldr>> {
     let mut builder = AccessQuotaBuilder::new(_fbb);
     builder.add_limit(args.limit);
-    if let Some(x) = args.principal { builder.add_principal(x); }
+    if let Some(x) = args.entity { builder.add_entity(x); }
     builder.add_kind(args.kind);
     builder.finish()
   }
 
 
   #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
+  pub fn entity(&self) -> Option<&'a str> {
     // Safety:
     // Created from valid Table for this object
     // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuota::VT_PRINCIPAL, None)}
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuota::VT_ENTITY, None)}
   }
   #[inline]
   pub fn kind(&self) -> u8 {
@@ -544,7 +544,7 @@ impl ::flatbuffers::Verifiable for AccessQuota<'_> {
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("entity", Self::VT_ENTITY, false)?
      .visit_field::<u8>("kind", Self::VT_KIND, false)?
      .visit_field::<u64>("limit", Self::VT_LIMIT, false)?
      .finish();
@@ -552,7 +552,7 @@ impl ::flatbuffers::Verifiable for AccessQuota<'_> {
   }
 }
 pub struct AccessQuotaArgs<'a> {
-    pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub entity: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub kind: u8,
     pub limit: u64,
 }
@@ -560,7 +560,7 @@ impl<'a> Default for AccessQuotaArgs<'a> {
   #[inline]
   fn default() -> Self {
     AccessQuotaArgs {
-      principal: None,
+      entity: None,
       kind: 0,
       limit: 0,
     }
@@ -573,8 +573,8 @@ pub struct AccessQuotaBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
 }
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessQuotaBuilder<'a, 'b, A> {
   #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuota::VT_PRINCIPAL, principal);
+  pub fn add_entity(&mut self, entity: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuota::VT_ENTITY, entity);
   }
   #[inline]
   pub fn add_kind(&mut self, kind: u8) {
@@ -602,9 +602,122 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessQuotaBuilder<'a, 'b, A>
 impl ::core::fmt::Debug for AccessQuota<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("AccessQuota");
-      ds.field("principal", &self.principal());
+      ds.field("entity", &self.entity());
       ds.field("kind", &self.kind());
       ds.field("limit", &self.limit());
+      ds.finish()
+  }
+}
+pub enum AccessDiskUseOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct AccessDiskUse<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AccessDiskUse<'a> {
+  type Inner = AccessDiskUse<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AccessDiskUse<'a> {
+  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AccessDiskUse { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AccessDiskUseArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AccessDiskUse<'bldr>> {
+    let mut builder = AccessDiskUseBuilder::new(_fbb);
+    builder.add_bytes(args.bytes);
+    if let Some(x) = args.topics { builder.add_topics(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn topics(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDiskUse::VT_TOPICS, None)}
+  }
+  #[inline]
+  pub fn bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccessDiskUse::VT_BYTES, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AccessDiskUse<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topics", Self::VT_TOPICS, false)?
+     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AccessDiskUseArgs<'a> {
+    pub topics: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub bytes: u64,
+}
+impl<'a> Default for AccessDiskUseArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AccessDiskUseArgs {
+      topics: None,
+      bytes: 0,
+    }
+  }
+}
+
+pub struct AccessDiskUseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDiskUseBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDiskUse::VT_TOPICS, topics);
+  }
+  #[inline]
+  pub fn add_bytes(&mut self, bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccessDiskUse::VT_BYTES, bytes, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDiskUseBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AccessDiskUseBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDiskUse<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AccessDiskUse<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AccessDiskUse");
+      ds.field("topics", &self.topics());
+      ds.field("bytes", &self.bytes());
       ds.finish()
   }
 }
@@ -1199,6 +1312,7 @@ impl<'a> AccessDescribe<'a> {
   pub const VT_SKIP: ::flatbuffers::VOffsetT = 6;
   pub const VT_USER: ::flatbuffers::VOffsetT = 8;
   pub const VT_QUESTION: ::flatbuffers::VOffsetT = 10;
+  pub const VT_ALL_ENTITIES: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1213,6 +1327,7 @@ impl<'a> AccessDescribe<'a> {
     if let Some(x) = args.question { builder.add_question(x); }
     if let Some(x) = args.user { builder.add_user(x); }
     builder.add_skip(args.skip);
+    builder.add_all_entities(args.all_entities);
     builder.add_subject(args.subject);
     builder.finish()
   }
@@ -1246,6 +1361,13 @@ impl<'a> AccessDescribe<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, None)}
   }
+  #[inline]
+  pub fn all_entities(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(AccessDescribe::VT_ALL_ENTITIES, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for AccessDescribe<'_> {
@@ -1258,6 +1380,7 @@ impl ::flatbuffers::Verifiable for AccessDescribe<'_> {
      .visit_field::<u32>("skip", Self::VT_SKIP, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<AccessQuestion>>("question", Self::VT_QUESTION, false)?
+     .visit_field::<bool>("all_entities", Self::VT_ALL_ENTITIES, false)?
      .finish();
     Ok(())
   }
@@ -1267,6 +1390,7 @@ pub struct AccessDescribeArgs<'a> {
     pub skip: u32,
     pub user: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub question: Option<::flatbuffers::WIPOffset<AccessQuestion<'a>>>,
+    pub all_entities: bool,
 }
 impl<'a> Default for AccessDescribeArgs<'a> {
   #[inline]
@@ -1276,6 +1400,7 @@ impl<'a> Default for AccessDescribeArgs<'a> {
       skip: 0,
       user: None,
       question: None,
+      all_entities: false,
     }
   }
 }
@@ -1302,6 +1427,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDescribeBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, question);
   }
   #[inline]
+  pub fn add_all_entities(&mut self, all_entities: bool) {
+    self.fbb_.push_slot::<bool>(AccessDescribe::VT_ALL_ENTITIES, all_entities, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     AccessDescribeBuilder {
@@ -1323,6 +1452,7 @@ impl ::core::fmt::Debug for AccessDescribe<'_> {
       ds.field("skip", &self.skip());
       ds.field("user", &self.user());
       ds.field("question", &self.question());
+      ds.field("all_entities", &self.all_entities());
       ds.finish()
   }
 }
@@ -1739,6 +1869,7 @@ impl<'a> AccessDescribeReply<'a> {
   pub const VT_DECISION: ::flatbuffers::VOffsetT = 12;
   pub const VT_MORE: ::flatbuffers::VOffsetT = 14;
   pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_DISK_USES: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1751,6 +1882,7 @@ impl<'a> AccessDescribeReply<'a> {
   ) -> ::flatbuffers::WIPOffset<AccessDescribeReply<'bldr>> {
     let mut builder = AccessDescribeReplyBuilder::new(_fbb);
     builder.add_security_version(args.security_version);
+    if let Some(x) = args.disk_uses { builder.add_disk_uses(x); }
     if let Some(x) = args.quotas { builder.add_quotas(x); }
     if let Some(x) = args.decision { builder.add_decision(x); }
     if let Some(x) = args.rules { builder.add_rules(x); }
@@ -1810,6 +1942,13 @@ impl<'a> AccessDescribeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>(AccessDescribeReply::VT_QUOTAS, None)}
   }
+  #[inline]
+  pub fn disk_uses(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>(AccessDescribeReply::VT_DISK_USES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for AccessDescribeReply<'_> {
@@ -1825,6 +1964,7 @@ impl ::flatbuffers::Verifiable for AccessDescribeReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<AccessDecision>>("decision", Self::VT_DECISION, false)?
      .visit_field::<bool>("more", Self::VT_MORE, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>("quotas", Self::VT_QUOTAS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>("disk_uses", Self::VT_DISK_USES, false)?
      .finish();
     Ok(())
   }
@@ -1837,6 +1977,7 @@ pub struct AccessDescribeReplyArgs<'a> {
     pub decision: Option<::flatbuffers::WIPOffset<AccessDecision<'a>>>,
     pub more: bool,
     pub quotas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota<'a>>>>>,
+    pub disk_uses: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse<'a>>>>>,
 }
 impl<'a> Default for AccessDescribeReplyArgs<'a> {
   #[inline]
@@ -1849,6 +1990,7 @@ impl<'a> Default for AccessDescribeReplyArgs<'a> {
       decision: None,
       more: false,
       quotas: None,
+      disk_uses: None,
     }
   }
 }
@@ -1887,6 +2029,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDescribeReplyBuilder<'a
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_QUOTAS, quotas);
   }
   #[inline]
+  pub fn add_disk_uses(&mut self, disk_uses: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessDiskUse<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_DISK_USES, disk_uses);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     AccessDescribeReplyBuilder {
@@ -1911,6 +2057,7 @@ impl ::core::fmt::Debug for AccessDescribeReply<'_> {
       ds.field("decision", &self.decision());
       ds.field("more", &self.more());
       ds.field("quotas", &self.quotas());
+      ds.field("disk_uses", &self.disk_uses());
       ds.finish()
   }
 }

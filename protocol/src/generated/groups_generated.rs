@@ -1349,6 +1349,136 @@ impl ::core::fmt::Debug for GroupDelete<'_> {
       ds.finish()
   }
 }
+pub enum GroupPruneOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct GroupPrune<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for GroupPrune<'a> {
+  type Inner = GroupPrune<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> GroupPrune<'a> {
+  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
+  pub const VT_IDLE_MS_MIN: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    GroupPrune { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args GroupPruneArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<GroupPrune<'bldr>> {
+    let mut builder = GroupPruneBuilder::new(_fbb);
+    builder.add_idle_ms_min(args.idle_ms_min);
+    if let Some(x) = args.topic { builder.add_topic(x); }
+    if let Some(x) = args.group { builder.add_group(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn group(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_GROUP, None)}
+  }
+  #[inline]
+  pub fn topic(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_TOPIC, None)}
+  }
+  #[inline]
+  pub fn idle_ms_min(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(GroupPrune::VT_IDLE_MS_MIN, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for GroupPrune<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+     .visit_field::<u64>("idle_ms_min", Self::VT_IDLE_MS_MIN, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct GroupPruneArgs<'a> {
+    pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub idle_ms_min: u64,
+}
+impl<'a> Default for GroupPruneArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    GroupPruneArgs {
+      group: None,
+      topic: None,
+      idle_ms_min: 0,
+    }
+  }
+}
+
+pub struct GroupPruneBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupPruneBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_GROUP, group);
+  }
+  #[inline]
+  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_TOPIC, topic);
+  }
+  #[inline]
+  pub fn add_idle_ms_min(&mut self, idle_ms_min: u64) {
+    self.fbb_.push_slot::<u64>(GroupPrune::VT_IDLE_MS_MIN, idle_ms_min, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupPruneBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    GroupPruneBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupPrune<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for GroupPrune<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("GroupPrune");
+      ds.field("group", &self.group());
+      ds.field("topic", &self.topic());
+      ds.field("idle_ms_min", &self.idle_ms_min());
+      ds.finish()
+  }
+}
 pub enum GroupRemoveMemberOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -2805,6 +2935,8 @@ impl<'a> GroupSummary<'a> {
   pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
   pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
   pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 10;
+  pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 12;
+  pub const VT_IDLE_MS: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2816,6 +2948,8 @@ impl<'a> GroupSummary<'a> {
     args: &'args GroupSummaryArgs<'args>
   ) -> ::flatbuffers::WIPOffset<GroupSummary<'bldr>> {
     let mut builder = GroupSummaryBuilder::new(_fbb);
+    builder.add_idle_ms(args.idle_ms);
+    if let Some(x) = args.account { builder.add_account(x); }
     if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
     builder.add_members(args.members);
     if let Some(x) = args.name { builder.add_name(x); }
@@ -2852,6 +2986,20 @@ impl<'a> GroupSummary<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_PROTOCOL_TYPE, None)}
   }
+  #[inline]
+  pub fn account(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_ACCOUNT, None)}
+  }
+  #[inline]
+  pub fn idle_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(GroupSummary::VT_IDLE_MS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GroupSummary<'_> {
@@ -2864,6 +3012,8 @@ impl ::flatbuffers::Verifiable for GroupSummary<'_> {
      .visit_field::<u8>("state", Self::VT_STATE, false)?
      .visit_field::<u32>("members", Self::VT_MEMBERS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
+     .visit_field::<u64>("idle_ms", Self::VT_IDLE_MS, false)?
      .finish();
     Ok(())
   }
@@ -2873,6 +3023,8 @@ pub struct GroupSummaryArgs<'a> {
     pub state: u8,
     pub members: u32,
     pub protocol_type: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub account: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub idle_ms: u64,
 }
 impl<'a> Default for GroupSummaryArgs<'a> {
   #[inline]
@@ -2882,6 +3034,8 @@ impl<'a> Default for GroupSummaryArgs<'a> {
       state: 0,
       members: 0,
       protocol_type: None,
+      account: None,
+      idle_ms: 0,
     }
   }
 }
@@ -2908,6 +3062,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupSummaryBuilder<'a, 'b, A
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_PROTOCOL_TYPE, protocol_type);
   }
   #[inline]
+  pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_ACCOUNT, account);
+  }
+  #[inline]
+  pub fn add_idle_ms(&mut self, idle_ms: u64) {
+    self.fbb_.push_slot::<u64>(GroupSummary::VT_IDLE_MS, idle_ms, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupSummaryBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GroupSummaryBuilder {
@@ -2929,6 +3091,8 @@ impl ::core::fmt::Debug for GroupSummary<'_> {
       ds.field("state", &self.state());
       ds.field("members", &self.members());
       ds.field("protocol_type", &self.protocol_type());
+      ds.field("account", &self.account());
+      ds.field("idle_ms", &self.idle_ms());
       ds.finish()
   }
 }

@@ -670,6 +670,255 @@ impl ::core::fmt::Debug for ClientConnection<'_> {
       ds.finish()
   }
 }
+pub enum AccountUseOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct AccountUse<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for AccountUse<'a> {
+  type Inner = AccountUse<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> AccountUse<'a> {
+  pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 4;
+  pub const VT_SHARE_PERCENT: ::flatbuffers::VOffsetT = 6;
+  pub const VT_WORK_PERCENT: ::flatbuffers::VOffsetT = 8;
+  pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_REQUEST_BYTES: ::flatbuffers::VOffsetT = 12;
+  pub const VT_REPLY_BYTES: ::flatbuffers::VOffsetT = 14;
+  pub const VT_SESSION_BYTES: ::flatbuffers::VOffsetT = 16;
+  pub const VT_GROUP_BYTES: ::flatbuffers::VOffsetT = 18;
+  pub const VT_QUEUE_BYTES: ::flatbuffers::VOffsetT = 20;
+  pub const VT_TRANSACTION_BYTES: ::flatbuffers::VOffsetT = 22;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    AccountUse { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args AccountUseArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<AccountUse<'bldr>> {
+    let mut builder = AccountUseBuilder::new(_fbb);
+    builder.add_transaction_bytes(args.transaction_bytes);
+    builder.add_queue_bytes(args.queue_bytes);
+    builder.add_group_bytes(args.group_bytes);
+    builder.add_session_bytes(args.session_bytes);
+    builder.add_reply_bytes(args.reply_bytes);
+    builder.add_request_bytes(args.request_bytes);
+    builder.add_connections(args.connections);
+    builder.add_work_percent(args.work_percent);
+    if let Some(x) = args.account { builder.add_account(x); }
+    builder.add_share_percent(args.share_percent);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn account(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccountUse::VT_ACCOUNT, None)}
+  }
+  #[inline]
+  pub fn share_percent(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(AccountUse::VT_SHARE_PERCENT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn work_percent(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(AccountUse::VT_WORK_PERCENT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn connections(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_CONNECTIONS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn request_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_REQUEST_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn reply_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_REPLY_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn session_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_SESSION_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn group_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_GROUP_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn queue_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_QUEUE_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn transaction_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(AccountUse::VT_TRANSACTION_BYTES, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for AccountUse<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
+     .visit_field::<u8>("share_percent", Self::VT_SHARE_PERCENT, false)?
+     .visit_field::<u32>("work_percent", Self::VT_WORK_PERCENT, false)?
+     .visit_field::<u64>("connections", Self::VT_CONNECTIONS, false)?
+     .visit_field::<u64>("request_bytes", Self::VT_REQUEST_BYTES, false)?
+     .visit_field::<u64>("reply_bytes", Self::VT_REPLY_BYTES, false)?
+     .visit_field::<u64>("session_bytes", Self::VT_SESSION_BYTES, false)?
+     .visit_field::<u64>("group_bytes", Self::VT_GROUP_BYTES, false)?
+     .visit_field::<u64>("queue_bytes", Self::VT_QUEUE_BYTES, false)?
+     .visit_field::<u64>("transaction_bytes", Self::VT_TRANSACTION_BYTES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct AccountUseArgs<'a> {
+    pub account: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub share_percent: u8,
+    pub work_percent: u32,
+    pub connections: u64,
+    pub request_bytes: u64,
+    pub reply_bytes: u64,
+    pub session_bytes: u64,
+    pub group_bytes: u64,
+    pub queue_bytes: u64,
+    pub transaction_bytes: u64,
+}
+impl<'a> Default for AccountUseArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    AccountUseArgs {
+      account: None,
+      share_percent: 0,
+      work_percent: 0,
+      connections: 0,
+      request_bytes: 0,
+      reply_bytes: 0,
+      session_bytes: 0,
+      group_bytes: 0,
+      queue_bytes: 0,
+      transaction_bytes: 0,
+    }
+  }
+}
+
+pub struct AccountUseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccountUseBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccountUse::VT_ACCOUNT, account);
+  }
+  #[inline]
+  pub fn add_share_percent(&mut self, share_percent: u8) {
+    self.fbb_.push_slot::<u8>(AccountUse::VT_SHARE_PERCENT, share_percent, 0);
+  }
+  #[inline]
+  pub fn add_work_percent(&mut self, work_percent: u32) {
+    self.fbb_.push_slot::<u32>(AccountUse::VT_WORK_PERCENT, work_percent, 0);
+  }
+  #[inline]
+  pub fn add_connections(&mut self, connections: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_CONNECTIONS, connections, 0);
+  }
+  #[inline]
+  pub fn add_request_bytes(&mut self, request_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_REQUEST_BYTES, request_bytes, 0);
+  }
+  #[inline]
+  pub fn add_reply_bytes(&mut self, reply_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_REPLY_BYTES, reply_bytes, 0);
+  }
+  #[inline]
+  pub fn add_session_bytes(&mut self, session_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_SESSION_BYTES, session_bytes, 0);
+  }
+  #[inline]
+  pub fn add_group_bytes(&mut self, group_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_GROUP_BYTES, group_bytes, 0);
+  }
+  #[inline]
+  pub fn add_queue_bytes(&mut self, queue_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_QUEUE_BYTES, queue_bytes, 0);
+  }
+  #[inline]
+  pub fn add_transaction_bytes(&mut self, transaction_bytes: u64) {
+    self.fbb_.push_slot::<u64>(AccountUse::VT_TRANSACTION_BYTES, transaction_bytes, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccountUseBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    AccountUseBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccountUse<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for AccountUse<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("AccountUse");
+      ds.field("account", &self.account());
+      ds.field("share_percent", &self.share_percent());
+      ds.field("work_percent", &self.work_percent());
+      ds.field("connections", &self.connections());
+      ds.field("request_bytes", &self.request_bytes());
+      ds.field("reply_bytes", &self.reply_bytes());
+      ds.field("session_bytes", &self.session_bytes());
+      ds.field("group_bytes", &self.group_bytes());
+      ds.field("queue_bytes", &self.queue_bytes());
+      ds.field("transaction_bytes", &self.transaction_bytes());
+      ds.finish()
+  }
+}
 pub enum ClientListReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -688,6 +937,7 @@ impl<'a> ::flatbuffers::Follow<'a> for ClientListReply<'a> {
 impl<'a> ClientListReply<'a> {
   pub const VT_TOTAL: ::flatbuffers::VOffsetT = 4;
   pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_ACCOUNTS: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -699,6 +949,7 @@ impl<'a> ClientListReply<'a> {
     args: &'args ClientListReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClientListReply<'bldr>> {
     let mut builder = ClientListReplyBuilder::new(_fbb);
+    if let Some(x) = args.accounts { builder.add_accounts(x); }
     if let Some(x) = args.connections { builder.add_connections(x); }
     builder.add_total(args.total);
     builder.finish()
@@ -719,6 +970,13 @@ impl<'a> ClientListReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>(ClientListReply::VT_CONNECTIONS, None)}
   }
+  #[inline]
+  pub fn accounts(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse>>>>(ClientListReply::VT_ACCOUNTS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClientListReply<'_> {
@@ -729,6 +987,7 @@ impl ::flatbuffers::Verifiable for ClientListReply<'_> {
     v.visit_table(pos)?
      .visit_field::<u32>("total", Self::VT_TOTAL, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>("connections", Self::VT_CONNECTIONS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccountUse>>>>("accounts", Self::VT_ACCOUNTS, false)?
      .finish();
     Ok(())
   }
@@ -736,6 +995,7 @@ impl ::flatbuffers::Verifiable for ClientListReply<'_> {
 pub struct ClientListReplyArgs<'a> {
     pub total: u32,
     pub connections: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>>>,
+    pub accounts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse<'a>>>>>,
 }
 impl<'a> Default for ClientListReplyArgs<'a> {
   #[inline]
@@ -743,6 +1003,7 @@ impl<'a> Default for ClientListReplyArgs<'a> {
     ClientListReplyArgs {
       total: 0,
       connections: None,
+      accounts: None,
     }
   }
 }
@@ -759,6 +1020,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientListReplyBuilder<'a, 'b
   #[inline]
   pub fn add_connections(&mut self, connections: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ClientConnection<'b >>>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_CONNECTIONS, connections);
+  }
+  #[inline]
+  pub fn add_accounts(&mut self, accounts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccountUse<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_ACCOUNTS, accounts);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListReplyBuilder<'a, 'b, A> {
@@ -780,6 +1045,7 @@ impl ::core::fmt::Debug for ClientListReply<'_> {
     let mut ds = f.debug_struct("ClientListReply");
       ds.field("total", &self.total());
       ds.field("connections", &self.connections());
+      ds.field("accounts", &self.accounts());
       ds.finish()
   }
 }

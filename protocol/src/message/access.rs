@@ -10,8 +10,8 @@ use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 use super::fields::{Mirror, messages};
 use super::{TABLES_MAX, message, read_root_within, sealed};
 use crate::access::{
-    BuiltInRole, Membership, NameError, Operation, Permission, Principal, Quota, QuotaKind,
-    ResourceKind, Rule, check_user_name,
+    BuiltInRole, DiskQuotaUse, Membership, NameError, Operation, Permission, Principal, Quota,
+    QuotaEntity, QuotaKind, ResourceKind, Rule, check_user_name,
 };
 use crate::generated::access as wire;
 use crate::ids::BrokerId;
@@ -77,8 +77,8 @@ pub enum AccessEdit {
     RemoveMember(Membership),
     /// Sets a quota, or replaces its limit.
     SetQuota(Quota),
-    /// Removes a quota, if it exists. The default then holds for the principal.
-    RemoveQuota { principal: Principal, kind: QuotaKind },
+    /// Removes a quota, if it exists. The default then holds for the entity.
+    RemoveQuota { entity: QuotaEntity, kind: QuotaKind },
 }
 
 impl AccessEdit {
@@ -104,11 +104,11 @@ impl AccessEdit {
             Self::AddRule(rule) | Self::RemoveRule(rule) => rule.check(),
             Self::AddMember(membership) | Self::RemoveMember(membership) => membership.check(),
             Self::SetQuota(quota) => quota.check(),
-            Self::RemoveQuota { principal, .. } => QuotaKind::check_principal(principal),
+            Self::RemoveQuota { entity, kind } => entity.check(*kind),
         }
     }
 
-    /// The name of the user, or the principal, that the edit is about.
+    /// The name of the user, or the principal, client id or topic that the edit is about.
     #[must_use]
     pub fn subject(&self) -> &str {
         match self {
@@ -124,51 +124,30 @@ impl AccessEdit {
             Self::AddMember(membership) | Self::RemoveMember(membership) => {
                 membership.member.as_str()
             }
-            Self::SetQuota(Quota { principal, .. }) | Self::RemoveQuota { principal, .. } => {
-                principal.as_str()
-            }
+            Self::SetQuota(Quota { entity, .. }) | Self::RemoveQuota { entity, .. } => match entity
+            {
+                QuotaEntity::User(user) => user.as_str(),
+                QuotaEntity::Client { id, .. } => id,
+                QuotaEntity::Topics(pattern) => pattern.name(),
+            },
         }
     }
 
-    /// Whether the edit changes only a quota. That needs AlterConfigs on the cluster, and any other edit needs Alter.
+    /// The entity whose quota the edit changes. That needs AlterConfigs on the cluster, and any other edit needs Alter.
     #[must_use]
-    pub fn is_about_quota(&self) -> bool {
-        matches!(self, Self::SetQuota(_) | Self::RemoveQuota { .. })
-    }
-}
-
-/// Describes the edit for a log line. Names are escaped, and verifiers are left out.
-impl fmt::Display for AccessEdit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub fn quota_entity(&self) -> Option<&QuotaEntity> {
         match self {
-            Self::CreateUser { name, .. } => write!(f, "create user {name:?}"),
-            Self::SetPassword { name, keep_previous_ms: 0, .. } => {
-                write!(f, "set the password of user {name:?}")
-            }
-            Self::SetPassword { name, keep_previous_ms, .. } => write!(
-                f,
-                "set the password of user {name:?}, and keep the previous one for {keep_previous_ms} ms"
-            ),
-            Self::DeleteUser { name } => write!(f, "delete user {name:?}"),
-            Self::SetVerifier { name, verifier } => {
-                write!(f, "set the password of user {name:?} for {}", verifier.mechanism.name())
-            }
-            Self::RemoveVerifier { name, mechanism } => {
-                write!(f, "remove the password of user {name:?} for {}", mechanism.name())
-            }
-            Self::AddRule(rule) => write!(f, "add rule {:?}", rule.to_string()),
-            Self::RemoveRule(rule) => write!(f, "remove rule {:?}", rule.to_string()),
-            Self::AddMember(Membership { role, member }) => write!(f, "add {member} to {role}"),
-            Self::RemoveMember(Membership { role, member }) => {
-                write!(f, "remove {member} from {role}")
-            }
-            Self::SetQuota(Quota { principal, kind, limit }) => {
-                write!(f, "set the quota {kind} of {principal} to {limit}")
-            }
-            Self::RemoveQuota { principal, kind } => {
-                write!(f, "remove the quota {kind} of {principal}")
-            }
+            Self::SetQuota(Quota { entity, .. }) | Self::RemoveQuota { entity, .. } => Some(entity),
+            _ => None,
         }
+    }
+
+    /// Whether a cluster without a key takes these edits: they change only quotas of client ids and topics.
+    #[must_use]
+    pub fn need_no_key(edits: &[Self]) -> bool {
+        let names_no_user =
+            |edit: &Self| edit.quota_entity().is_some_and(|entity| entity.user().is_none());
+        !edits.is_empty() && edits.iter().all(names_no_user)
     }
 }
 
@@ -208,8 +187,12 @@ pub enum AccessSubject {
     Rules,
     /// The answer to a question, with its reason.
     Decision(AccessQuestion),
-    /// All quotas, by principal and then by kind.
+    /// The quotas of users, by principal and then by kind. Clients of release 0.3.0 know no other ones.
+    UserQuotas,
+    /// All quotas, by entity and then by kind.
     Quotas,
+    /// The use of each quota on disk space, as the answering broker has last measured it.
+    DiskUses,
 }
 
 /// Asks whether a client would be allowed an operation.
@@ -240,6 +223,8 @@ pub struct AccessDescribeReply {
     pub rules: Vec<Rule>,
     /// Sorted.
     pub quotas: Vec<Quota>,
+    /// In the order of their quotas.
+    pub disk_uses: Vec<DiskQuotaUse>,
     /// The answer to a question.
     pub decision: Option<AccessDecision>,
     /// The list continues on another page.

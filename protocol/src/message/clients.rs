@@ -1,4 +1,4 @@
-//! Messages for listing the connections of a broker's clients.
+//! Messages for listing the connections and accounts of a broker's clients.
 
 use std::cmp::Reverse;
 
@@ -13,13 +13,16 @@ use crate::malformed::MalformedError;
 /// Maximum number of connections in one answer.
 pub const CLIENT_CONNECTIONS_MAX: usize = 500;
 
+/// Maximum number of accounts in one answer.
+pub const CLIENT_ACCOUNTS_MAX: usize = 100;
+
 /// A broker keeps so many bytes of a client's name, and of the name of its software. A filter has the same limit.
 pub const CLIENT_LABEL_BYTES_MAX: usize = 128;
 
 tables! {
     /// Request for the connections of the answering broker's clients.
     ClientList, ClientListArgs {
-        /// Only connections whose address, principal, name or software contains this text.
+        /// Only connections whose address, account, name or software contains this text.
         filter: String,
     } where it {
         it.filter.len() <= CLIENT_LABEL_BYTES_MAX => "client list: the filter has more than 128 bytes",
@@ -47,20 +50,48 @@ tables! {
         bytes_out: u64,
     };
 
+    /// The part of a broker that one account uses. An account is a user, or without a login an application at an address.
+    AccountUse, AccountUseArgs {
+        /// Such as `User:shop` or `billing-*@10.0.0.7`.
+        account: String,
+        /// The used part of the account's share, in the resource and shard where that is highest. At 100 the account
+        /// waits or is refused.
+        share_percent: u8,
+        /// Estimated processor time of the last 5 to 10 seconds. 100 is one core.
+        work_percent: u32,
+        /// Open connections.
+        connections: u64,
+        /// Memory of requests that arrive or wait.
+        request_bytes: u64,
+        /// Memory of replies that the clients have not read.
+        reply_bytes: u64,
+        /// Memory of connections, watches and fetch sessions.
+        session_bytes: u64,
+        /// Memory of consumer groups and their offsets.
+        group_bytes: u64,
+        /// Memory of work queues.
+        queue_bytes: u64,
+        /// Memory of transactions and their ids.
+        transaction_bytes: u64,
+    };
+
     /// The client connections of all shards of one broker.
     ClientListReply, ClientListReplyArgs {
         /// Number of connections that match the filter, with those that the list omits.
         total: u32,
         /// Sorted by traffic, descending.
         connections: Vec<ClientConnection>,
+        /// The largest accounts that match the filter, or have a listed connection. `None` from release 0.3.0.
+        accounts: Option<Vec<AccountUse>>,
     } where it {
+        it.accounts.as_ref().map_or(0, Vec::len) <= CLIENT_ACCOUNTS_MAX => "client list: too many accounts",
         it.connections.len() <= CLIENT_CONNECTIONS_MAX => "client list: too many connections",
     };
 }
 
 messages! {
     ClientList,
-    ClientListReply: CLIENT_CONNECTIONS_MAX,
+    ClientListReply: CLIENT_CONNECTIONS_MAX + CLIENT_ACCOUNTS_MAX,
 }
 
 impl ClientConnection {
@@ -71,12 +102,91 @@ impl ClientConnection {
     }
 }
 
+impl AccountUse {
+    /// The bytes of memory, each with the name of its use.
+    #[must_use]
+    pub fn memory_by_use(&self) -> [(&'static str, u64); 6] {
+        [
+            ("requests", self.request_bytes),
+            ("replies", self.reply_bytes),
+            ("sessions", self.session_bytes),
+            ("groups", self.group_bytes),
+            ("queues", self.queue_bytes),
+            ("transactions", self.transaction_bytes),
+        ]
+    }
+
+    /// The sum of all uses of memory.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_by_use().iter().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+    }
+
+    /// Joins the parts of several shards or brokers by account, and returns the [`CLIENT_ACCOUNTS_MAX`] largest.
+    pub fn join(parts: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut parts: Vec<Self> = parts.into_iter().collect();
+        parts.sort_unstable();
+
+        let mut sums: Vec<Self> = Vec::new();
+        for part in parts {
+            match sums.last_mut() {
+                Some(sum) if sum.account == part.account => sum.add_part(&part),
+                _ => sums.push(part),
+            }
+        }
+
+        sums.sort_by_key(|sum| {
+            let percent = sum.work_percent.max(sum.share_percent.into());
+            Reverse((percent, sum.memory_bytes(), sum.connections))
+        });
+        sums.truncate(CLIENT_ACCOUNTS_MAX);
+        sums
+    }
+
+    fn add_part(&mut self, part: &Self) {
+        self.share_percent = self.share_percent.max(part.share_percent);
+        self.work_percent = self.work_percent.saturating_add(part.work_percent);
+        self.connections = self.connections.saturating_add(part.connections);
+        self.request_bytes = self.request_bytes.saturating_add(part.request_bytes);
+        self.reply_bytes = self.reply_bytes.saturating_add(part.reply_bytes);
+        self.session_bytes = self.session_bytes.saturating_add(part.session_bytes);
+        self.group_bytes = self.group_bytes.saturating_add(part.group_bytes);
+        self.queue_bytes = self.queue_bytes.saturating_add(part.queue_bytes);
+        self.transaction_bytes = self.transaction_bytes.saturating_add(part.transaction_bytes);
+    }
+}
+
 impl ClientListReply {
-    /// Adds the connections of another shard, and keeps the busiest ones.
+    /// Adds the connections and accounts of another shard, and keeps the busiest ones.
     pub fn add(&mut self, other: Self) {
         self.total = self.total.saturating_add(other.total);
         self.connections.extend(other.connections);
         self.connections.sort_by_key(|connection| Reverse(connection.traffic()));
         self.connections.truncate(CLIENT_CONNECTIONS_MAX);
+
+        let accounts = self.accounts.take().into_iter().chain(other.accounts).flatten();
+        self.accounts = Some(AccountUse::join(accounts));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_of_an_account_are_joined_and_a_busy_account_outranks_idle_holders() {
+        let part = |account: &str, share_percent, work_percent, group_bytes| AccountUse {
+            account: account.into(),
+            share_percent,
+            work_percent,
+            group_bytes,
+            ..AccountUse::default()
+        };
+        let crowd = (0..200).map(|number| part(&number.to_string(), 1, 0, 9));
+        let large = [part("pods", 90, 1, 700), part("loader", 0, 40, 0), part("pods", 60, 2, 300)];
+        let joined = AccountUse::join(crowd.chain(large));
+
+        assert_eq!(joined[..2], [part("pods", 90, 3, 1_000), part("loader", 0, 40, 0)]);
+        assert_eq!(joined.len(), CLIENT_ACCOUNTS_MAX);
     }
 }

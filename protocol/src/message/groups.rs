@@ -246,6 +246,19 @@ tables! {
         group: String,
     };
 
+    /// Request to delete a dead group, or a group's offsets of a topic that its members do not read.
+    GroupPrune, GroupPruneArgs {
+        /// Name of the group.
+        group: String,
+        /// Name of the topic. Empty: the whole group, which must have no members.
+        topic: String,
+        /// The request is refused if [`GroupSummary::idle_ms`] is below this.
+        idle_ms_min: u64,
+    } where it {
+        is_name(&it.group) => "a group name has 1 to 249 bytes",
+        it.topic.len() <= super::TOPIC_NAME_BYTES_MAX => "a topic name has at most 249 bytes",
+    };
+
     /// Request to remove a member from its group. A member that is still running joins again.
     GroupRemoveMember, GroupRemoveMemberArgs {
         /// Name of the group.
@@ -376,6 +389,10 @@ tables! {
         members: u32,
         /// Set for a group with Kafka's classic protocol, such as `consumer` or `connect`. Empty: the coordinator assigns.
         protocol_type: String,
+        /// The account that pays for the group's memory. Empty from a broker of release 0.3.0.
+        account: String,
+        /// Time since the group last had a member, a commit or a reset. 0 from a broker of release 0.3.0.
+        idle_ms: u64,
     };
 
     /// One page of a home's groups.
@@ -392,6 +409,7 @@ messages! {
     GroupCommit: GROUP_PAGE_MAX,
     GroupReset: GROUP_PAGE_MAX,
     GroupDelete,
+    GroupPrune,
     GroupRemoveMember,
     GroupOffsets,
     GroupDescribe,
@@ -438,6 +456,7 @@ impl GroupRequest {
             | Self::Commit(GroupCommit { group, .. })
             | Self::Reset(GroupReset { group, .. })
             | Self::Delete(GroupDelete { group })
+            | Self::Prune(GroupPrune { group, .. })
             | Self::RemoveMember(GroupRemoveMember { group, .. })
             | Self::Offsets(GroupOffsets { group, .. })
             | Self::Describe(GroupDescribe { group }) => group,

@@ -53,6 +53,7 @@ frame_kinds! {
             Commit: GroupCommit = 66 => GroupChanged, CHANGES;
             Reset: GroupReset = 67 => GroupChanged, CHANGES;
             Delete: GroupDelete = 68 => GroupChanged, CHANGES;
+            Prune: GroupPrune = 77 => GroupChanged, CHANGES;
             RemoveMember: GroupRemoveMember = 76 => GroupChanged, CHANGES;
             Offsets: GroupOffsets = 70 => GroupOffsetsReply, READS;
             Describe: GroupDescribe = 72 => GroupDescribeReply, READS;

@@ -85,23 +85,26 @@ pub fn access_describe_reply() -> AccessDescribeReply {
         memberships: vec![membership()],
         rules: vec![rule()],
         quotas: Vec::new(),
+        disk_uses: Vec::new(),
         decision: Some(AccessDecision::Rule(rule())),
         more: true,
     }
 }
 
 fn quota() -> Quota {
-    Quota { principal: shop(), kind: QuotaKind::BytesIn, limit: 1 << 20 }
+    Quota { entity: shop().into(), kind: QuotaKind::BytesIn, limit: 1 << 20 }
 }
 
 pub fn quota_change() -> AccessChange {
-    let removal =
-        AccessEdit::RemoveQuota { principal: Principal::everyone(), kind: QuotaKind::Partitions };
+    let removal = AccessEdit::RemoveQuota {
+        entity: Principal::everyone().into(),
+        kind: QuotaKind::Partitions,
+    };
     AccessChange { edits: vec![AccessEdit::SetQuota(quota()), removal] }
 }
 
 pub fn quota_describe() -> AccessDescribe {
-    AccessDescribe { subject: AccessSubject::Quotas, skip: 0 }
+    AccessDescribe { subject: AccessSubject::UserQuotas, skip: 0 }
 }
 
 pub fn quota_describe_reply() -> AccessDescribeReply {

@@ -74,6 +74,10 @@ pub fn group_delete() -> GroupDelete {
     GroupDelete { group: "billing".into() }
 }
 
+pub fn group_prune() -> GroupPrune {
+    GroupPrune { group: "billing".into(), topic: "orders".into(), idle_ms_min: 3_600_000 }
+}
+
 pub fn group_remove_member() -> GroupRemoveMember {
     GroupRemoveMember { group: "billing".into(), member: "m".into() }
 }

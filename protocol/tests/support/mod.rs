@@ -510,7 +510,27 @@ pub fn client_list_reply() -> ClientListReply {
         bytes_in: 4_096,
         bytes_out: 512,
     };
-    ClientListReply { total: 3, connections: vec![connection, ClientConnection::default()] }
+    ClientListReply {
+        total: 3,
+        connections: vec![connection, ClientConnection::default()],
+        accounts: None,
+    }
+}
+
+pub fn client_list_reply_accounts() -> ClientListReply {
+    let account = AccountUse {
+        account: "User:shop".into(),
+        share_percent: 81,
+        work_percent: 130,
+        connections: 3,
+        request_bytes: 1_000,
+        reply_bytes: 2_000,
+        session_bytes: 3_000,
+        group_bytes: 4_000,
+        queue_bytes: 5_000,
+        transaction_bytes: 6_000,
+    };
+    ClientListReply { accounts: Some(vec![account, AccountUse::default()]), ..client_list_reply() }
 }
 
 pub fn slow_requests() -> SlowRequests {
@@ -617,7 +637,7 @@ macro_rules! for_each_message {
         $call!(Status: status);
         $call!(StatusReply: status_reply);
         $call!(ClientList: client_list);
-        $call!(ClientListReply: client_list_reply);
+        $call!(ClientListReply: client_list_reply, client_list_reply_accounts);
         $call!(SlowRequests: slow_requests);
         $call!(SlowRequestsReply: slow_requests_reply);
         $call!(AccessChange: access_change, quota_change);
@@ -629,6 +649,7 @@ macro_rules! for_each_message {
         $call!(GroupCommit: group_commit);
         $call!(GroupReset: group_reset);
         $call!(GroupDelete: group_delete);
+        $call!(GroupPrune: group_prune);
         $call!(GroupRemoveMember: group_remove_member);
         $call!(GroupChanged: group_changed);
         $call!(GroupOffsets: group_offsets);

@@ -2,26 +2,30 @@
 //!
 //! No field may hold a secret (I22). Text from a client is bounded here, and escaped by the writer of the log.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
 use corelog_controller::State;
 use corelog_controller::access::Decision;
 use corelog_protocol::access::{Operation, Principal, ResourceKind};
 
+pub use crate::ChangeDescription;
+use crate::change::details_bytes;
 use crate::{ChangeOutcome, Denial};
 
-/// Longer texts are cut. The description of a change that may have had an effect is split instead.
+/// Longer texts are cut.
 const TEXT_BYTES_MAX: usize = 1 << 10;
-const CHANGE_PART_BYTES_MAX: usize = 8 << 10;
 
 /// One fact about a client. Equal events are repeats of each other, so an event has no time and no TCP port.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct AuditEvent {
     pub actor: Actor,
-    /// `login`, `logout`, `session`, an operation of the rules, or the description of a change.
+    /// `login`, `logout`, `session`, an operation of the rules, or the fixed words of a change.
     pub operation: String,
-    /// Like `Topic:orders`. Empty if the operation has no resource, or names it itself.
+    /// Like `Topic:orders`. Empty if the operation has no resource.
     pub resource: String,
+    /// The arguments of a change, by name.
+    pub details: BTreeMap<String, String>,
     pub result: AuditResult,
     /// The rule or role that has decided. Empty if there is none.
     pub rule: String,
@@ -31,7 +35,7 @@ pub struct AuditEvent {
 /// The client of an event.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Actor {
-    /// `native`, `kafka` or `admin`.
+    /// `native`, `kafka` or `admin`. `host` for a change of the broker's files.
     pub port: &'static str,
     pub address: IpAddr,
     /// Empty if the client has not named a user that exists. Such a name may be a password in the wrong field.
@@ -90,7 +94,15 @@ impl AuditEvent {
     /// An event without a resource. `reason` may be empty.
     pub fn new(actor: Actor, operation: &str, result: AuditResult, reason: &str) -> Self {
         let (operation, reason) = (cut(operation).into(), cut(reason).into());
-        Self { actor, operation, resource: String::new(), result, rule: String::new(), reason }
+        Self {
+            actor,
+            operation,
+            resource: String::new(),
+            details: BTreeMap::new(),
+            result,
+            rule: String::new(),
+            reason,
+        }
     }
 
     /// A session's first use of a right on a topic.
@@ -109,33 +121,43 @@ impl AuditEvent {
         }
     }
 
-    /// The events of an administrative change: none for a routine outcome, and several for a long description.
-    pub fn change(actor: &Actor, description: &str, outcome: &ChangeOutcome) -> Vec<Self> {
+    /// The event of an administrative change. `None` for a routine outcome.
+    pub fn change(
+        actor: Actor,
+        change: ChangeDescription,
+        outcome: &ChangeOutcome,
+    ) -> Option<Self> {
         let (result, reason) = match outcome {
             ChangeOutcome::Done => (AuditResult::Done, ""),
             ChangeOutcome::Begun => (AuditResult::Begun, ""),
             ChangeOutcome::Unknown(reason) => (AuditResult::Unknown, *reason),
-            ChangeOutcome::Refused(reason) => {
-                return vec![Self::new(actor.clone(), description, AuditResult::Refused, reason)];
-            }
-            ChangeOutcome::Routine => return Vec::new(),
+            ChangeOutcome::Refused(reason) => (AuditResult::Refused, reason.as_str()),
+            ChangeOutcome::Routine => return None,
         };
-        // A cut would let an administrator hide one edit behind many others.
-        let (mut events, mut rest) = (Vec::new(), description);
-        while !rest.is_empty() {
-            let (part, behind) = rest.split_at(rest.floor_char_boundary(CHANGE_PART_BYTES_MAX));
-            let operation = if events.is_empty() { part.into() } else { format!("...{part}") };
-            events.push(Self { operation, ..Self::new(actor.clone(), "", result, reason) });
-            rest = behind;
+
+        // A client can cause refusals at will, so they stay small.
+        let ChangeDescription { operation, resource, mut details } = change;
+        if result.is_rejection() && details_bytes(&details) > TEXT_BYTES_MAX {
+            details.clear();
         }
-        events
+        Some(Self { resource, details, ..Self::new(actor, operation, result, reason) })
+    }
+
+    /// A change that the broker has found in its files. Their owner holds the cluster key.
+    pub fn on_host(change: ChangeDescription) -> Self {
+        let address = Ipv4Addr::LOCALHOST.into();
+        let actor = Actor { port: "host", address, principal: "superuser".into(), mechanism: "" };
+        let ChangeDescription { operation, resource, details } = change;
+        Self { resource, details, ..Self::new(actor, operation, AuditResult::Done, "") }
     }
 
     /// Estimate of the event's memory.
     pub fn bytes(&self) -> usize {
         let Self { actor, operation, resource, rule, reason, .. } = self;
         let texts = [&actor.principal, operation, resource, rule, reason];
-        size_of::<Self>() + texts.iter().map(|text| text.len()).sum::<usize>()
+        size_of::<Self>()
+            + details_bytes(&self.details)
+            + texts.iter().map(|text| text.len()).sum::<usize>()
     }
 
     fn decided(
@@ -164,7 +186,7 @@ impl AuditEvent {
     }
 }
 
-fn cut(text: &str) -> &str {
+pub(crate) fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
@@ -173,15 +195,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_change_is_split_without_loss_unless_it_was_refused() {
+    fn long_change_keeps_all_details_unless_it_was_refused() {
         let address = IpAddr::from([10, 0, 0, 1]);
         let actor = Actor { port: "native", address, principal: "User:a".into(), mechanism: "" };
-        let description = "€".repeat(10_000);
-        let events = AuditEvent::change(&actor, &description, &ChangeOutcome::Done);
-        let parts = events.iter().map(|event| event.operation.trim_start_matches('.'));
-        assert_eq!((events.len(), parts.collect::<String>()), (4, description.clone()));
-        let refused =
-            AuditEvent::change(&actor, &description, &ChangeOutcome::Refused("no".into()));
-        assert!(matches!(&refused[..], [event] if event.operation.len() <= TEXT_BYTES_MAX));
+        let change =
+            ChangeDescription::of_topic("alter topic", "orders").with_some("set.x", 0..1_000);
+        let details =
+            |outcome| AuditEvent::change(actor.clone(), change.clone(), &outcome).unwrap().details;
+        assert_eq!(details(ChangeOutcome::Done)["set.x"].split(", ").count(), 1_000);
+        assert!(details(ChangeOutcome::Refused("no".into())).is_empty());
     }
 }

@@ -1,9 +1,93 @@
-//! The outcome of an administrative change, for the broker's log. The request's declaration describes the change itself.
+//! Administrative changes and their outcomes, for the broker's log and the audit log.
 
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+
+use corelog_controller::View;
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{AdminAnswer, OperateReply, QueueReply};
 
+use crate::audit::cut;
 use crate::kafka_group::{ConsumerReply, KafkaGroupReply};
 use crate::{Refusal, Reply};
+
+/// One change of one resource. Operators search their logs for these words, so they are part of the product.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangeDescription {
+    /// Fixed words, such as `alter topic`.
+    pub(crate) operation: &'static str,
+    /// Like `Topic:orders`, or `Cluster`.
+    pub(crate) resource: String,
+    pub(crate) details: BTreeMap<String, String>,
+}
+
+impl ChangeDescription {
+    pub fn new(operation: &'static str, resource: impl Display) -> Self {
+        Self { operation, resource: cut(&resource.to_string()).into(), details: BTreeMap::new() }
+    }
+
+    pub fn of_cluster(operation: &'static str) -> Self {
+        Self::new(operation, "Cluster")
+    }
+
+    pub(crate) fn of_topic(operation: &'static str, name: &str) -> Self {
+        Self::new(operation, format_args!("Topic:{name}"))
+    }
+
+    /// A change of a group or a queue.
+    pub(crate) fn of_group(operation: &'static str, name: &str) -> Self {
+        Self::new(operation, format_args!("Group:{name}"))
+    }
+
+    /// A change of a partition's topic.
+    pub(crate) fn of_partition(operation: &'static str, view: &View, id: PartitionId) -> Self {
+        match view.state().topic_of(id) {
+            Some(topic) => {
+                Self::of_topic(operation, &topic.name).with_some("partition", topic.index_of(id))
+            }
+            None => Self::of_topic(operation, "").with("partition_id", id.0),
+        }
+    }
+
+    /// Adds a detail. The values of a repeated name are joined, so that none hides another.
+    #[must_use]
+    pub fn with(mut self, name: &str, value: impl Display) -> Self {
+        let known = self.details.entry(cut(name).into()).or_default();
+        if !known.is_empty() {
+            known.push_str(", ");
+        }
+        known.push_str(cut(&value.to_string()));
+        self
+    }
+
+    /// Adds a detail with any number of values. Without a value it adds nothing.
+    #[must_use]
+    pub(crate) fn with_some(self, name: &str, values: impl IntoIterator<Item: Display>) -> Self {
+        values.into_iter().fold(self, |change, value| change.with(name, value))
+    }
+
+    /// Estimate of the memory.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.resource.len() + details_bytes(&self.details)
+    }
+}
+
+pub(crate) fn details_bytes(details: &BTreeMap<String, String>) -> usize {
+    details.iter().map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum()
+}
+
+/// Like `alter topic "orders" retention_ms="1000"`. Texts of the client are escaped.
+impl Display for ChangeDescription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.operation)?;
+        if let Some((_, name)) = self.resource.split_once(':') {
+            write!(f, " {name:?}")?;
+        }
+        self.details
+            .iter()
+            .try_for_each(|(name, value)| write!(f, " {}={value:?}", name.escape_debug()))
+    }
+}
 
 /// The result of an administrative change.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -27,10 +27,11 @@ mod request;
 pub mod transaction;
 
 pub use access::{
-    Allowed, Denial, Denied, DenyReason, FirstAccess, GrantPool, Grants, Rights, Subject,
+    Allowed, ClaimedAccount, Denial, Denied, DenyReason, FirstAccess, GrantPool, Grants, Rights,
+    Subject,
 };
 pub use caller::{Caller, Callers, ClientCaller, Ticket, Token};
-pub use change::ChangeOutcome;
+pub use change::{ChangeDescription, ChangeOutcome};
 pub use declarations::{
     AdminRoute, Cost, Freshness, Invalid, Report, config_edits, invalid_config, new_topic_configs,
 };

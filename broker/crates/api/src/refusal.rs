@@ -111,6 +111,12 @@ impl fmt::Display for Refusal {
 pub const TOPIC_DENIED: Refusal =
     Refusal::denied(ResourceKind::Topic, "no rule allows this operation on the topic");
 
+pub const QUEUE_CREATION_DENIED: Refusal = Refusal::denied(
+    ResourceKind::Topic,
+    "under the policy queue, finished jobs are deleted, so a new queue needs Delete on the topic: \
+     let an admin run `corelog queue create`, or grant that right",
+);
+
 pub const GROUP_DENIED: Refusal =
     Refusal::denied(ResourceKind::Group, "no rule allows this operation on the group or queue");
 
@@ -121,8 +127,10 @@ pub const TRANSACTIONAL_ID_DENIED: Refusal = Refusal::denied(
 pub const CLUSTER_DENIED: Refusal =
     Refusal::denied(ResourceKind::Cluster, "no rule allows this operation on the cluster");
 
-pub const OVERLOADED: Refusal =
-    Refusal::retry_soon(ErrorCode::Overloaded, "the shard's memory budget is used up");
+pub const OVERLOADED: Refusal = Refusal::retry_soon(
+    ErrorCode::Overloaded,
+    "the client's share of the shard's memory is used up: retry later, and see `corelog clients`",
+);
 
 pub const KEY_REQUIRED: Refusal = Refusal::new(
     ErrorCode::KeyRequired,

@@ -1,8 +1,9 @@
 //! Requests about transactions, in no protocol's terms, and the messages between a coordinator and the lanes.
 
+use corelog_base::account::Account;
 use corelog_base::codec::{self, DecodeError, variants};
 use corelog_base::io::time::Monotonic;
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, read_owner, write_owner};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
@@ -103,6 +104,8 @@ pub enum CommitMessage {
         number: Offset,
         journal_end: Offset,
         remaining_ms: u32,
+        /// The owner of the transactional id. Unknown before cluster version 3.
+        owner: Account,
     },
     JoinRefused {
         producer: ProducerId,
@@ -166,7 +169,7 @@ impl CommitMessage {
 
 variants!(CommitMessage {
     1 => Join { producer, lane, partition, may_open, subject, token, decided_end },
-    2 => Joined { producer, lane, number, journal_end, remaining_ms },
+    2 => Joined { producer, lane, number, journal_end, remaining_ms, owner(read_owner, write_owner) },
     3 => JoinRefused { producer, lane, token, code },
     4 => Decide { producer, lane, number, outcome, decided_end },
     5 => Confirm { producer, lane, number },

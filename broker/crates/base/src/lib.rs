@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod account;
 pub mod codec;
 mod invariant;
 pub mod io;

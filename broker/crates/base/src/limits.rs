@@ -66,13 +66,13 @@ pub const SHARDS_MAX: u16 = 1024;
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
 pub const LANES_PER_SHARD_MAX: u16 = 64;
 
-/// Memory budget of a shard for client data and commits.
+/// Memory budget of a shard, unless the driver has chosen one by the memory of the host.
 pub const SHARD_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 pub const SHARD_MEMORY_BYTES_MIN: usize = 8 << 20;
 
 /// Connections of one shard: in total, and from one address.
 pub const CONNECTIONS_DEFAULT: u32 = 10_000;
-pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = 4_096;
+pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = CONNECTIONS_DEFAULT;
 
 /// Port for clients and other brokers.
 pub const PORT_DEFAULT: u16 = 7420;
@@ -89,8 +89,16 @@ pub use corelog_protocol::message::BROKERS_MAX;
 pub const CLUSTER_VERSION: u16 = 3;
 /// The first cluster version with transactions.
 pub const TRANSACTIONS_VERSION: u16 = 2;
+/// The first cluster version with quotas of client ids and of topics.
+pub const QUOTA_ENTITIES_VERSION: u16 = 3;
+/// The first cluster version in which the digest of a topic's queues depends on the cluster key.
+pub const KEYED_QUEUE_DIGEST_VERSION: u16 = 3;
+/// The first cluster version that stores the owners of producer ids and transactional ids.
+pub const PRODUCER_OWNERS_VERSION: u16 = 3;
 /// The first cluster version whose segments have the exact index, in a footer with pages.
 pub const PAGED_FOOTERS_VERSION: u16 = 3;
+/// The first cluster version that stores the accounts of groups and topics.
+pub const ACCOUNTS_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;
@@ -118,13 +126,19 @@ pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 /// Brokers whose identity a shard remembers from their last greeting.
 pub const KNOWN_PEERS_MAX: usize = 1024;
 
-/// Bytes of one connection that a shard processes before it turns to the next connection.
-pub const SESSION_QUANTUM_BYTES: usize = 16 << 10;
+/// Work after which an account lets the others have their turn. A unit of work is about a nanosecond.
+pub const SLICE_WORK: u64 = 250_000;
+
+/// Work up to which a batch is opened within a step. That admits 1 MB of records of 100 B, the default batch of librdkafka.
+pub const BATCH_WORK_MAX: u64 = 1_500_000;
+
+/// Work of one step (I25). Only a single request or reply of several megabytes takes more.
+pub const STEP_WORK_MAX: u64 = 5_000_000;
 
 /// A shard reads no further requests from a connection with more unsent reply bytes than this.
 pub const SEND_BYTES_MAX: usize = 4 << 20;
 
-/// Replaces `SEND_BYTES_MAX` while the memory budget for clients is used up.
+/// Replaces `SEND_BYTES_MAX` while the connection has no room in the memory budget.
 pub const SEND_BYTES_MAX_LOW_MEMORY: usize = 4 * SLOT_BYTES_MIN;
 
 /// Open requests of one connection that may hold much memory: fetches, and requests about topics and the cluster.
@@ -140,10 +154,11 @@ pub const fn small_requests_per_session_max(memory_bytes: usize) -> usize {
 /// Pending fetches of one shard: long polls and reads.
 pub const FETCHES_MAX: usize = 20_000;
 
-/// Requests that one shard has forwarded to other shards and that are not yet answered.
+/// Requests that one shard has forwarded to other shards and that are not yet answered. Long polls have as many
+/// places again.
 pub const FORWARDS_MAX: usize = 10_000;
 
-/// Metadata changes queued for proposal.
+/// Open metadata changes of the clients of one broker.
 pub const CHANGES_QUEUED_MAX: usize = 1_000;
 
 /// Partitions in one fetch or offsets request.
@@ -174,6 +189,8 @@ pub const LANE_WAKE_MS_MIN: u64 = 10;
 pub const HELLO_TICKS_MAX: u32 = 5;
 pub const FRAME_TICKS_MAX: u32 = 30;
 pub const SEND_TICKS_MAX: u32 = 30;
+/// Replaces both for a connection that holds much while its account is short of memory.
+pub const LARGE_HOLDER_TICKS_MAX: u32 = 10;
 
 /// A frame that arrives at this rate or faster does not time out.
 pub const FRAME_BYTES_PER_TICK_MIN: usize = 64 << 10;
@@ -218,7 +235,7 @@ pub const ROLES_PER_MEMBER_MAX: usize = 32;
 /// eighth of a segment, and on small memory budgets.
 pub const PRODUCERS_MAX: usize = 100_000;
 /// Approximate memory of a remembered pair.
-pub const PRODUCER_BYTES: usize = 232;
+pub const PRODUCER_BYTES: usize = 244;
 /// Upper bound of a pair's size in a checkpoint. The usual size is 30 bytes with one batch, and 90 with five.
 pub const PRODUCER_IMAGE_BYTES: usize = 208;
 /// Bytes of all pairs in a checkpoint, which must fit into a frame to another broker.
@@ -237,7 +254,7 @@ const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 const _: () = assert!(REPLICAS_DEFAULT % 2 == 1 && REPLICAS_DEFAULT <= REPLICAS_MAX);
 const _: () = assert!(REDIAL_MS_MIN <= REDIAL_MS_MAX);
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
-const _: () = assert!(SESSION_QUANTUM_BYTES <= RECEIVE_BYTES);
+const _: () = assert!(2 * (SLICE_WORK + BATCH_WORK_MAX) <= STEP_WORK_MAX);
 const _: () = assert!(FETCH_BYTES_MAX as usize <= FRAME_BYTES_HARD);
 const _: () = assert!(HELLO_TICKS_MAX < FRAME_TICKS_MAX);
 const _: () = assert!(SHARD_MEMORY_BYTES_MIN >= 2 * SEND_BYTES_MAX);

@@ -74,6 +74,8 @@ pub enum Bug {
     CorruptRangeNotReported,
     /// Requests are admitted without regard to the memory budget.
     BudgetIgnored,
+    /// All accounts run out of memory together, whichever of them holds it.
+    AccountsShareOneBound,
     /// The buffer of an incomplete frame is not released when its connection closes.
     SlotLeaked,
     /// A repeated batch is appended again.
@@ -301,6 +303,10 @@ pub enum Bug {
     RevokedLoginKept,
     /// The list of topics has names that the client may not describe.
     TopicListNotFiltered,
+    /// A step goes on until no work is left, however long that takes.
+    SliceNeverEnds,
+    /// A batch is opened within the step, whatever that costs.
+    CostlyBatchOpenedInStep,
     /// A lane joins a transaction by an answer that is older than a decision which it has seen.
     LateJoinAnswerAccepted,
     /// A lane with nothing open confirms a decision without a write, even if its leader is deposed.
@@ -343,6 +349,14 @@ pub enum Bug {
     MarkerDeliveredAsJob,
     /// A new leader commits an atomic write of which it has only a part.
     TornTransactionCommitted,
+    /// A request may use the producer id of another principal.
+    ForeignProducerIdAccepted,
+    /// A full table of a lane forgets its oldest producer, whichever account has filled the table.
+    OtherAccountsProducerEvicted,
+    /// A checkpoint leaves out the owners of producers and transactions.
+    OwnersMissingInCheckpoint,
+    /// The transactions of one account may fill a lane.
+    TransactionShareIgnored,
     /// The retry of an aborted atomic write is acknowledged.
     RetryOfAbortedAcknowledged,
     /// The client reports a commit as aborted if its last attempt has failed for certain, although an earlier answer was lost.
@@ -532,6 +546,7 @@ impl Bug {
         Bug::LongPollForgotten,
         Bug::CorruptRangeNotReported,
         Bug::BudgetIgnored,
+        Bug::AccountsShareOneBound,
         Bug::SlotLeaked,
         Bug::DuplicateAppended,
         Bug::ProducersForgotten,

@@ -1,9 +1,11 @@
-//! The identity under which a producer writes.
+//! The identity under which a producer writes, and the account that owns it.
 
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::ProducerId;
 
-use crate::codec::fields;
+use crate::account::Account;
+use crate::codec::{DecodeError, Reader, Writer, fields};
+use crate::planted::{Bug, is_planted};
 
 /// A producer id in one of its epochs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -13,3 +15,35 @@ pub struct ProducerEpoch {
 }
 
 fields!(ProducerEpoch { id, epoch } if |producer| producer.epoch <= PRODUCER_EPOCH_MAX);
+
+/// Whether a login has proved this account. Any other may change between a batch and its retry, for example with an address.
+#[inline]
+pub fn is_proved(account: &Account) -> bool {
+    matches!(account, Account::User(_) | Account::Reserve)
+}
+
+/// Whether the state of a producer id belongs to another principal than the sender of a request.
+///
+/// State from before cluster version 3, or from before the cluster had a key, is foreign to no sender.
+#[inline]
+pub fn is_foreign(owner: &Account, sender: &Account) -> bool {
+    is_proved(owner)
+        && is_proved(sender)
+        && owner != sender
+        && !is_planted(Bug::ForeignProducerIdAccepted)
+}
+
+/// Writes an owner as the last field of a body. An unknown owner takes no bytes, as before cluster version 3.
+pub fn write_owner(writer: &mut Writer, owner: &Account) {
+    if *owner != Account::Unknown {
+        writer.put(owner);
+    }
+}
+
+/// Reads the field that [`write_owner`] has written.
+pub fn read_owner(reader: &mut Reader<'_>) -> Result<Account, DecodeError> {
+    if reader.is_at_end() {
+        return Ok(Account::Unknown);
+    }
+    reader.get_if(|owner| *owner != Account::Unknown)
+}

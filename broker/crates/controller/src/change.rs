@@ -23,13 +23,15 @@
 //! tag 20 GroupAlter:    group, count u32, count x edit
 //! tag 21 TopicCreate beside another: as tag 1, then that topic u32, has_creator u8, and the creator
 //! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
+//! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20 or 21), the fields of that tag; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
-//!           13 refused change of access, with its reason as u8
+//!           13 refused change of access, with its reason as u8, 14 share used up
 //! precondition: number u8, lane u32, broker u32, entries u64, as in an OperateReply
 //! ```
 //! Names, configs, changes and brokers are encoded as in commands, see `command.rs`.
 
+use corelog_base::account::Account;
 use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, variants};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
@@ -93,6 +95,11 @@ pub enum Change {
         group: Box<str>,
         edits: Vec<GroupConfigEdit>,
     },
+    /// Creates, extends or alters a topic, or alters a group, within the share of an account.
+    Charged {
+        account: Account,
+        change: Box<Change>,
+    },
     /// Registers a broker or updates its record.
     BrokerRegister {
         record: BrokerRecord,
@@ -133,6 +140,14 @@ pub enum ChangeResult {
 }
 
 impl Change {
+    /// The change itself, without the account that pays for it.
+    pub fn without_account(&self) -> &Self {
+        match self {
+            Self::Charged { change, .. } => change,
+            change => change,
+        }
+    }
+
     /// Builds the command for this change. Only an operator's command needs `observed`.
     ///
     /// # Errors
@@ -184,6 +199,15 @@ impl Change {
             Self::GroupAlter { group, edits } => {
                 Ok(Command::GroupAlter { group: group.clone(), edits: edits.clone() })
             }
+            Self::Charged { account, change } => {
+                let command = Box::new(change.command(state, observed)?);
+                let charged = Command::Charged { account: account.clone(), command };
+                // The account may repeat its request without end, and refused commands would fill the log.
+                match state.clone().apply(&charged) {
+                    Outcome::ShareUsedUp => Err(Outcome::ShareUsedUp),
+                    _ => Ok(charged),
+                }
+            }
             Self::BrokerRegister { record } => state.broker_register(record),
             Self::Access { now, edits } => match state.access().edited(edits, *now) {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
@@ -229,6 +253,7 @@ impl Variants for Change {
             Self::GroupAlter { .. } => 20,
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
+            Self::Charged { .. } => 40,
             Self::Operate { operation, .. } => operation.tag(),
         }
     }
@@ -243,6 +268,11 @@ impl Variants for Change {
                     writer.put(&(*other, creator.is_some()));
                 }
                 writer.items(creator.as_slice());
+            }
+            Self::Charged { account, change } => {
+                writer.put(account);
+                writer.u8(change.tag());
+                change.write_fields(writer);
             }
             Self::TopicDelete { name } => writer.put(name),
             Self::TopicDeleteById { topic } => writer.put(topic),
@@ -310,6 +340,12 @@ impl Variants for Change {
             20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
+            40 => {
+                let account = reader.get()?;
+                let tag =
+                    reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 11 | 15 | 18 | 20 | 21))?;
+                Self::Charged { account, change: Box::new(Self::read_fields(tag, reader)?) }
+            }
             _ => Self::Operate {
                 check_only: reader.get()?,
                 operation: Operation::read_fields(tag, reader)?,
@@ -352,6 +388,7 @@ impl Field for Outcome {
             Outcome::KeysWouldMove(KeyConflict::AlreadyMoved) => (11, 0),
             Outcome::QuorumTooSmall => (12, 0),
             Outcome::AccessRefused(_) => (13, 0),
+            Outcome::ShareUsedUp => (14, 0),
         };
         writer.u8(number);
         writer.u32(topic);
@@ -389,6 +426,7 @@ impl Field for Outcome {
             (11, 0) => Outcome::KeysWouldMove(KeyConflict::AlreadyMoved),
             (12, 0) => Outcome::QuorumTooSmall,
             (13, 0) => Outcome::AccessRefused(reader.get()?),
+            (14, 0) => Outcome::ShareUsedUp,
             _ => return Err(DecodeError),
         })
     }
@@ -429,6 +467,10 @@ mod tests {
                 creator: Principal::user("shop").ok(),
             },
             Change::TopicDeleteById { topic: TopicId(3) },
+            Change::Charged {
+                account: Account::of_client([10, 0, 0, 1].into(), "shop"),
+                change: Box::new(Change::GroupAlter { group: "mails".into(), edits: Vec::new() }),
+            },
             Change::TopicDelete { name: "orders".into() },
             Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
@@ -463,6 +505,7 @@ mod tests {
             decided(Outcome::Invalid),
             decided(Outcome::FewerPartitions),
             decided(Outcome::LimitReached),
+            decided(Outcome::ShareUsedUp),
             decided(Outcome::QuorumTooSmall),
             decided(Outcome::AccessRefused(crate::access::AccessError::LastAdmin)),
             decided(Outcome::CheckPassed),

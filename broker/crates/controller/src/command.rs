@@ -31,6 +31,7 @@
 //! tag 30 SetReplicas:       count u8
 //! tag 31 SetCopyRate:       bytes per second u64
 //! tag 32 Upgrade:           version u16
+//! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -46,7 +47,8 @@
 
 use std::sync::Arc;
 
-use corelog_base::codec::{self, DecodeError, Reader, variants};
+use corelog_base::account::Account;
+use corelog_base::codec::{self, DecodeError, Reader, Variants, Writer, variants};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
@@ -85,6 +87,11 @@ pub enum Command {
         name: Box<str>,
         configs: TopicConfigs,
         lanes: Vec<LaneId>,
+    },
+    /// Creates or alters a topic, or alters a group, within the share of an account. See `state/shares.rs`.
+    Charged {
+        account: Account,
+        command: Box<Command>,
     },
     TopicDelete {
         name: Box<str>,
@@ -277,7 +284,19 @@ variants!(Command {
     30 => SetReplicas { count },
     31 => SetCopyRate { bytes_per_second },
     32 => Upgrade { version },
+    40 => Charged { account, command(read_charged, write_charged) },
 });
+
+/// The tag is checked first, so that forged bytes cannot nest commands without end.
+fn read_charged(reader: &mut Reader<'_>) -> Result<Box<Command>, DecodeError> {
+    let tag = reader.get_if(|tag: &u8| matches!(tag, 2 | 4 | 23 | 25))?;
+    Command::read_fields(tag, reader).map(Box::new)
+}
+
+fn write_charged(writer: &mut Writer, command: &Command) {
+    writer.u8(command.tag());
+    command.write_fields(writer);
+}
 
 fn read_sets(reader: &mut Reader<'_>) -> Result<Vec<Arc<[LaneReplica]>>, DecodeError> {
     reader.list(read_set)
@@ -304,7 +323,6 @@ pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError
 
 #[cfg(test)]
 mod tests {
-    use corelog_base::codec::Writer;
     use corelog_base::io::random::Random;
     use corelog_protocol::ids::{Incarnation, Lsn};
 

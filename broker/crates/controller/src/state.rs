@@ -1,13 +1,15 @@
 //! The replicated state of the metadata. [`State::apply`] is the only way to change it.
 //!
 //! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, `files.rs` those
-//! for disks and erasure, and `creators.rs` the quota of partitions. `image.rs` encodes the state for snapshots.
+//! for disks and erasure, `creators.rs` the quota of partitions, and `shares.rs` the shares of accounts.
+//! `image.rs` encodes the state for snapshots.
 
 mod brokers;
 mod creators;
 mod files;
 mod image;
 mod lanes;
+mod shares;
 
 use std::sync::Arc;
 
@@ -16,6 +18,8 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
+use self::shares::{Holders, Item};
+pub use self::shares::{Resource, Share};
 use super::access::{AccessError, AccessTable};
 use super::broker::BrokerRecord;
 use super::command::Command;
@@ -48,6 +52,8 @@ pub enum Outcome {
     QuorumTooSmall,
     /// Limit of topics, partitions, configs or brokers reached.
     LimitReached,
+    /// The holder of the topic or group has its share of the topics, partitions or configs.
+    ShareUsedUp,
     /// A dry run found no failed precondition. Nothing was changed.
     CheckPassed,
     /// An operator's command is refused for this reason.
@@ -81,8 +87,9 @@ pub struct State {
     partition_counts: Vec<u32>,
     /// Only the groups that have configs.
     group_configs: RedBlackTreeMapSync<Box<str>, GroupConfigs>,
-    /// Size of the configs of all topics and groups in an image.
+    /// Size of the configs of all topics and groups in an image, and of the list of their holders.
     config_bytes: usize,
+    holders: Holders,
     next_topic: u32,
     next_partition: u32,
     /// Partitions of deleted topics, sorted and merged. Data is deleted only because it is listed here, never because
@@ -357,6 +364,7 @@ impl State {
             Command::TopicCreateAs { creator, name, configs, lanes } => {
                 self.create_as(creator, name, configs, lanes)
             }
+            Command::Charged { account, command } => self.apply_charged(account, command),
             Command::TopicDelete { name } => self.delete(name),
             Command::TopicAlter { topic, changes, edits, lanes_from, lanes } => {
                 self.alter(*topic, *changes, edits, *lanes_from, lanes)
@@ -512,6 +520,7 @@ impl State {
             topic.assignments.extend(links);
         }
         self.topics.insert_mut(id, Arc::new(topic));
+        self.recount(Item::Topic(id));
         Outcome::Done(id)
     }
 
@@ -529,6 +538,7 @@ impl State {
         } else {
             self.group_configs.insert_mut(group.into(), configs);
         }
+        self.recount(Item::GroupConfigs(group.into()));
         Outcome::Applied
     }
 
@@ -586,6 +596,7 @@ impl State {
         self.topic_by_name.remove_mut(name);
         self.topics.remove_mut(&id);
         self.access.forget_topic(id);
+        self.recount(Item::Topic(id));
         self.config_bytes -= topic.configs.stored_bytes();
         for link in &topic.assignments {
             self.partition_counts[link.lane.0 as usize - 1] -= 1;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::limits::TRANSACTIONS_VERSION;
+use corelog_base::limits::{PRODUCER_OWNERS_VERSION, TRANSACTIONS_VERSION};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
 use super::access::AccessTable;
@@ -136,6 +136,11 @@ impl View {
     /// Whether the cluster's version allows transactions.
     pub fn has_transactions(&self) -> bool {
         self.state.settings().version >= TRANSACTIONS_VERSION
+    }
+
+    /// Whether all brokers can read the owners of producer ids and transactional ids.
+    pub fn has_producer_owners(&self) -> bool {
+        self.state.settings().version >= PRODUCER_OWNERS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

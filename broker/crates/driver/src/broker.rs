@@ -32,8 +32,9 @@ use crate::disk::reclaim::Reclaimer;
 use crate::disk::{file_watch, recover, space};
 use crate::executor::command::{Command, ShardHandle, ShardReport};
 use crate::executor::counters::{Counters, ShardCounters};
+use crate::executor::helper::Helper;
 use crate::executor::machine::Machine;
-use crate::executor::mail::ShardChannels;
+use crate::executor::mail::Mailbox;
 use crate::executor::shard_thread::{End, ShardThread};
 use crate::executor::tasks::Setup;
 use crate::net::accept::{AcceptConfig, Protocol};
@@ -147,7 +148,7 @@ impl Driver {
             gate: None,
             locks,
         };
-        let channels = ShardChannels::connect_all(shards, io_backend);
+        let mailboxes = Mailbox::connect_all(shards).map_err(StartError::thread)?;
         let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
         let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
         if let Some(keyring) = broker.keyring() {
@@ -156,19 +157,21 @@ impl Driver {
             broker.gate = Some(gate.map_err(StartError::thread)?);
         }
         let parts =
-            shard_configs.into_iter().zip(channels).zip(receivers.into_iter().zip(executors));
-        for (shard, ((shard_config, channels), (command_receiver, executor))) in parts.enumerate() {
+            shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
+        for (shard, ((shard_config, mailbox), (command_receiver, executor))) in parts.enumerate() {
             let setup = Setup {
                 shard,
                 machine: machine(shard_config),
                 directories: directories.clone(),
                 flush: config.log.flush,
+                spins: config.runtime.spin_us > 0,
                 disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
                 reclaimer: Reclaimer::start(),
+                helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,
                 accept_config: AcceptConfig::new(shard, shards, config, connection_limits),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
                 audit: Arc::clone(monitor.audit()),
-                channels,
+                mailbox,
                 command_receiver,
                 heartbeats: Arc::clone(&heartbeats[shard]),
                 reports: report_sender.clone(),

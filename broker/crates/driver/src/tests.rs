@@ -333,8 +333,10 @@ impl Machine for TestMachine {
             Event::Sent { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
+            | Event::DiskQuotasMeasured { .. }
             | Event::HealthReported { .. }
             | Event::HealthEvaluated { .. }
+            | Event::Offloaded
             | Event::Verified { .. }
             | Event::CoreSampled(_)
             | Event::DriverCounted { .. }

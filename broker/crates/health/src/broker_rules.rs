@@ -6,7 +6,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 
 use super::Condition;
 use super::holds::Symptom;
-use super::report::{BrokerReport, Disk, Fault};
+use super::report::{BrokerReport, CrowdingCause, Disk, Fault};
 use super::round::Round;
 use super::wording::duration;
 
@@ -285,6 +285,25 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 the broker, before it can create no segment";
             round.add(Condition::OpenFilesScarce, id, summary, advice);
         }
+        _ => check_producers(round, id, fault),
+    }
+}
+
+fn check_producers(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+    match fault {
+        Fault::ProducersOfAccountEvicted { lane, account } => {
+            let summary = format!(
+                "{account:?} has filled the table of producers in {}: a retry of its forgotten \
+                 producers may fail, or be stored twice if it is a Kafka client",
+                round.lanes(&[*lane])
+            );
+            let advice = "let that application reuse its producers, or slow it down with `corelog \
+                quota set --producer-ids`";
+            round.add(Condition::ProducersEvicted, lane, summary, advice);
+        }
+        Fault::TransactionsCrowd { lane, account, topic, cause } => {
+            add_crowding(round, *lane, account, topic, *cause)
+        }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
                 "the table of producers is full in {}: a retry of a forgotten producer may fail, \
@@ -309,7 +328,7 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
         }
         Fault::LaneFullOfTransactions { lane } => {
             let summary = format!(
-                "lane {} takes no new transactions until it has purged the records of aborted ones",
+                "lane {} holds up the transactions of some topics until it has purged aborted ones",
                 lane.0
             );
             let advice = "bring back all replicas of the lane, resume the cleaner if it is \
@@ -318,6 +337,36 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
         }
         _ => check_group(round, id, fault),
     }
+}
+
+fn add_crowding(
+    round: &mut Round<'_>,
+    lane: LaneId,
+    account: &str,
+    topic: &str,
+    cause: CrowdingCause,
+) {
+    let kind = if cause == CrowdingCause::Open { "open" } else { "aborted" };
+    let place = if topic.is_empty() { String::new() } else { format!(" in topic {topic}") };
+    let summary = format!(
+        "the {kind} transactions of {account:?}{place} fill its share of lane {}, or nearly: its \
+         further transactions there will wait",
+        lane.0
+    );
+
+    let advice = match cause {
+        CrowdingCause::Open => "find them with `corelog transaction list`, and end them with \
+            `corelog transaction abort`"
+            .to_string(),
+        CrowdingCause::CompactionLag => format!(
+            "the topic's compaction lag delays their purge: lower it with `corelog topic alter \
+             {topic} --config min.compaction.lag.ms=0`, and stop the program that aborts"
+        ),
+        CrowdingCause::Purge => "their purge needs all replicas of the lane: bring back absent \
+            brokers, resume the cleaner if it is paused, and stop the program that aborts"
+            .to_string(),
+    };
+    round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, &advice);
 }
 
 fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
@@ -365,10 +414,10 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
         Fault::QueueOutOfMemory { name, topic, index } => {
             let summary = format!(
                 "queue {name:?} of topic {topic} holds back jobs in partition {index}: its \
-                 retries, delays and keys fill an eighth of `memory.shard_bytes`"
+                 retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
-            let advice = "raise `memory.shard_bytes`, or let the waiting jobs run: see `corelog \
-                queue describe` and `corelog queue release`";
+            let advice = "add partitions, raise `memory.shard_bytes`, or let the waiting jobs run: see \
+                `corelog queue describe` and `corelog queue release`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {
@@ -378,6 +427,16 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
             let advice = "the log of the partition's leader names the cause; mend the dead-letter \
                 topic, or choose another with `corelog queue alter`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
+        }
+        Fault::WorkerFailing { name, topic, worker, account, records } => {
+            let summary = format!(
+                "worker {worker:016x} of {account} has failed {records} jobs in a row in queue \
+                 {name:?} of topic {topic}, and is slowed down"
+            );
+            let advice = "look at the log of that worker, and mend or stop it; if all workers fail, \
+                look at the jobs with `corelog queue peek`; this ends when it accepts a job";
+            let subject = format!("{topic}/{name}/{worker:016x}");
+            round.add(Condition::WorkerFailing, subject, summary, advice);
         }
         Fault::QueueLostJobs { name, topic, index, records } => {
             let summary = format!(

@@ -1,8 +1,10 @@
 //! Rules that compare the reports of several brokers: reachability, quorums, replicas and clocks.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Nanos;
+use corelog_controller::state::Share;
 use corelog_controller::{LaneRecord, replicas_possible};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
@@ -18,6 +20,8 @@ const GRACE: Nanos = Nanos::from_secs(5);
 const DIAL: Nanos = Nanos::from_secs(1);
 const MISSING: Nanos = Nanos::from_secs(10);
 const CLOCK_OFF_MS: u64 = 2_000;
+/// An account with 10,000 topics stays below this.
+const METADATA_SHARE_PERCENT: usize = 90;
 
 pub fn apply(round: &mut Round<'_>) {
     check_membership(round);
@@ -37,6 +41,24 @@ pub fn apply(round: &mut Round<'_>) {
         check_replica_count(round);
     }
     check_clocks(round);
+    check_metadata_shares(round);
+}
+
+/// Names the largest account that has nearly its share of the topics, the partitions or the configs.
+fn check_metadata_shares(round: &mut Round<'_>) {
+    let shares = round.facts.view.state().shares();
+    let mut nearly_full: Vec<_> =
+        shares.filter(|share| share.held * 100 > share.ceiling * METADATA_SHARE_PERCENT).collect();
+    nearly_full.sort_by_key(|share| Reverse(share.held));
+
+    // A round keeps the first finding about each resource.
+    for Share { account, resource, held, ceiling } in nearly_full {
+        let name = resource.name();
+        let summary =
+            format!("account {:?} has {held} {name}, and may have {ceiling}", account.to_string());
+        let advice = "remove its unused topics with `corelog topic delete`, or create further ones from another account";
+        round.add(Condition::ShareNearlyFull, name, summary, advice);
+    }
 }
 
 fn check_membership(round: &mut Round<'_>) {

@@ -38,17 +38,21 @@ conditions! {
     TooFewReplicas: "too_few_replicas", Degraded;
     ReplicaBehind: "replica_behind", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;
+    DiskQuotaFull: "disk_quota_full", Degraded;
+    DiskQuotaNearlyFull: "disk_quota_nearly_full", Degraded;
     OpenFilesScarce: "open_files_scarce", Degraded;
     DataRepairing: "data_repairing", Degraded;
     ClockOff: "clock_off", Degraded;
     CertificateExpiring: "certificate_expiring", Degraded;
     KeysNotReloaded: "keys_not_reloaded", Degraded;
     AuditDropped: "audit_dropped", Degraded;
+    ShareNearlyFull: "share_nearly_full", Degraded;
     ConnectionsRefused: "connections_refused", Degraded;
     ProducersEvicted: "producers_evicted", Degraded;
     GroupStuck: "group_stuck", Degraded;
     GroupLostRecords: "group_lost_records", Degraded;
     QueueStuck: "queue_stuck", Degraded;
+    WorkerFailing: "worker_failing", Degraded;
     QueueLostJobs: "queue_lost_jobs", Degraded;
     TransactionStuck: "transaction_stuck", Degraded;
 }

@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{BROKERS_MAX, FINDINGS_MAX, Finding, HealthReply, Peer};
 
+use super::disk_quotas::{self, DiskQuotas};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
-use super::{Condition, broker_rules, cluster_rules};
+use super::{Condition, broker_rules, cluster_rules, share_rules};
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
@@ -31,6 +33,7 @@ pub struct Evaluator {
     holds: Holds,
     affected: AffectedTopics,
     findings: Findings,
+    disk_quotas: Arc<DiskQuotas>,
     unreachable: BTreeSet<BrokerId>,
 }
 
@@ -79,8 +82,10 @@ impl Evaluator {
             findings: Findings::new(),
             unreachable: BTreeSet::new(),
         };
+        self.disk_quotas = Arc::new(disk_quotas::apply(&mut round));
         cluster_rules::apply(&mut round);
         broker_rules::apply(&mut round);
+        share_rules::apply(&mut round);
 
         self.unreachable = round.unreachable;
         let mut before = std::mem::replace(&mut self.findings, round.findings);
@@ -129,6 +134,11 @@ impl Evaluator {
             is_reachable: !self.unreachable.contains(id),
         });
         HealthReply { broker: self.me, findings, peers: peers.collect() }
+    }
+
+    /// The use of the quotas on disk space, which the shards enforce.
+    pub fn disk_quotas(&self) -> &Arc<DiskQuotas> {
+        &self.disk_quotas
     }
 
     /// Number of findings with this condition.

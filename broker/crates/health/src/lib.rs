@@ -5,10 +5,11 @@
 //!                                            ▼              ▲
 //!                                      to and from all other brokers
 //! ```
-//! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. No decision of the
-//! cluster depends on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards' threads.
+//! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. Only the quotas on disk
+//! space depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards' threads.
 //!
-//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks) and `broker_rules` (disks, data, clients).
+//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients)
+//! and `share_rules` (accounts).
 
 #![forbid(unsafe_code)]
 
@@ -16,12 +17,15 @@ pub mod activity;
 mod broker_rules;
 mod cluster_rules;
 mod condition;
+pub mod disk_quotas;
 mod evaluator;
 mod holds;
 pub mod observation;
 pub mod report;
 mod reporter;
 mod round;
+mod share_rules;
+pub mod shares;
 #[cfg(test)]
 mod tests;
 mod wording;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use corelog_base::io::time::{Now, Wall};
 use corelog_controller::view::View;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
-use corelog_protocol::message::{DirectorySpace, GroupSummary, SlowRequest};
+use corelog_protocol::message::{AccountUse, DirectorySpace, GroupSummary, SlowRequest};
 use corelog_replica::Traffic;
 
 use super::activity::ShardTotals;
 use super::report::{Fault, Membership};
+use super::shares::ResourceUse;
 
 /// Extent of an observation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +34,10 @@ pub struct Observation {
     pub faults: Vec<Fault>,
     /// Traffic since the previous observation, of the partitions that had any.
     pub traffic: Vec<(PartitionId, Traffic)>,
+    /// Live bytes of the partitions that have got records since then. Empty without a quota on disk space.
+    pub grown_partitions: Vec<(PartitionId, u64)>,
     pub totals: Totals,
+    pub resources: Vec<ResourceUse>,
     /// The slowest produce request of the last two seconds.
     pub slowest: Option<SlowRequest>,
     pub inventory: Option<Inventory>,
@@ -84,6 +88,8 @@ pub struct Follower {
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub directories: Vec<DirectorySpace>,
+    /// The largest accounts.
+    pub accounts: Vec<AccountUse>,
     /// Live bytes of the partitions that have any, including the state partitions of queues.
     pub partitions: Vec<(PartitionId, u64)>,
     /// Groups that this shard coordinates, the stuck ones first.

@@ -6,6 +6,8 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, ProducerId, T
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;
+use crate::disk_quotas::LedBytes;
+use crate::shares::{Resource, ResourceUse};
 
 const FORMAT: u8 = 1;
 
@@ -38,6 +40,10 @@ pub struct BrokerReport {
     pub activity: Activity,
     /// `io_uring` or `threads`.
     pub io_backend: Box<str>,
+    /// For each resource that is short, the shard where it is shortest.
+    pub shortages: Vec<ResourceUse>,
+    /// The sender's part of each quota on disk space.
+    pub led_bytes: LedBytes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -114,7 +120,20 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// The lane lets no further transaction begin until it has purged aborted ones.
+    /// A lane has evicted a producer of this account early. Needs cluster version 3.
+    ProducersOfAccountEvicted {
+        lane: LaneId,
+        account: Box<str>,
+    },
+    /// An account has nearly used its share of the lane's table of transactions. Needs cluster version 3.
+    TransactionsCrowd {
+        lane: LaneId,
+        account: Box<str>,
+        /// The topic with most of them. Empty if they have no records.
+        topic: Box<str>,
+        cause: CrowdingCause,
+    },
+    /// A lane's table of transactions is nearly full. Replaces `TransactionsCrowd` before cluster version 3.
     LaneFullOfTransactions {
         lane: LaneId,
     },
@@ -154,6 +173,14 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
+    /// A worker of a queue has failed so many different records in a row. Since cluster version 3.
+    WorkerFailing {
+        name: Box<str>,
+        topic: Box<str>,
+        worker: u64,
+        account: Box<str>,
+        records: u32,
+    },
     /// Jobs were deleted before a queue had finished them.
     QueueLostJobs {
         name: Box<str>,
@@ -181,6 +208,17 @@ pub enum Fault {
         files: u64,
         files_max: u64,
     },
+}
+
+/// Why the transactions of an account stay in a lane's table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum CrowdingCause {
+    /// They have not ended.
+    Open,
+    /// The transactions are aborted, and `min.compaction.lag.ms` delays the purge of their records.
+    CompactionLag,
+    /// The transactions are aborted, and a replica has not purged their records yet.
+    Purge,
 }
 
 impl Fault {
@@ -212,6 +250,7 @@ impl BrokerReport {
         self.busy_percent.truncate(usize::from(SHARDS_MAX));
         self.topic_rates.truncate(TOPICS_MAX);
         self.queue_topics.truncate(TOPICS_MAX);
+        self.shortages.truncate(Resource::ALL.len());
         self.activity.truncate();
     }
 
@@ -230,6 +269,7 @@ impl BrokerReport {
             && report.busy_percent.len() <= usize::from(SHARDS_MAX)
             && report.topic_rates.len() <= TOPICS_MAX
             && report.queue_topics.len() <= TOPICS_MAX
+            && report.shortages.len() <= Resource::ALL.len()
             && report.activity.is_bounded();
         is_bounded.then_some(report).ok_or(DecodeError)
     }
@@ -243,6 +283,16 @@ fn read_activity(reader: &mut Reader<'_>) -> Result<Activity, DecodeError> {
 /// The report of release 0.3.0 ends before this field. That release runs only on io_uring.
 fn read_io_backend(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
     if reader.is_at_end() { Ok("io_uring".into()) } else { reader.get() }
+}
+
+/// The report of release 0.3.0 ends before this field too.
+fn read_shortages(reader: &mut Reader<'_>) -> Result<Vec<ResourceUse>, DecodeError> {
+    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
+}
+
+/// The report of release 0.3.0 ends before this field.
+fn read_led_bytes(reader: &mut Reader<'_>) -> Result<LedBytes, DecodeError> {
+    if reader.is_at_end() { Ok(LedBytes::default()) } else { reader.get() }
 }
 
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
@@ -260,7 +310,9 @@ fields!(BrokerReport {
     topic_rates,
     queue_topics,
     activity(read_activity, Writer::put),
-    io_backend(read_io_backend, Writer::put)
+    io_backend(read_io_backend, Writer::put),
+    shortages(read_shortages, Writer::put),
+    led_bytes(read_led_bytes, Writer::put)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)
@@ -271,6 +323,11 @@ values! {
         all.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError)
     };
 }
+variants!(CrowdingCause {
+    1 => Open,
+    2 => CompactionLag,
+    3 => Purge,
+});
 variants!(Fault {
     1 => LogFailed { lane, directory },
     2 => LogFull { directory },
@@ -289,10 +346,13 @@ variants!(Fault {
     33 => DeadLettersStalled { name, topic, index },
     34 => QueueLostJobs { name, topic, index, records },
     35 => GroupUnowned { name, partitions },
+    39 => WorkerFailing { name, topic, worker, account, records },
     40 => CertificateEnds { setting, seconds_left },
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },
     43 => OpenFilesScarce { files, files_max },
     50 => TransactionOverdue { producer, topic, index },
     51 => LaneFullOfTransactions { lane },
+    52 => TransactionsCrowd { lane, account, topic, cause },
+    53 => ProducersOfAccountEvicted { lane, account },
 });

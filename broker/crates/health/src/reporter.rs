@@ -10,8 +10,10 @@ use corelog_protocol::message::DirectorySpace;
 use corelog_replica::Traffic;
 
 use super::activity::{Activity, Backlogs};
+use super::disk_quotas::PartitionSizes;
 use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
 use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
+use super::shares::{ResourceUse, Shortages};
 
 /// A follower is far behind if it lacks entries of this age.
 const BEHIND: Nanos = Nanos::from_secs(10);
@@ -28,8 +30,12 @@ pub struct Reporter {
     pub followers: Vec<Follower>,
     /// The latest inventory of each shard.
     pub inventories: Arc<[Inventory]>,
+    /// The shared resources of each shard.
+    pub resources: Vec<ResourceUse>,
+    shortages: Shortages,
     reserve_bytes: u64,
     disks: Vec<Disk>,
+    partition_sizes: PartitionSizes,
     /// The topics with queues whose first partition this broker leads. A report has only the first ones.
     pub queue_topics: Vec<TopicId>,
     /// Only a client can find these, so the admin port supplies them.
@@ -51,6 +57,7 @@ impl Reporter {
     /// `shards`: in their order. The first call needs inventories.
     pub fn report(&mut self, facts: &ClusterFacts, mut shards: Vec<Observation>) -> BrokerReport {
         let now = facts.now.monotonic;
+        let led_bytes = self.partition_sizes.measure(facts, &shards);
         if let Some(all) = shards.iter_mut().map(|shard| shard.inventory.take()).collect() {
             self.on_inventories(facts, all);
         }
@@ -61,6 +68,7 @@ impl Reporter {
             wall_ms: facts.now.wall.0 as u64,
             membership: facts.membership,
             disks: self.disks.clone(),
+            led_bytes,
             queue_topics: self.queue_topics.iter().copied().take(TOPICS_MAX).collect(),
             faults: self.follower_faults(now, shards.iter().flat_map(|shard| &shard.followers)),
             activity: Activity {
@@ -72,6 +80,9 @@ impl Reporter {
         };
         self.followers = shards.iter().flat_map(|shard| &shard.followers).copied().collect();
         self.count_traffic(facts, &shards, now - then, &mut report);
+
+        self.resources = shards.iter().flat_map(|shard| &shard.resources).cloned().collect();
+        report.shortages = self.shortages.update(now, &self.resources);
 
         for (at, shard) in shards.into_iter().enumerate() {
             let is = shard.totals;

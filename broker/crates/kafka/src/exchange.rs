@@ -23,6 +23,7 @@ use corelog_api::{Denial, Grants, Payload, Refusal, Reply, Request, Subject};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_controller::view::View;
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
@@ -34,9 +35,9 @@ use crate::message::{
     Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest,
 };
 use crate::translate::{EncodedTopics, TopicList};
-use crate::{FetchSession, FetchSessionPool, Identity, Settings, ShareSession, translate};
+use crate::{FetchSession, Identity, Settings, ShareSession, translate};
 
-/// Calls of [`Broker::call_all`] that are open at once. A shard lets 64 deletions of records wait.
+/// Calls of [`Broker::call_all`] that are open at once. A shard lets 84 deletions of one account wait.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
 
 /// Estimate of the heap bytes of a translation that waits, besides its request.
@@ -44,6 +45,9 @@ const EXCHANGE_BYTES: usize = 2 << 10;
 
 /// A decoded request may always take this much memory, so that heartbeats and commits go on when memory is short.
 const SMALL_REQUEST_BYTES: usize = 16 << 10;
+
+/// Translations that wait for memory hold some themselves, and could wait for each other for ever.
+const ROOM_WAIT_MAX: Nanos = Nanos::from_secs(15);
 
 pub(crate) type Translating = Pin<Box<dyn Future<Output = Encoded>>>;
 
@@ -56,7 +60,7 @@ pub struct Surroundings<'a> {
     /// The rights of the connection's client.
     pub grants: &'a Grants,
     pub now: Now,
-    /// Bytes that the shard's memory budget still admits.
+    /// Bytes of the shard's memory that the connection may still take.
     pub room_bytes: usize,
 }
 
@@ -108,6 +112,7 @@ struct Mailbox {
     now: Now,
     random: Random,
     room_bytes: usize,
+    session_room_bytes: usize,
     held_bytes: usize,
     next_call: u64,
     calls: VecDeque<(u64, Request)>,
@@ -162,6 +167,7 @@ impl Exchange {
             now: shard.now,
             random,
             room_bytes: shard.room_bytes,
+            session_room_bytes: 0,
             held_bytes: 0,
             next_call: 0,
             calls: VecDeque::new(),
@@ -199,17 +205,16 @@ impl Exchange {
         }
     }
 
-    /// The same for the fetch session. It may grow while the `pool` has at most `bytes_max`.
-    pub fn attach_fetch_session(
-        &mut self,
-        session: &mut Option<FetchSession>,
-        pool: &FetchSessionPool,
-        bytes_max: usize,
-    ) {
+    /// The same for the fetch session.
+    pub fn attach_fetch_session(&mut self, session: &mut Option<FetchSession>) {
         if self.broker.header().key == FetchRequest::KEY {
-            let session = session.get_or_insert_with(|| pool.new_session(bytes_max));
-            self.broker.mailbox().fetch_session = Some(session.clone());
+            self.broker.mailbox().fetch_session = Some(session.get_or_insert_default().clone());
         }
+    }
+
+    /// Sets the bytes by which the fetch session may grow in the next poll.
+    pub fn set_session_room(&mut self, bytes: usize) {
+        self.broker.mailbox().session_room_bytes = bytes;
     }
 
     /// Sets the time for which the response to a Fetch tells the client to wait, because of a quota.
@@ -450,7 +455,14 @@ impl Broker {
     async fn result_of(&self, call: u64) -> Result<Reply, Refusal> {
         let take = || self.mailbox().results.remove(&call);
         let result = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
-        self.reserve(result.as_ref().map_or(0, Reply::transit_bytes)).await;
+
+        // The reply exists already, so it counts while the translation waits for room to go on.
+        let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
+        if !self.try_reserve(bytes) {
+            self.mailbox().held_bytes += bytes;
+            self.mailbox().room_bytes = 0;
+            self.reserve(1).await;
+        }
         result
     }
 
@@ -463,9 +475,13 @@ impl Broker {
         self.mailbox().fetch_session.get_or_insert_default().clone()
     }
 
-    /// Bytes that the shard's memory budget still admits.
+    /// Bytes of the shard's memory that the connection may still take.
     pub(crate) fn room_bytes(&self) -> usize {
         self.mailbox().room_bytes
+    }
+
+    pub(crate) fn session_room_bytes(&self) -> usize {
+        self.mailbox().session_room_bytes
     }
 
     /// Replaces the estimate of the heap bytes. For a translation that has dropped its request, and may wait for long.
@@ -512,23 +528,31 @@ impl Broker {
         .await;
     }
 
-    /// Counts heap bytes against the shard's budget until the exchange ends. Closes the connection if there is no room.
+    /// Counts heap bytes against the shard's budget until the exchange ends. Waits if there is no room, and closes the
+    /// connection if none comes.
     ///
     /// A translation calls this before it builds a response that is much larger than the request.
     pub async fn reserve(&self, bytes: usize) {
-        let has_room = {
-            let mut mailbox = self.mailbox();
-            let is_small = mailbox.held_bytes.saturating_add(bytes) <= 4 * SMALL_REQUEST_BYTES;
-            let has_room = is_small || bytes <= mailbox.room_bytes;
-            if has_room {
-                mailbox.held_bytes += bytes;
-                mailbox.room_bytes = mailbox.room_bytes.saturating_sub(bytes);
+        let deadline = self.now().monotonic + ROOM_WAIT_MAX;
+        while !self.try_reserve(bytes) {
+            if self.now().monotonic >= deadline {
+                return self
+                    .disconnect("its share of the shard's memory has no room for the response")
+                    .await;
             }
-            has_room
-        };
-        if !has_room {
-            self.disconnect("the shard's memory budget has no room for the response").await
+            self.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
         }
+    }
+
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let mut mailbox = self.mailbox();
+        let is_small = mailbox.held_bytes.saturating_add(bytes) <= 4 * SMALL_REQUEST_BYTES;
+        let has_room = is_small || bytes <= mailbox.room_bytes;
+        if has_room {
+            mailbox.held_bytes += bytes;
+            mailbox.room_bytes = mailbox.room_bytes.saturating_sub(bytes);
+        }
+        has_room
     }
 
     /// Closes the connection instead of answering, and never returns. A client then asks again, usually another node.

@@ -4,7 +4,7 @@
 //! request looks at it, or *watched*, which costs nothing until the shard reports a change.
 //! `translate/incremental_fetch.rs` has the steps of a request.
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -24,10 +24,6 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<PartitionId>();
 /// After a refused watch, the session uses long polls for this time.
 const WATCH_PAUSE: Nanos = Nanos::from_secs(2);
 
-/// Counts the memory of all sessions of a shard.
-#[derive(Clone, Debug, Default)]
-pub struct FetchSessionPool(Rc<Cell<usize>>);
-
 /// The place for the session of one connection, which it shares with its exchange.
 #[derive(Clone, Debug, Default)]
 pub struct FetchSession(Rc<RefCell<Session>>);
@@ -41,8 +37,6 @@ pub(crate) struct Session {
     /// The partitions in the state `Due`, in the order in which they get room in a response.
     due: VecDeque<PartitionId>,
     watches_paused_until: Option<Monotonic>,
-    pool: FetchSessionPool,
-    pool_bytes_max: usize,
     held_bytes: usize,
 }
 
@@ -112,16 +106,6 @@ impl From<&FetchRequestPartition> for Position {
             offset: asked.fetch_offset,
             bytes_max: asked.partition_max_bytes,
         }
-    }
-}
-
-impl FetchSessionPool {
-    /// Returns the place for a connection's session, which may grow while the pool has at most `bytes_max`.
-    pub fn new_session(&self, bytes_max: usize) -> FetchSession {
-        let session = FetchSession::default();
-        session.borrow().pool = self.clone();
-        session.borrow().pool_bytes_max = bytes_max;
-        session
     }
 }
 
@@ -209,8 +193,7 @@ impl Session {
         self.entries.retain(|entry| entry.state != State::Forgotten);
         let count = self.entries.len() + new.len();
         let added_bytes = (count * ENTRY_BYTES).saturating_sub(self.held_bytes);
-        let pool_room_bytes = self.pool_bytes_max.saturating_sub(self.pool.0.get());
-        if count > KAFKA_FETCH_PARTITIONS_MAX || added_bytes > room_bytes.min(pool_room_bytes) {
+        if count > KAFKA_FETCH_PARTITIONS_MAX || added_bytes > room_bytes {
             return None;
         }
 
@@ -352,15 +335,7 @@ impl Session {
     }
 
     fn recount(&mut self) {
-        let bytes = self.entries.len() * ENTRY_BYTES;
-        self.pool.0.update(|pool_bytes| pool_bytes - self.held_bytes + bytes);
-        self.held_bytes = bytes;
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.close();
+        self.held_bytes = self.entries.len() * ENTRY_BYTES;
     }
 }
 
@@ -399,7 +374,7 @@ mod tests {
 
     #[test]
     fn short_reads_reach_every_partition_although_each_watch_is_refused() {
-        let session = FetchSessionPool::default().new_session(usize::MAX);
+        let session = FetchSession::default();
         let mut session = session.borrow();
         let position = Position { index: 0, leader_epoch: -1, offset: 0, bytes_max: 1 };
         session.update(&[1, 2, 3].map(|id| (PartitionId(id), position)), usize::MAX).unwrap();

@@ -32,7 +32,7 @@ mod translate;
 pub use error::KafkaError;
 use exchange::Broker;
 pub use exchange::{Exchange, Need, Progress, Surroundings};
-pub use fetch_session::{FetchSession, FetchSessionPool};
+pub use fetch_session::FetchSession;
 pub use produce::{BatchToAppend, Finished, ProduceStep, Produces};
 pub use settings::{GroupTimes, Identity, Settings};
 pub use share_session::ShareSession;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use aws_lc_rs::digest;
 use corelog_base::io::connection::KeyHolder;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::{ExposeSecret, Secret, SecretSlice, SecretString};
@@ -169,6 +170,12 @@ impl ClusterKey {
             }
             Rotation::Previous(_) => Ok(RotationStep::DropOld),
         }
+    }
+
+    /// SHA-256 of the trusted authorities, in hexadecimal digits. It is public, and changes with each step of a rotation.
+    pub fn fingerprint(&self) -> String {
+        let hash = digest::digest(&digest::SHA256, self.authorities_pem().as_bytes());
+        hex(hash.as_ref())
     }
 
     /// The trusted authorities. The one that signs comes first.

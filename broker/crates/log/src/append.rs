@@ -255,6 +255,7 @@ impl Log {
         let body = commit.body(memory, header, start);
         self.tail.transactions.on_entry(header, body);
         let Some(at) = at else {
+            self.producers.on_entry(header, body);
             if is_replayed_to_shard(header) {
                 active.replay_end = header.lsn.0 + 1;
             }

@@ -56,6 +56,7 @@ mod io;
 mod lane_log;
 mod last_segment;
 mod manifest;
+mod owners;
 mod pace;
 mod part_reader;
 mod partitions;
@@ -83,6 +84,7 @@ mod zero_fill;
 
 use common::{Common, Purpose};
 pub use config::{Compaction, LogConfig, Retention, Thinning};
+use corelog_base::account::Account;
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
@@ -568,8 +570,13 @@ impl Log {
 
     /// Compares a batch with the earlier batches of its producer. To be called before each append. `sent_before`: the
     /// producer has sent this batch before, and does not know whether it was appended.
-    pub fn deduplicate(&self, producer: &ProducerInfo, sent_before: bool) -> DedupResult {
-        self.producers.deduplicate(producer, sent_before)
+    pub fn deduplicate(
+        &self,
+        producer: &ProducerInfo,
+        sent_before: bool,
+        sender: &Account,
+    ) -> DedupResult {
+        self.producers.deduplicate(producer, sent_before, sender)
     }
 
     /// As [`Self::deduplicate`], for a batch that was sent before under another producer epoch and sequence (`former`).
@@ -577,8 +584,9 @@ impl Log {
         &self,
         producer: &ProducerInfo,
         former: PreviousSequence,
+        sender: &Account,
     ) -> DedupResult {
-        self.producers.deduplicate_resequenced(producer, former)
+        self.producers.deduplicate_resequenced(producer, former, sender)
     }
 
     /// Size of the table of producers.

@@ -6,8 +6,12 @@
 //! (`format/checkpoint.rs`).
 //!
 //! Two limits bound it. A producer is forgotten a day after its last batch to the partition. If the table is
-//! full, the producer that has been idle longest is evicted. Each leader writes the table's bound into its epoch start. So
+//! full, an account's new pair evicts its own longest idle one (`displaced_by` has the exception).
+//! Each leader writes the table's bound into its epoch start. So
 //! both rules depend on the log alone, and every replica forgets the same producers, whatever its settings are.
+//!
+//! A pair belongs to the account that has written its first batch. The leader names that owner in an entry before the batch,
+//! or in the `Join` of its transaction.
 //!
 //! The day is measured in append times, which come from the clocks of leaders, and one of these may be days ahead. So
 //! the time between two batches counts as half a day at most. No wrong clock makes a lane forget a producer that has
@@ -19,26 +23,38 @@
 //! For a Kafka client the shard appends an `Unknown` batch all the same. The fold takes any batch as the first one of its
 //! producer, so followers, recovery and checkpoints need no rule for that.
 
+mod by_age;
 mod forgotten;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use by_age::ByAge;
+use corelog_base::account::Account;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::is_foreign;
 use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
 use forgotten::Forgotten;
 
+use super::format::owners::{
+    OWNER_INDEX_BYTES, OWNERS_FIXED_BYTES, OwnerList, PairOwner, ProducerOwners, name_bytes_bound,
+};
 pub use super::format::producers::KnownBatch;
-use super::format::producers::{Pair, ProducersImage};
+use super::format::producers::{Pair, ProducersImage, with_overdraft};
+use super::format::transactions::TransactionEntry;
 use super::transactions::Transactions;
+use super::{AppendError, Body, Io, Log, NO_PARTITION, NewEntry};
 
-/// End of the linked list.
-const NONE: u32 = u32::MAX;
+/// Pairs with an open transaction that the search for one eviction passes over.
+const SPARED_MAX: usize = 64;
+/// A retry may still come for a batch of this age, in ms. Clients give up after 2 to 5 minutes by default.
+const RECENT_MS: i64 = 15 * 60_000;
 
 /// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
 const ANY_CRC: u32 = 0;
@@ -125,18 +141,18 @@ pub enum DedupResult {
     Gap,
     /// The producer has already written with a later epoch.
     Fenced,
+    /// Another principal uses this producer id in the partition.
+    Foreign,
     /// The producer is unknown, and this is not its first batch, or it may be a retry of a forgotten one.
     Unknown,
 }
 
-/// An element of the list that is ordered by the time of the last batch.
+/// The content of a slot.
 #[derive(Debug)]
 struct Producer {
     pair: Pair,
     /// Time of the last batch by the clock [`Producers::now`], in ms.
     time: i64,
-    older: u32,
-    newer: u32,
 }
 
 /// Size of a lane's table, in pairs of producer and partition.
@@ -156,9 +172,9 @@ pub struct Producers {
     by_key: BTreeMap<(PartitionId, ProducerId), u32>,
     slots: Vec<Producer>,
     free: Vec<u32>,
-    /// Ends of the list, which is ordered by the time of the last batch.
-    oldest: u32,
-    newest: u32,
+    by_age: ByAge,
+    /// The latest `Owner` entry, until its batch follows.
+    announced: Option<PairOwner>,
     count_max: usize,
     idle_ms_max: i64,
     /// Latest append time, in ms since the Unix epoch.
@@ -168,6 +184,7 @@ pub struct Producers {
     forgotten: Forgotten,
     evicted: u64,
     last_eviction: Option<i64>,
+    last_evicted_owner: Account,
 }
 
 impl Producers {
@@ -176,8 +193,8 @@ impl Producers {
             by_key: BTreeMap::new(),
             slots: Vec::new(),
             free: Vec::new(),
-            oldest: NONE,
-            newest: NONE,
+            by_age: ByAge::default(),
+            announced: None,
             count_max: count_max.max(1),
             idle_ms_max,
             last_append: None,
@@ -185,14 +202,23 @@ impl Producers {
             forgotten: Forgotten::default(),
             evicted: 0,
             last_eviction: None,
+            last_evicted_owner: Account::Unknown,
         }
     }
 
     /// Applies the bound in an epoch start or a checkpoint. 0 leaves it as it is.
     pub fn set_count_max(&mut self, count_max: u32) {
-        if count_max > 0 {
-            self.count_max = (count_max as usize).min(PRODUCERS_MAX);
-            self.evict_down_to(self.count_max);
+        let count_max = (count_max as usize).min(PRODUCERS_MAX);
+        if count_max == 0 || count_max == self.count_max {
+            return;
+        }
+
+        self.count_max = count_max;
+        while self.len() > count_max
+            && let Some(largest) = self.by_age.owners().largest()
+            && let Some(oldest) = self.by_age.oldest_of(largest)
+        {
+            self.evict(oldest);
         }
     }
 
@@ -216,8 +242,8 @@ impl Producers {
     }
 
     /// False if it is certain that no batch of this producer was forgotten early.
-    pub fn may_have_forgotten(&self, producer: ProducerId) -> bool {
-        self.forgotten.may_contain(producer)
+    pub fn may_have_forgotten(&self, producer: ProducerId, sender: &Account) -> bool {
+        self.forgotten.may_contain(producer, sender)
     }
 
     pub fn contains(&self, partition: PartitionId, producer: ProducerId) -> bool {
@@ -250,12 +276,17 @@ impl Producers {
 
     /// Compares a batch with the remembered ones. `sent_before`: the producer has sent it before, so the log may
     /// already have it.
-    pub fn deduplicate(&self, batch: &ProducerInfo, sent_before: bool) -> DedupResult {
+    pub fn deduplicate(
+        &self,
+        batch: &ProducerInfo,
+        sent_before: bool,
+        sender: &Account,
+    ) -> DedupResult {
         let is_first = batch.sequence == 0;
         let Some(at) = self.find(batch) else {
             // Without a record of the producer, only its first batch can be known to be new.
             let may_be_forgotten = sent_before
-                && self.forgotten.may_contain(batch.producer)
+                && self.forgotten.may_contain(batch.producer, sender)
                 && !is_planted(Bug::ResentFirstBatchAccepted);
             return if is_first && !may_be_forgotten {
                 DedupResult::New
@@ -263,6 +294,10 @@ impl Producers {
                 DedupResult::Unknown
             };
         };
+
+        if is_foreign(self.by_age.owner(at), sender) {
+            return DedupResult::Foreign;
+        }
 
         let producer = &self.slots[at as usize].pair;
         if batch.epoch != producer.epoch {
@@ -306,12 +341,14 @@ impl Producers {
         &self,
         batch: &ProducerInfo,
         former: PreviousSequence,
+        sender: &Account,
     ) -> DedupResult {
-        let known = self.find(batch).map(|at| &self.slots[at as usize].pair);
+        let own = self.find(batch).filter(|at| !is_foreign(self.by_age.owner(*at), sender));
+        let known = own.map(|at| &self.slots[at as usize].pair);
         let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
             // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
             // as below.
-            return self.deduplicate(batch, true);
+            return self.deduplicate(batch, true, sender);
         };
         match deduplicate_previous(producer, batch, former) {
             // The batch would be the first one of its epoch, but does not have the first sequence.
@@ -349,36 +386,119 @@ impl Producers {
         self.advance_clock(known.append_time);
         self.forget_idle();
         let Some(at) = self.find(batch) else {
-            self.spare_open_transactions(transactions);
-            return self.insert(Pair::new(batch.partition, batch.producer, batch.epoch, known));
+            let owner = self.owner_of_new(batch, transactions).clone();
+            self.announced = None;
+            self.make_room(&owner, transactions);
+            return self
+                .insert(Pair::new(batch.partition, batch.producer, batch.epoch, known), &owner);
         };
-        self.unlink(at);
-        let producer = &mut self.slots[at as usize];
-        producer.pair.push(batch.epoch, known);
-        producer.time = self.now;
-        self.link_newest(at);
+        self.slots[at as usize].pair.push(batch.epoch, known);
+        self.touch(at);
     }
 
-    /// Keeps the next eviction from taking a pair with an open transaction, in which a retry would then be stored twice.
-    fn spare_open_transactions(&mut self, transactions: &Transactions) {
-        if self.len() < self.count_max {
+    /// Folds an entry other than a batch.
+    pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
+        if header.kind != EntryKind::Transaction {
             return;
         }
-        for _ in 0..self.len() {
-            let at = self.oldest;
-            let Pair { partition, producer, .. } = self.slots[at as usize].pair;
-            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
-                return;
+        if let Some(TransactionEntry::Owner(announced)) = TransactionEntry::decode(body) {
+            if let Some(&at) = self.by_key.get(&(announced.partition, announced.producer)) {
+                self.forget(at);
             }
-            self.unlink(at);
-            self.slots[at as usize].time = self.now;
-            self.link_newest(at);
+            self.announced = Some(announced);
         }
     }
 
-    fn insert(&mut self, pair: Pair) {
-        self.evict_down_to(self.count_max - 1);
-        let producer = Producer { pair, time: self.now, older: NONE, newer: NONE };
+    /// The owner of the pair that this batch would create.
+    fn owner_of_new<'a>(
+        &'a self,
+        batch: &ProducerInfo,
+        transactions: &'a Transactions,
+    ) -> &'a Account {
+        match &self.announced {
+            Some(pair) if pair.partition == batch.partition && pair.producer == batch.producer => {
+                &pair.owner
+            }
+            _ => transactions.get(batch.producer).map_or(&Account::Unknown, |open| &open.owner),
+        }
+    }
+
+    fn touch(&mut self, at: u32) {
+        self.slots[at as usize].time = self.now;
+        self.by_age.touch(at);
+    }
+
+    /// Evicts from a full table, for a new pair of `writer`.
+    fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
+        let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
+        let mut count_max = self.count_max;
+        if has_owners && !is_planted(Bug::OtherAccountsProducerEvicted) {
+            // The second eviction pays back an overdraft.
+            for _ in 0..2 {
+                if let Some(displaced) = self.displaced_by(writer) {
+                    self.evict_idle(SPARED_MAX, transactions, |by_age| {
+                        by_age.oldest_of(&displaced)
+                    });
+                }
+            }
+            count_max = with_overdraft(count_max);
+        }
+
+        if self.len() >= count_max {
+            self.evict_idle(self.len(), transactions, ByAge::oldest);
+        }
+        self.evict_down_to(count_max - 1);
+    }
+
+    /// The account that loses a pair for a new one of `writer`. `None`: the table has room.
+    fn displaced_by(&self, writer: &Account) -> Option<Account> {
+        if self.len() < self.count_max {
+            return None;
+        }
+        let owners = self.by_age.owners();
+        let displaced = owners.displaced_by(writer);
+        let oldest = &self.slots[self.by_age.oldest_of(&displaced)? as usize];
+        if self.now.saturating_sub(oldest.time) > RECENT_MS {
+            return Some(displaced);
+        }
+
+        // Many departed clients can fill the table, none of them large. A small writer needs its live pairs more than they do.
+        if displaced == *writer {
+            let idlest = self.by_age.oldest()?;
+            let is_idle = self.now.saturating_sub(self.slots[idlest as usize].time) > RECENT_MS;
+            let is_tenant_small = owners.held_by_tenant(&writer.tenant()) <= self.count_max / 16;
+            return Some(if is_idle && is_tenant_small {
+                self.by_age.owner(idlest).clone()
+            } else {
+                displaced
+            });
+        }
+
+        // The other account may still need its pair. Only a small writer gets that, once the overdraft is used up too.
+        let is_small = owners.held_by(writer) <= self.count_max / 16;
+        let is_overdrawn = self.len() >= with_overdraft(self.count_max);
+        is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
+    }
+
+    /// Evicts the oldest pair of a list. Spares those with an open transaction, in which a retry would be stored twice.
+    fn evict_idle(
+        &mut self,
+        spared_max: usize,
+        transactions: &Transactions,
+        oldest: impl Fn(&ByAge) -> Option<u32>,
+    ) {
+        for _ in 0..spared_max {
+            let Some(at) = oldest(&self.by_age) else { return };
+            let Pair { partition, producer, .. } = self.slots[at as usize].pair;
+            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
+                return self.evict(at);
+            }
+            self.touch(at);
+        }
+    }
+
+    fn insert(&mut self, pair: Pair, owner: &Account) {
+        let producer = Producer { pair, time: self.now };
         let at = match self.free.pop() {
             Some(at) => {
                 self.slots[at as usize] = producer;
@@ -389,69 +509,72 @@ impl Producers {
                 self.slots.len() as u32 - 1
             }
         };
-        self.link_newest(at);
+        self.by_age.insert(at, owner);
         // Only a forged checkpoint names a pair twice.
         if let Some(replaced) = self.by_key.insert((pair.partition, pair.producer), at) {
-            self.unlink(replaced);
+            self.by_age.remove(replaced);
             self.free.push(replaced);
         }
     }
 
     fn evict_down_to(&mut self, count: usize) {
-        while self.len() > count {
-            let oldest = &self.slots[self.oldest as usize];
-            self.forgotten.on_evicted(oldest.pair.producer, oldest.time, self.idle_ms_max);
-            self.evicted += 1;
-            self.last_eviction = self.last_append;
-            self.forget_oldest();
+        while self.len() > count
+            && let Some(oldest) = self.by_age.oldest()
+        {
+            self.evict(oldest);
         }
+    }
+
+    fn evict(&mut self, at: u32) {
+        let Producer { pair, time } = &self.slots[at as usize];
+        let owner = self.by_age.owner(at);
+        self.forgotten.on_evicted(pair.producer, owner, *time, self.idle_ms_max);
+        self.evicted += 1;
+        self.last_eviction = self.last_append;
+        self.last_evicted_owner = owner.clone();
+        self.forget(at);
     }
 
     fn forget_idle(&mut self) {
         let cutoff = self.now.saturating_sub(self.idle_ms_max);
-        while self.slots.get(self.oldest as usize).is_some_and(|oldest| oldest.time < cutoff) {
-            self.forget_oldest();
+        while let Some(oldest) = self.by_age.oldest()
+            && self.slots[oldest as usize].time < cutoff
+        {
+            self.forget(oldest);
         }
         self.forgotten.expire_before(cutoff);
     }
 
-    fn forget_oldest(&mut self) {
-        let at = self.oldest;
-        self.unlink(at);
+    fn forget(&mut self, at: u32) {
+        self.by_age.remove(at);
         let pair = &self.slots[at as usize].pair;
         self.by_key.remove(&(pair.partition, pair.producer));
         self.free.push(at);
     }
 
-    fn link_newest(&mut self, at: u32) {
-        let newest = std::mem::replace(&mut self.newest, at);
-        let producer = &mut self.slots[at as usize];
-        (producer.older, producer.newer) = (newest, NONE);
-        match self.slots.get_mut(newest as usize) {
-            Some(before) => before.newer = at,
-            None => self.oldest = at,
+    /// Upper bound for the owners in a checkpoint, in bytes.
+    pub fn owner_bytes(&self) -> usize {
+        let announced = self.announced.iter().map(|pair| &pair.owner);
+        let other_names: usize =
+            announced.chain(self.forgotten.owners()).map(name_bytes_bound).sum();
+        let names = self.by_age.owners().name_bytes() + other_names;
+        if names == 0 && self.announced.is_none() {
+            return 0;
         }
-    }
-
-    fn unlink(&mut self, at: u32) {
-        let Producer { older, newer, .. } = self.slots[at as usize];
-        match self.slots.get_mut(older as usize) {
-            Some(before) => before.newer = newer,
-            None => self.oldest = newer,
-        }
-        match self.slots.get_mut(newer as usize) {
-            Some(after) => after.older = older,
-            None => self.newest = older,
-        }
+        OWNERS_FIXED_BYTES + names + OWNER_INDEX_BYTES * self.len()
     }
 
     /// The state for a checkpoint.
     pub fn image(&self) -> ProducersImage {
-        let slot = |at: u32| self.slots.get(at as usize);
-        let oldest_first = std::iter::successors(slot(self.oldest), |older| slot(older.newer));
-        let mut image = ProducersImage::of(oldest_first.map(|producer| &producer.pair));
+        let pairs = self.by_age.oldest_first().map(|at| &self.slots[at as usize].pair);
+        let mut image = ProducersImage::of(pairs);
         image.count_max = self.count_max as u32;
         (image.forgotten, image.lost_time) = self.forgotten.export(self.skipped_ms());
+        image.owners = ProducerOwners {
+            pairs: OwnerList::of(self.by_age.oldest_first().map(|at| self.by_age.owner(at))),
+            announced: self.announced.clone(),
+            evicted: self.forgotten.owners().to_vec(),
+        };
         image
     }
 
@@ -460,14 +583,72 @@ impl Producers {
         *self = Self {
             evicted: self.evicted,
             last_eviction: self.last_eviction,
+            last_evicted_owner: self.last_evicted_owner.clone(),
+            announced: image.owners.announced.clone(),
             ..Self::new(self.count_max, self.idle_ms_max)
         };
         self.set_count_max(image.count_max);
-        for pair in image.pairs().flatten() {
+        for (item, pair) in image.pairs().flatten().enumerate() {
             self.advance_clock(pair.latest().append_time);
-            self.insert(pair);
+            self.evict_down_to(with_overdraft(self.count_max) - 1);
+            self.insert(pair, image.owners.pairs.get(item));
         }
-        self.forgotten = Forgotten::import(&image.forgotten, image.lost_time, self.skipped_ms());
+        self.forgotten = Forgotten::import(image, self.skipped_ms());
+    }
+}
+
+impl Log {
+    /// Whether another principal uses the producer id of this batch in its partition.
+    pub fn is_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
+        self.producers
+            .find(batch)
+            .is_some_and(|at| is_foreign(self.producers.by_age.owner(at), sender))
+    }
+
+    /// The account that has lost a pair in the latest eviction.
+    pub fn last_evicted_owner(&self) -> &Account {
+        &self.producers.last_evicted_owner
+    }
+
+    /// Makes `sender` the owner of the pair that this batch is about to create. A pair of another principal is dropped.
+    /// Needs cluster version 3.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended. The batch must not be appended either.
+    pub fn announce_owner(
+        &mut self,
+        io: &mut Io<'_>,
+        batch: &ProducerInfo,
+        sender: &Account,
+    ) -> Result<(), AppendError> {
+        let producers = &self.producers;
+        let owner =
+            if producers.by_age.owners().can_name(sender) { sender } else { &Account::Unknown };
+        let is_needed = match producers.find(batch) {
+            Some(at) => is_foreign(producers.by_age.owner(at), sender),
+            None => producers.owner_of_new(batch, &self.tail.transactions) != owner,
+        };
+        if !is_needed {
+            return Ok(());
+        }
+
+        let pair = PairOwner {
+            partition: batch.partition,
+            producer: batch.producer,
+            owner: owner.clone(),
+        };
+        let body = TransactionEntry::Owner(pair).encode();
+        let entry = NewEntry {
+            kind: EntryKind::Transaction.to_wire(),
+            partition: NO_PARTITION,
+            partition_at: 0,
+            record_count: 0,
+            body: Body::Bytes(&body),
+            crc_checked: true,
+            producer: None,
+            awaited: false,
+        };
+        self.append(io, entry).map(drop)
     }
 }
 

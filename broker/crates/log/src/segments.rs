@@ -252,13 +252,14 @@ impl<'a> SegmentSizes<'a> {
         producers: &Producers,
         tail: &Tail,
     ) -> Self {
+        let owner_bytes = producers.owner_bytes();
         let (partitions, producers) = (partitions.live_count(), producers.len());
         Self {
             config,
             partitions,
             producers,
             epochs: tail.epochs.len(),
-            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes(),
+            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes() + owner_bytes,
         }
     }
 

@@ -8,9 +8,14 @@
 //!
 //! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
 
+mod atomic_outcomes;
+mod shares;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use atomic_outcomes::AtomicOutcomes;
+use corelog_base::account::Account;
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::ProducerEpoch;
@@ -20,20 +25,17 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     AbortedRange, PartitionProducer, TRANSACTION_PAGE_MAX, producer_home,
 };
+use shares::Items;
 
 use super::append::EntrySpec;
+use super::format::owners::OWNERS_FIXED_BYTES;
 use super::format::transactions::{
-    AtomicOutcome, ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
+    ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
     TransactionsImage,
 };
 use super::partitions::{Partition, Partitions};
 use super::reserve::ReserveAccess;
 use super::{AppendError, Appended, Io, Log, NO_PARTITION};
-
-/// Producers whose latest atomic write a lane remembers.
-const ATOMIC_OUTCOMES_MAX: usize = 8_192;
-/// The oldest outcomes are evicted together, so that the search for them is rare.
-const ATOMIC_OUTCOMES_EVICTED: usize = ATOMIC_OUTCOMES_MAX / 8;
 
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -42,8 +44,8 @@ pub struct Transactions {
     aborted: BTreeSet<StoredRange>,
     /// By home: the journal offset behind the latest decision of its coordinator.
     decided_ends: BTreeMap<u32, Offset>,
-    atomic_outcomes: BTreeMap<ProducerId, AtomicOutcome>,
-    atomic_count: u64,
+    atomic_outcomes: AtomicOutcomes,
+    items: Items,
     /// The first offsets of all spans, also of those in `uncommitted_markers`.
     unstable: BTreeSet<(PartitionId, Offset)>,
     /// The markers that wait for their commit, each with the first offset of its span. A checkpoint needs none of them,
@@ -111,7 +113,13 @@ impl Transactions {
             return None;
         }
         let producer = BatchHeader::decode(head).ok()?.producer_id;
-        let from = StoredRange { partition, producer, last: offset, first: Offset(0) };
+        let from = StoredRange {
+            partition,
+            producer,
+            last: offset,
+            first: Offset(0),
+            owner: Account::Unknown,
+        };
         let next = self.aborted.range(from..).next().filter(|next| next.partition == partition)?;
         let range = AbortedRange { producer: next.producer, first: next.first, last: next.last };
         range.contains(producer, offset).then_some(range)
@@ -131,8 +139,13 @@ impl Transactions {
     }
 
     pub(super) fn aborted_in(&self, partition: PartitionId) -> impl Iterator<Item = &StoredRange> {
-        let from =
-            StoredRange { partition, producer: ProducerId(0), last: Offset(0), first: Offset(0) };
+        let from = StoredRange {
+            partition,
+            producer: ProducerId(0),
+            last: Offset(0),
+            first: Offset(0),
+            owner: Account::Unknown,
+        };
         self.aborted.range(from..).take_while(move |range| range.partition == partition)
     }
 
@@ -176,14 +189,9 @@ impl Transactions {
             let Some(transaction) = self.unfinished.get_mut(&producer.id) else { return };
             let Ok(at) = transaction.span_at(partition) else { return };
             let first = transaction.spans.remove(at).1.start;
-            if outcome == TransactionOutcome::Abort {
-                self.aborted.insert(StoredRange {
-                    partition,
-                    producer: producer.id,
-                    last: offset,
-                    first,
-                });
-            }
+            let owner = transaction.owner.clone();
+            let span = StoredRange { partition, producer: producer.id, last: offset, first, owner };
+            self.end_span(span, Some(outcome));
             if is_planted(Bug::StableOffsetMovedAtAppend) {
                 self.unstable.remove(&(partition, first));
             }
@@ -194,16 +202,31 @@ impl Transactions {
         if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
             self.finish_previous(producer.id);
         }
-        let transaction =
-            self.begin(producer, TransactionNumber::Unknown, Wall(header.append_time));
+        let transaction = self.begin(
+            producer,
+            TransactionNumber::Unknown,
+            Wall(header.append_time),
+            Account::Unknown,
+        );
         match transaction.span_at(partition) {
             Ok(at) => {
                 transaction.spans[at].1.end = header.next_offset().max(transaction.spans[at].1.end)
             }
             Err(at) => {
                 transaction.spans.insert(at, (partition, offset..header.next_offset()));
+                let owner = transaction.owner.clone();
+                self.items.add(&owner, Some(partition), 1);
                 self.unstable.insert((partition, offset));
             }
+        }
+    }
+
+    /// A transaction has ended in a partition. After an abort, its owner keeps the item as a range.
+    fn end_span(&mut self, span: StoredRange, outcome: Option<TransactionOutcome>) {
+        if outcome == Some(TransactionOutcome::Abort) {
+            self.aborted.insert(span);
+        } else {
+            self.items.remove_one(&span.owner, Some(span.partition));
         }
     }
 
@@ -213,17 +236,20 @@ impl Transactions {
         producer: ProducerEpoch,
         number: TransactionNumber,
         deadline: Wall,
+        owner: Account,
     ) -> &mut LaneTransaction {
-        let (spans, states) = Default::default();
-        let new = LaneTransaction { producer, number, deadline, outcome: None, spans, states };
-        self.unfinished.entry(producer.id).or_insert(new)
+        self.unfinished.entry(producer.id).or_insert_with(|| {
+            self.items.add(&owner, None, 1);
+            let (spans, states) = Default::default();
+            LaneTransaction { producer, number, deadline, outcome: None, spans, states, owner }
+        })
     }
 
     fn apply(&mut self, entry: TransactionEntry) {
         match entry {
-            TransactionEntry::Join { producer, number, deadline } => {
+            TransactionEntry::Join { producer, number, deadline, owner } => {
                 self.finish_previous(producer.id);
-                self.begin(producer, number, deadline);
+                self.begin(producer, number, deadline, owner);
             }
             TransactionEntry::Enlist { producer, state } => {
                 if let Some(transaction) = self.unfinished.get_mut(&producer)
@@ -231,6 +257,7 @@ impl Transactions {
                 {
                     transaction.states.push(state);
                     self.state_count += 1;
+                    self.items.add(&transaction.owner, None, 1);
                 }
             }
             TransactionEntry::End { producer, number, outcome, decided_end } => {
@@ -247,6 +274,7 @@ impl Transactions {
                 }
             }
             TransactionEntry::Done { producer } => self.finish(producer),
+            TransactionEntry::Owner(_) => {}
         }
     }
 
@@ -273,47 +301,30 @@ impl Transactions {
         if !self.get(producer).is_some_and(is_decided) {
             return;
         }
-        let Some(LaneTransaction { number, outcome, spans, states, .. }) =
+        let Some(LaneTransaction { number, outcome, spans, states, owner, .. }) =
             self.unfinished.remove(&producer)
         else {
             return;
         };
 
         self.state_count -= states.len();
+        for _ in 0..=states.len() {
+            self.items.remove_one(&owner, None);
+        }
+
         // These partitions are deleted, or their marker is corrupt.
         for (partition, Range { start: first, end }) in spans {
             self.unstable.remove(&(partition, first));
-            if outcome == Some(TransactionOutcome::Abort) {
-                self.aborted.insert(StoredRange {
-                    partition,
-                    producer,
-                    last: Offset(end.0 - 1),
-                    first,
-                });
-            }
+            let last = Offset(end.0 - 1);
+            self.end_span(
+                StoredRange { partition, producer, last, first, owner: owner.clone() },
+                outcome,
+            );
         }
 
         if let (TransactionNumber::Atomic(number), Some(outcome)) = (number, outcome) {
-            self.atomic_count += 1;
-            self.atomic_outcomes
-                .insert(producer, AtomicOutcome { number, outcome, ordinal: self.atomic_count });
-            self.forget_atomic_outcomes();
+            self.atomic_outcomes.record(producer, number, outcome, &owner);
         }
-    }
-
-    fn forget_atomic_outcomes(&mut self) {
-        if self.atomic_outcomes.len() <= ATOMIC_OUTCOMES_MAX {
-            return;
-        }
-        let mut ordinals: Vec<_> =
-            self.atomic_outcomes.values().map(|latest| latest.ordinal).collect();
-        let oldest_kept = *ordinals.select_nth_unstable(ATOMIC_OUTCOMES_EVICTED).1;
-        self.atomic_outcomes.retain(|_, latest| latest.ordinal >= oldest_kept);
-    }
-
-    /// The table of outcomes shrinks only by an eviction, so its size tells whether there may have been one.
-    fn may_have_evicted_outcomes(&self) -> bool {
-        self.atomic_outcomes.len() > ATOMIC_OUTCOMES_MAX - ATOMIC_OUTCOMES_EVICTED
     }
 
     /// All entries below `end` are committed: their markers move the last stable offsets.
@@ -329,14 +340,21 @@ impl Transactions {
     /// Drops the ranges that no consumer can read any more.
     pub(super) fn drop_expired(&mut self, partitions: &Partitions) {
         let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
-        self.aborted.retain(|range| range.last.0 >= expired_end(range.partition));
+        self.aborted.retain(|range| {
+            let is_readable = range.last.0 >= expired_end(range.partition);
+            if !is_readable {
+                self.items.remove_one(&range.owner, Some(range.partition));
+            }
+            is_readable
+        });
     }
 
     /// Upper bound of the state's size in a checkpoint, in bytes.
     pub(super) fn image_bytes(&self) -> usize {
+        let names = self.items.owners().name_bytes() + self.atomic_outcomes.owners().name_bytes();
         match self.item_count() + self.decided_ends.len() + self.atomic_outcomes.len() {
             0 => 0,
-            items => (items + 2) * ITEM_BYTES,
+            items => (items + 2) * ITEM_BYTES + OWNERS_FIXED_BYTES + names,
         }
     }
 
@@ -344,13 +362,9 @@ impl Transactions {
         let aborted = self.aborted.iter().filter(|_| !is_planted(Bug::RangesMissingInCheckpoint));
         TransactionsImage {
             unfinished: self.unfinished.values().cloned().collect(),
-            aborted: aborted.copied().collect(),
+            aborted: aborted.cloned().collect(),
             decided_ends: self.decided_ends.iter().map(|(home, end)| (*home, *end)).collect(),
-            atomic_outcomes: self
-                .atomic_outcomes
-                .iter()
-                .map(|(producer, latest)| (*producer, *latest))
-                .collect(),
+            atomic_outcomes: self.atomic_outcomes.image(),
         }
     }
 
@@ -361,11 +375,9 @@ impl Transactions {
             .iter()
             .map(|transaction| (transaction.producer.id, transaction.clone()))
             .collect();
-        self.aborted = image.aborted.iter().copied().collect();
+        self.aborted = image.aborted.iter().cloned().collect();
         self.decided_ends = image.decided_ends.iter().copied().collect();
-        self.atomic_outcomes = image.atomic_outcomes.iter().copied().collect();
-        self.atomic_count =
-            self.atomic_outcomes.values().map(|latest| latest.ordinal).max().unwrap_or(0);
+        self.atomic_outcomes = AtomicOutcomes::load(&image.atomic_outcomes);
         self.state_count =
             self.unfinished.values().map(|transaction| transaction.states.len()).sum();
         let spans = self.unfinished.values().flat_map(|transaction| &transaction.spans);
@@ -373,6 +385,22 @@ impl Transactions {
             self.uncommitted_markers.iter().map(|(_, partition, first)| (*partition, *first));
         self.unstable =
             spans.map(|(partition, span)| (*partition, span.start)).chain(ended).collect();
+
+        self.items = Items::default();
+        for LaneTransaction { owner, spans, states, .. } in self.unfinished.values() {
+            self.items.add(owner, None, 1 + states.len());
+            for (partition, _) in spans {
+                self.items.add(owner, Some(*partition), 1);
+            }
+        }
+        let are_alike = |one: &StoredRange, next: &StoredRange| {
+            one.partition == next.partition && one.owner == next.owner
+        };
+        for ranges in image.aborted.chunk_by(are_alike) {
+            if let Some(range) = ranges.first() {
+                self.items.add(&range.owner, Some(range.partition), ranges.len());
+            }
+        }
     }
 }
 
@@ -391,15 +419,16 @@ impl Log {
         number: u64,
         partition: Option<PartitionId>,
         sent_before: bool,
+        sender: &Account,
     ) -> AtomicHistory {
         let (transactions, producers) = (&self.tail.transactions, &self.producers);
         let is_known = partition.is_some_and(|partition| producers.contains(partition, producer));
         // A producer has one write in flight. So if it has written since the corruption, its latest outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
         let may_be_evicted = sent_before
-            && transactions.may_have_evicted_outcomes()
-            && (is_known || partition.is_none() || producers.may_have_forgotten(producer));
-        match transactions.atomic_outcomes.get(&producer) {
+            && transactions.atomic_outcomes.may_have_evicted()
+            && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
+        match transactions.atomic_outcomes.latest(producer, sender) {
             Some(latest) if latest.number > number => AtomicHistory::Superseded,
             Some(latest) if latest.number == number => match latest.outcome {
                 // A leader also aborts a committed write whose `End` is corrupt, although consumers may have read it.
@@ -423,16 +452,6 @@ impl Log {
         known.map_or(committed_end, |partition| {
             transactions.stable_end(partition).min(committed_end)
         })
-    }
-
-    /// Whether the lane must not let a transaction join. A new one needs an item for itself, and one for its first partition.
-    pub fn is_full_of_transactions(&self) -> bool {
-        !self.has_room_for_transaction_items(2)
-    }
-
-    /// Whether the lane may remember so many further transactions, or partitions of them.
-    pub fn has_room_for_transaction_items(&self, count: usize) -> bool {
-        self.tail.transactions.item_count() + count <= self.common.config.transaction_items_max
     }
 
     /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.

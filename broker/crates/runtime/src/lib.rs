@@ -1,4 +1,4 @@
-//! The calls through which a shard's thread waits: tasks, timers, sockets, channels and direct I/O.
+//! The calls through which a shard's thread waits: tasks, timers, sockets and direct I/O.
 //!
 //! Each call has one arm for each [`IoBackend`], and decides nothing else. So the driver and the bench's floor are written once.
 //! The exception is [`SideRing`], which needs io_uring.
@@ -15,7 +15,6 @@
 //! Decision 25 has the reasons.
 
 mod buffer;
-pub mod channel;
 mod executor;
 mod file;
 mod net;

@@ -36,7 +36,7 @@
 //! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
-//! - A step handles about 64 KiB of received data, and a bounded number of reads. Work beyond that waits for the next `Event::Turn`.
+//! - A step does at most a slice of each kind of work (I25). The rest waits for the next `Event::Turn`, or is offloaded.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]
@@ -70,6 +70,7 @@ use crate::step::effect::Effects;
 pub use crate::step::event::CoreSample;
 use crate::step::event::Event;
 use crate::step::lane_index::LaneIndex;
+pub use crate::step::work::{AccountWork, Work};
 pub use crate::step::{admission, config, counters, effect, event, message};
 
 /// One core's part of a broker: the state that all parts have in common, and the parts.
@@ -110,6 +111,11 @@ impl Shard {
 
     pub fn counters(&self) -> &ShardCounters {
         self.common.counters()
+    }
+
+    /// The counted work, in total and by account.
+    pub fn work(&self) -> &Work {
+        self.common.work()
     }
 
     pub fn view(&self) -> &Arc<View> {

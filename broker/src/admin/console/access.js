@@ -1,12 +1,37 @@
 // The pages about connected clients, users with their rules, and open transactions.
 
 import { actionButtons } from "./actions.js";
-import { badge, h, notice, prose, table } from "./dom.js";
+import { badge, h, link, notice, prose, table } from "./dom.js";
 import { empty, filter, pager, topicLink } from "./lists.js";
-import { bytes, count, duration, millis } from "./units.js";
+import { bytes, count, duration, millis, percent } from "./units.js";
 
-const renderClients = ({ rows, total, omitted, unreachable }) => [
+/** The health warns from this part of a share on. */
+const SHARE_WARNING_PERCENT = 80;
+
+const renderAccounts = (accounts) => accounts.length > 0 && [
+  h("h2", "Largest accounts"),
+  table(accounts, "", {
+    Account: ({ account }) => link(account, "clients", { filter: account }),
+    "#Share used": ({ share_percent }) =>
+      h(share_percent < SHARE_WARNING_PERCENT ? "span" : "span.badge.degraded", percent(share_percent)),
+    "#Work": (account) => percent(account.work_percent),
+    "#Connections": (account) => count(account.connections),
+    "#Requests": (account) => bytes(account.request_bytes || null),
+    "#Replies": (account) => bytes(account.reply_bytes || null),
+    "#Sessions": (account) => bytes(account.session_bytes || null),
+    "#Groups": (account) => bytes(account.group_bytes || null),
+    "#Queues": (account) => bytes(account.queue_bytes || null),
+    "#Transactions": (account) => bytes(account.transaction_bytes || null),
+  }),
+  h("p.muted", "An account is a user, or an application at an address.",
+    " Sizes are memory, and work is a part of one core.",
+    " At 100 % of its share an account waits or is refused, and the others go on."),
+  h("h2", "Connections"),
+];
+
+const renderClients = ({ rows, total, omitted, unreachable, accounts }) => [
   unreachable.length > 0 && notice("degraded", `No answer from broker ${unreachable.join(", ")}: the list lacks those connections.`),
+  renderAccounts(accounts),
   table(rows, empty("No client is connected."), {
     Client: (client) => [client.name || "unnamed", client.software && h("div.muted", client.software)],
     Address: (client) => client.address,
@@ -25,7 +50,7 @@ const renderClients = ({ rows, total, omitted, unreachable }) => [
 export const clients = {
   title: () => "Clients",
   right: "cluster",
-  panels: () => [{ controls: () => filter("Name, address or user contains") }, { api: "clients", name: "the clients", refreshMs: 5000, render: renderClients }],
+  panels: () => [{ controls: () => filter("Name, address or account contains") }, { api: "clients", name: "the clients", refreshMs: 5000, render: renderClients }],
 };
 
 const renderUsers = (data) => (data
@@ -34,7 +59,10 @@ const renderUsers = (data) => (data
       User: (user) => user.principal,
       Login: (user) => (user.has_password ? "password" : "certificate or token"),
       Roles: (user) => user.roles.join(", ") || "–",
-      Quotas: (user) => (user.quotas ? user.quotas.map(({ quota, limit }) => `${quota} ${limit}`).join(", ") || "–" : "hidden"),
+      Quotas: (user) => {
+    const text = ({ quota, limit, client }) => `${quota} ${limit}${client ? ` for client ${client}` : ""}`;
+    return user.quotas ? user.quotas.map(text).join(", ") || "–" : "hidden";
+  },
     }),
     pager(data.total),
   ]

@@ -24,11 +24,8 @@ pub fn recover(
              --yes. There is no way back.");
         return Ok(i32::from(!is_dry_run));
     }
-    let key = if recovery.is_secured() {
-        " Keep its [security]: the key and the users stay."
-    } else {
-        ""
-    };
+    let is_secured = recovery.is_secured();
+    let key = if is_secured { " Keep its [security]: the key and the users stay." } else { "" };
     recovery.carry_out()?;
     say(&format!(
         "\nThe directories now belong to a single broker, with the number 1 and a new cluster \
@@ -37,6 +34,12 @@ pub fn recover(
          a majority of them\n   would go on as the old cluster.\n3. Get copies again with \
          `corelogd add-brokers`."
     ));
+    if is_secured {
+        say(
+            "Before you let clients in, review `corelog user list` and `corelog acl list`. If this copy was behind,\n\
+             deleted users, old passwords and revoked rights are valid again.",
+        );
+    }
     Ok(0)
 }
 

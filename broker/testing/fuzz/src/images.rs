@@ -1,5 +1,6 @@
 //! Fuzzes the decoders of a segment's footer, checkpoint, log starts, headers and transactions. The first byte selects the decoder.
 
+use corelog_log::format::owners::OwnersImage;
 use corelog_log::format::transactions::{TransactionEntry, TransactionsImage};
 use corelog_protocol::ids::ProducerId;
 use corelog_sim::sweep::images;
@@ -28,6 +29,9 @@ fn decode_transactions(bytes: &[u8]) {
     repair_body(&mut body);
     if let Some(entry) = TransactionEntry::decode(&body) {
         assert_eq!(TransactionEntry::decode(&entry.encode()), Some(entry));
+    }
+    if let Ok(image) = OwnersImage::decode(&body) {
+        assert_eq!(OwnersImage::decode(&image.encode()).ok(), Some(image));
     }
     if let Ok(image) = TransactionsImage::decode(&body) {
         assert_eq!(TransactionsImage::decode(&image.encode()).ok(), Some(image));

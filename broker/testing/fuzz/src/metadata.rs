@@ -64,7 +64,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
             retention_bytes: None,
             cleanup: Default::default(),
         };
-        let command = state.topic_create(name, settings).expect("a good topic");
+        let mut command = state.topic_create(name, settings).expect("a good topic");
+        if partitions > 1 {
+            let account = corelog_base::account::Account::of_client([10, 0, 0, 1].into(), name);
+            command = Command::Charged { account, command: Box::new(command) };
+        }
         state.apply(&command);
         commands.push(command);
     }

@@ -2,7 +2,7 @@
 //! Kafka's clients and for compacted topics.
 
 use corelog::{Compression, PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
-use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView, Effort};
 use corelog_protocol::compression::Codec;
 
 use crate::protocol::sample_batch;
@@ -14,7 +14,7 @@ pub fn run(input: &[u8]) {
     repair_body(&mut batch);
     // Consumers can read every batch that the broker's check accepts.
     if let Ok(view) = BatchView::check_header(&batch)
-        && let Ok(summary) = Codec::default().summarize(&view, &mut 0)
+        && let Ok(summary) = Codec::default().summarize(&view, &mut Effort::unlimited())
     {
         let mut highest = None;
         let visited =

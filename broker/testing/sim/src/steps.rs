@@ -20,6 +20,7 @@ pub fn event_number(event: &Event) -> u64 {
         Event::FromShard { from, .. } => 7 + (u64::from(from.0) << 8),
         Event::CoreSampled(_) => 17,
         Event::Verified { conn, .. } => 19 + (u64::from(conn.index) << 8),
+        Event::Offloaded => 20,
         Event::Turn => 8,
         Event::Woken => 9,
         Event::Stop => 10,
@@ -29,6 +30,7 @@ pub fn event_number(event: &Event) -> u64 {
         Event::DirectoriesAged { age } => 13 + (u64::from(*age) << 8),
         Event::SpaceMeasured { .. }
         | Event::DriverCounted { .. }
+        | Event::DiskQuotasMeasured { .. }
         | Event::HealthReported { .. }
         | Event::HealthEvaluated { .. } => 15,
         Event::DialRefused { dial } => 14 + (dial.0 << 8),
@@ -48,6 +50,7 @@ pub fn effect_number(effect: &Effect) -> u64 {
         Effect::SendToShard { to, .. } => 26 + (u64::from(to.0) << 8),
         Effect::Verify { conn, .. } => 32 + (u64::from(conn.index) << 8),
         Effect::Audit(_) => 33,
+        Effect::Offload(_) => 34,
         Effect::Turn => 27,
         Effect::Wake { at } => 28 + (at.0 << 8),
         Effect::Ready => 29,

@@ -334,9 +334,10 @@ fn check_of_a_batch_does_not_allocate() {
 #[test]
 fn quotas_of_a_batch_do_not_allocate() {
     let quota = |kind| {
-        AccessEdit::SetQuota(Quota { principal: Principal::everyone(), kind, limit: 1 << 30 })
+        AccessEdit::SetQuota(Quota { entity: Principal::everyone().into(), kind, limit: 1 << 30 })
     };
-    assert_user_produces_without_allocation(&QuotaKind::ALL.map(quota));
+    let kinds = QuotaKind::ALL.into_iter().filter(|kind| *kind != QuotaKind::Disk);
+    assert_user_produces_without_allocation(&kinds.map(quota).collect::<Vec<_>>());
 }
 
 fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {

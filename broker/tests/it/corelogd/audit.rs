@@ -382,7 +382,7 @@ fn marked_secrets_reach_no_log_metric_audit_line_data_file_or_command_line() {
     broker.superuser().login().unwrap();
     broker.admin.admin().rotate_user("shop", "MARKED-next-password", Duration::ZERO).unwrap();
 
-    let lines = broker.stored_lines_until("set the password");
+    let lines = broker.stored_lines_until("set password");
     let assert_line = |wanted: [&str; 4]| {
         let fields = ["port", "mechanism", "operation", "result"];
         let is_wanted =
@@ -522,5 +522,6 @@ fn lines_reach_the_topic_without_a_failed_handshake_after_a_rotation_of_the_key(
     let failed_before = failed_handshakes();
     broker.admin.admin().create_topic("marker", 1).unwrap();
     broker.stored_lines_until("marker");
+    broker.stored_lines_until("rotate cluster key");
     assert_eq!(failed_handshakes(), failed_before);
 }

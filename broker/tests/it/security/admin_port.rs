@@ -244,6 +244,7 @@ fn weak_user_sees_only_its_own_topics_groups_and_queues() {
         "/api/group/lag?group=payroll",
         "/api/cluster/status",
         "/api/clients/list",
+        "/api/clients/accounts",
         "/api/user/list",
     ] {
         assert_eq!(port.get(path, &shop).status, 403, "{path}");

@@ -128,10 +128,12 @@ fn readable_ends(
     mut ends: Vec<Reset>,
     json: bool,
 ) -> Result<Vec<Reset>, Error> {
+    let partitions: Vec<u32> = ends.iter().map(|end| end.partition.partition).collect();
+    let all_bounds = admin.offsets_of(&command.topic, &partitions, Position::End)?;
+
     let mut held_back = Vec::new();
-    for end in &mut ends {
+    for (end, bounds) in ends.iter_mut().zip(all_bounds) {
         let partition = end.partition.partition;
-        let bounds = admin.offsets(&command.topic, partition, Position::End)?;
         let stable_end = command.isolation().end(bounds.stable_end, bounds.committed_end);
         if stable_end < end.to {
             end.to = stable_end;

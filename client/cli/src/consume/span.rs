@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog::engine::PartitionOffsets;
 use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, Position};
 use corelog_admin::place::{Place, wall_ms};
 use corelog_admin::transaction::HeldBack;
@@ -28,6 +29,12 @@ struct Span {
     held_back_at: Option<Offset>,
 }
 
+impl Span {
+    fn is_open(&self) -> bool {
+        self.end.is_none_or(|end| self.next < end)
+    }
+}
+
 impl Spans {
     /// Resolves the positions of the command in each partition.
     pub fn find(
@@ -42,27 +49,43 @@ impl Spans {
         };
         let mut spans =
             Self { spans: BTreeMap::new(), until_ms, done: Vec::new(), held_back: Vec::new() };
-        for &partition in partitions {
-            spans.add(context, client, command, command.from, partition)?;
-        }
+        spans.add(context, client, command, command.from, partitions)?;
         Ok(spans)
     }
 
-    /// Resolves the positions in another partition. Reads it from `from` on, unless the range is empty.
+    /// Resolves the positions in further partitions. Reads each from `from` on, unless its range is empty.
     pub fn add(
         &mut self,
         context: &Context,
         client: &Client,
         command: &Consume,
         from: Place,
-        partition: u32,
+        partitions: &[u32],
     ) -> Result<()> {
-        let span = span(context, client, command, from, partition, self.until_ms.is_some())?;
-        if let Some(stable_end) = span.held_back_at {
-            self.held_back.push(HeldBack { topic: command.topic.clone(), partition, stable_end });
-        }
-        if span.end.is_none_or(|end| span.next < end) {
-            self.spans.insert(partition, span);
+        let find = |place: Place| {
+            let found =
+                context.admin(client).offsets_of(&command.topic, partitions, place.position());
+            found.map_err(of_topic(&command.topic))
+        };
+        let starts = find(from)?;
+        let ends_by_time = match command.until {
+            Some(time @ Place::Time(_)) if self.until_ms.is_none() => find(time)?,
+            _ => Vec::new(),
+        };
+
+        for (index, (&partition, start)) in partitions.iter().zip(&starts).enumerate() {
+            let end_by_time = ends_by_time.get(index).map(|end| end.found);
+            let span = span(command, partition, from, start, end_by_time)?;
+            if let Some(stable_end) = span.held_back_at {
+                self.held_back.push(HeldBack {
+                    topic: command.topic.clone(),
+                    partition,
+                    stable_end,
+                });
+            }
+            if span.is_open() {
+                self.spans.insert(partition, span);
+            }
         }
         Ok(())
     }
@@ -100,8 +123,11 @@ impl Spans {
         if let Some(span) = self.spans.get_mut(&batch.partition) {
             span.next = batch.end_offset.0;
             span.end = end;
+            if !span.is_open() {
+                self.spans.remove(&batch.partition);
+                self.done.push(batch.partition);
+            }
         }
-        self.remove_finished();
     }
 
     /// Resolves the end time to offsets, once that time has passed.
@@ -118,19 +144,10 @@ impl Spans {
             span.end = Some(found.map_err(of_topic(&command.topic))?.found.0);
         }
         self.until_ms = None;
-        self.remove_finished();
-        Ok(())
-    }
 
-    fn remove_finished(&mut self) {
-        let done = &mut self.done;
-        self.spans.retain(|&partition, span| {
-            let is_open = span.end.is_none_or(|end| span.next < end);
-            if !is_open {
-                done.push(partition);
-            }
-            is_open
-        });
+        let finished = self.spans.extract_if(.., |_, span| !span.is_open());
+        self.done.extend(finished.map(|(partition, _)| partition));
+        Ok(())
     }
 
     /// Takes the partitions that were finished since the last call.
@@ -139,21 +156,16 @@ impl Spans {
     }
 }
 
+/// `from`: the offsets at the place `start`. `end_by_time`: the offset of the end time, once that time has passed.
 fn span(
-    context: &Context,
-    client: &Client,
     command: &Consume,
-    from: Place,
     partition: u32,
-    ends_later: bool,
+    start: Place,
+    from: &PartitionOffsets,
+    end_by_time: Option<Offset>,
 ) -> Result<Span> {
     let topic = command.topic.as_str();
-    let find = |place: Place| {
-        let found = context.admin(client).offsets(topic, partition, place.position());
-        found.map_err(of_topic(topic))
-    };
-    let starts_at_end = matches!(from, Place::End);
-    let from = find(from)?;
+    let starts_at_end = matches!(start, Place::End);
     let readable_end = command.isolation().end(from.stable_end, from.committed_end).0;
     let (log_start, committed_end) = (from.log_start.0, from.committed_end.0);
     let next = if starts_at_end { readable_end } else { from.found.0 };
@@ -167,13 +179,12 @@ fn span(
         return Err(error.into());
     }
     let wanted_end = match command.until {
-        _ if ends_later => None,
         None if command.follow => None,
         Some(Place::End) if command.follow => Some(readable_end),
         None | Some(Place::End) => Some(committed_end),
         Some(Place::Beginning) => Some(log_start),
         Some(Place::Offset(offset)) => Some(offset),
-        Some(time @ Place::Time(_)) => Some(find(time)?.found.0),
+        Some(Place::Time(_)) => end_by_time.map(|offset| offset.0),
     };
     let is_held_back = readable_end < wanted_end.unwrap_or(u64::MAX).min(committed_end);
     let end = wanted_end.map(|end| if command.follow { end } else { end.min(readable_end) });

@@ -74,7 +74,8 @@ pub enum QueueCommand {
 /// CORELOG_JOB_OFFSET, CORELOG_JOB_DELIVERY and CORELOG_JOB_KEY. Exit code 0 accepts the job, and 65 makes it a dead
 /// letter. After any other end the job is delivered again. Ctrl-C or SIGTERM lets the running jobs finish.
 ///
-/// A program is killed if its job is canceled or released, if its lease expires, or, on Linux, if this command is killed.
+/// A program is killed, with the processes that it has started, if its job is canceled or released, if its lease
+/// expires, or if this command is killed.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]

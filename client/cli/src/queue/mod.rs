@@ -1,6 +1,7 @@
 //! `corelog queue`: sends, receives and answers jobs, and manages queues.
 
 mod arguments;
+pub mod guard;
 mod work;
 
 use std::time::Duration;
@@ -210,7 +211,7 @@ fn description_text(name: &Name, queue: &QueueDescription) -> String {
     }
     for full in queue.partitions.iter().filter(|partition| partition.out_of_memory) {
         let reason =
-            "its retries, delays and keys fill an eighth of the broker's `memory.shard_bytes`";
+            "its retries, delays and keys fill 32 MiB, or its part of its account's memory";
         crate::failure::warn(
             false,
             &format!("partition {} holds back jobs: {reason}", full.partition),

@@ -1,7 +1,7 @@
 //! `corelog queue work`: runs a program for each job.
 
 use std::io::{self, Write};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use corelog::Admin;
 use corelog::queue::{Job, QueueConfig};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 
 use super::arguments::Work;
+use super::guard::Guard;
 use super::{ensure_queue, of_queue};
 use crate::consume::member::catch_interrupt;
 use crate::context::Context;
@@ -40,6 +41,10 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let shutdown = catch_interrupt()
         .map_err(|error| Failure::new(Exit::Refused, format!("cannot catch signals: {error}")))?;
+    let guard = Guard::start().map_err(|error| {
+        Failure::new(Exit::Refused, format!("cannot start the guard of the jobs: {error}"))
+    })?;
+
     let (program, start_error) = (work.command[0].display(), OnceLock::new());
     let runner = client.worker(config).concurrency(work.concurrency.into());
     let handler = |job: Job| {
@@ -49,7 +54,7 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
             warn(is_json, &format!("{name}, has failed: {reason}"));
             job.fail(&reason);
         };
-        match execute(work, &job) {
+        match execute(work, &guard, &job) {
             Ok(End::Exited(status)) if status.success() => {}
             Ok(End::Exited(status)) if status.code() == Some(EXIT_REJECT) => {
                 warn(is_json, &format!("{name}, is rejected: {program} ended with {status}"));
@@ -97,10 +102,9 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
 }
 
 /// Runs the program with the job's value on its stdin, and waits for its end.
-fn execute(work: &Work, job: &Job) -> io::Result<End> {
+fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
     let (receipt, mut command) = (job.receipt(), Command::new(&work.command[0]));
-    // Ctrl-C goes to the terminal's process group, and must not kill the running jobs.
-    command.args(&work.command[1..]).stdin(Stdio::piped()).process_group(0);
+    command.args(&work.command[1..]).stdin(Stdio::piped());
     command.env("CORELOG_JOB_TOPIC", &work.name.topic);
     command.env("CORELOG_JOB_PARTITION", receipt.partition.to_string());
     command.env("CORELOG_JOB_OFFSET", receipt.offset.to_string());
@@ -111,8 +115,14 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
         Some(key) => command.env("CORELOG_JOB_KEY", key),
         None => command.env_remove("CORELOG_JOB_KEY"),
     };
+
+    // The program's own process group also keeps the terminal's Ctrl-C from it.
+    let mut run = guard.watch(&mut command);
     let mut child = spawn(&mut command)?;
-    let (group, (running, has_ended)) = (Pid::from_child(&child), channel::<()>());
+    run.on_started(&child);
+
+    let run = &run;
+    let (running, has_ended) = channel::<()>();
     let begin = Instant::now();
     std::thread::scope(|scope| {
         let killer = scope.spawn(move || {
@@ -122,7 +132,7 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
                     false if job.has_lease_ended() => End::LeaseEnded,
                     false => continue,
                 };
-                _ = kill_process_group(group, Signal::KILL);
+                run.kill();
                 return Some(end);
             }
             None
@@ -133,6 +143,11 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
         }
         let status = child.wait()?;
         drop(running);
+        // The children of a failed program would run beside the job's next delivery.
+        if !status.success() {
+            run.kill();
+        }
+
         // The program may have ended by itself just before the signal.
         let killed = killer.join().ok().flatten().filter(|_| status.code().is_none());
         Ok(killed.unwrap_or(End::Exited(status)))
@@ -141,9 +156,11 @@ fn execute(work: &Work, job: &Job) -> io::Result<End> {
 
 /// Starts the program of a job.
 fn spawn(command: &mut Command) -> io::Result<Child> {
-    // The job of a killed worker is delivered again, so its program must not go on. macOS has no such call.
+    // This ends at least the program itself, if the guard is killed together with the worker. macOS has no such call.
     #[cfg(target_os = "linux")]
     {
+        use std::os::unix::process::CommandExt;
+
         use rustix::process::set_parent_process_death_signal;
         // SAFETY: the closure makes one system call with plain numbers, which is allowed between fork and exec.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };

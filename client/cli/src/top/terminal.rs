@@ -56,8 +56,12 @@ impl Terminal {
             if self.shown.get(usize::from(row)) == Some(line) {
                 continue;
             }
-            let text: String =
-                line.text.chars().filter(|it| !it.is_control()).take(width.into()).collect();
+            let text: String = line
+                .text
+                .chars()
+                .filter(|letter| !corelog_admin::shell::is_deceptive(*letter))
+                .take(width.into())
+                .collect();
             let styled = match line.style {
                 Style::Plain => text.stylize(),
                 Style::Heading => text.bold(),

@@ -281,7 +281,7 @@ fn audit_shows_an_admin_the_lines_of_a_principal_a_result_and_a_time() {
     assert!(text.contains("allowed  User:shop  Write Topic:orders"), "{text}");
     assert!(!text.contains("User:admin"), "{text}");
     assert!(
-        secured.ok("admin", "audit --result done").contains("User:admin  create user \"shop\"")
+        secured.ok("admin", "audit --result done").contains("User:admin  create user User:shop")
     );
     assert_eq!(secured.ok("admin", "audit --until -1h"), "");
     assert_eq!(secured.ok("admin", "audit --since 2200-01-01T00:00:00Z"), "");
@@ -321,6 +321,16 @@ fn quotas_are_set_listed_enforced_and_removed() {
     assert!(broker.run("admin", "quota remove shop bytes-in").stderr.contains("no such quota"));
     assert_eq!(broker.ok("admin", "quota remove shop"), "removed: User:shop partitions 2\n");
     broker.ok("shop", "topic create shop-a --partitions 3");
+
+    broker.ok("admin", "quota set --client loader --bytes-out 1MiB --requests 5");
+    assert_eq!(
+        broker.ok("admin", "quota remove --client loader requests"),
+        "removed: Client:loader requests 5/s\n"
+    );
+    assert_eq!(broker.json("quota list shop --client loader")[1]["client"], "loader");
+    assert!(broker.run("admin", "quota set shop --disk 1GiB").stderr.contains("only topics"));
+    broker.ok("admin", "quota set --topic shop-* --disk 2TiB");
+    assert_eq!(broker.json("quota list --topic shop-a")[0]["limit"], 2_u64 << 40);
 }
 
 #[test]

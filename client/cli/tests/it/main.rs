@@ -2,6 +2,7 @@
 //! Only `latency/` stands apart: its tests need a quiet machine.
 
 mod access;
+mod accounts;
 mod cluster;
 mod command_line;
 mod operations;

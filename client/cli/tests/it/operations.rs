@@ -118,6 +118,7 @@ fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
     let mut transaction = producer.begin();
     transaction.send(&Record::to("other").value("x")).unwrap().flush_blocking().unwrap();
     host.json("grant ann --produce t*");
+    host.json("quota set --topic t* --disk 1GiB");
 
     let reports = OPERATIONS.iter().filter(|route| matches!(route.handler, Handler::Report(_)));
     for name in reports.map(|route| route.name) {
@@ -127,10 +128,11 @@ fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
             "transaction/describe" => ("id=x", " x"),
             "transaction/producers" => ("topic=other&partition=0", " --topic other --partition 0"),
             // Each request has a connection of its own, so only the names can be compared.
-            "clients/list" => {
+            "clients/list" | "clients/accounts" => {
+                let line = if name == "clients/list" { "clients" } else { "clients --accounts" };
                 let names =
                     |list: Value| list[0].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-                assert_eq!(names(host.http("GET", name, "").1), names(host.json("clients")));
+                assert_eq!(names(host.http("GET", name, "").1), names(host.json(line)));
                 continue;
             }
             _ => ("", ""),

@@ -121,20 +121,20 @@ fn slow_disks_of_both_followers_are_not_blamed_on_the_leader() {
 }
 
 #[test]
-fn unfinished_frames_of_other_clients_cause_memory_pressure() {
+fn unfinished_frames_of_the_same_application_cause_memory_pressure() {
     let start = || Scene::start(1, |config| config.memory.shard_bytes = 16 << 20);
     is_ranked_first("memory pressure", start, |scene| {
-        let refusals = || scene.broker(0).counters().total("requests_overloaded");
+        let waits = || scene.broker(0).counters().total("memory_waits");
         let mut unfinished = Preamble { shard: ShardId::ANY }.encode().to_vec();
-        Hello::new("hoarder").encode(1, &mut unfinished);
+        Hello::new("corelog").encode(1, &mut unfinished);
         unfinished.extend(FrameHeader::new(FrameKind::Fetch, 2, &[], 500_000).encode());
-        unfinished.resize(490_000, 0);
+        unfinished.resize(10_000, 0);
         let mut hoarders = Vec::new();
-        until("a full budget", || {
+        until("a full share", || {
             let mut hoarder = TcpStream::connect(scene.broker(0).address()).expect("connected");
             hoarder.write_all(&unfinished).expect("sent");
             hoarders.push(hoarder);
-            refusals() > 2
+            waits() > 2
         });
         let delivery =
             scene.client.producer().send(&Record::to("orders").value(&vec![7; 1_000_000]));

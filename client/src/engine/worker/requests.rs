@@ -380,8 +380,8 @@ impl<T> Worker<'_, T> {
         let now = self.cx.now;
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.fetches.on_answered();
-            // The available records may all be isolated, and this worker gets none of those for now.
-            if reply.records.is_empty() && reply.more && self.state.held.has_isolated() {
+            // The leader keeps its records for other workers: they are isolated, or this worker has failed too often.
+            if reply.records.is_empty() && reply.more {
                 source.fetch_not_before = now.after(PAUSE_NANOS);
             }
         }

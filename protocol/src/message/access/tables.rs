@@ -10,8 +10,8 @@ use super::{
     PasswordVerifier, UserInfo,
 };
 use crate::access::{
-    BuiltInRole, Membership, NameError, Operation, Pattern, Permission, Principal, Quota,
-    QuotaKind, ResourceKind, Rule,
+    BuiltInRole, DiskQuotaUse, Membership, NameError, Operation, Pattern, Permission, Principal,
+    Quota, QuotaEntity, QuotaKind, ResourceKind, Rule,
 };
 use crate::generated::access as wire;
 use crate::ids::BrokerId;
@@ -69,12 +69,17 @@ mirrors! {
 
     Quota as AccessQuota: |table| {
         let kind = known(QuotaKind::from_wire(table.kind()))?;
-        Ok(Self { principal: principal(table.principal())?, kind, limit: table.limit() })
+        let entity = QuotaEntity::from_wire(&name(table.entity())?).map_err(|error| MalformedError::new(error.rule))?;
+        Ok(Self { entity, kind, limit: table.limit() })
     }, |quota, builder| wire::AccessQuotaArgs {
-        principal: Some(builder.create_string(quota.principal.as_str())),
+        entity: Some(builder.create_string(&quota.entity.to_wire())),
         kind: quota.kind.to_wire(),
         limit: quota.limit,
     };
+
+    DiskQuotaUse as AccessDiskUse: |table| {
+        Ok(Self { topics: Pattern::from_text(&name(table.topics())?), bytes: table.bytes() })
+    }, |used, builder| wire::AccessDiskUseArgs { topics: used.topics.to_string().write(builder), bytes: used.bytes };
 
     PasswordVerifier as AccessVerifier: |table| {
         let verifier = Verifier {
@@ -131,7 +136,9 @@ mirrors! {
             (2, _) => AccessSubject::Memberships,
             (3, _) => AccessSubject::Rules,
             (4, _) => AccessSubject::Decision(required(table.question())?),
-            (5, _) => AccessSubject::Quotas,
+            (5, _) if table.all_entities() => AccessSubject::Quotas,
+            (5, _) => AccessSubject::UserQuotas,
+            (6, _) => AccessSubject::DiskUses,
             _ => return Err(UNKNOWN_VALUE),
         };
         Ok(Self { subject, skip: table.skip() })
@@ -142,9 +149,11 @@ mirrors! {
             AccessSubject::Memberships => (2, None, None),
             AccessSubject::Rules => (3, None, None),
             AccessSubject::Decision(question) => (4, None, Some(question.to_table(builder))),
-            AccessSubject::Quotas => (5, None, None),
+            AccessSubject::UserQuotas | AccessSubject::Quotas => (5, None, None),
+            AccessSubject::DiskUses => (6, None, None),
         };
-        wire::AccessDescribeArgs { subject, skip: describe.skip, user, question }
+        let all_entities = describe.subject == AccessSubject::Quotas;
+        wire::AccessDescribeArgs { subject, skip: describe.skip, user, question, all_entities }
     };
 
     PasswordInfo as AccessPassword: |table| {
@@ -193,6 +202,7 @@ mirrors! {
             memberships: Field::read(table.memberships())?,
             rules: Field::read(table.rules())?,
             quotas: Field::read(table.quotas())?,
+            disk_uses: Field::read(table.disk_uses())?,
             decision: table.decision().map(AccessDecision::from_table).transpose()?,
             more: table.more(),
         };
@@ -206,6 +216,7 @@ mirrors! {
         decision: reply.decision.write(builder),
         more: reply.more,
         quotas: if reply.quotas.is_empty() { None } else { reply.quotas.write(builder) },
+        disk_uses: if reply.disk_uses.is_empty() { None } else { reply.disk_uses.write(builder) },
     };
 }
 
@@ -234,8 +245,8 @@ fn read_edit(table: wire::AccessEdit<'_>) -> Result<AccessEdit, MalformedError> 
         9 => AccessEdit::RemoveMember(required(table.membership())?),
         10 => AccessEdit::SetQuota(required(table.quota())?),
         11 => {
-            let Quota { principal, kind, .. } = required(table.quota())?;
-            AccessEdit::RemoveQuota { principal, kind }
+            let Quota { entity, kind, .. } = required(table.quota())?;
+            AccessEdit::RemoveQuota { entity, kind }
         }
         _ => return Err(UNKNOWN_VALUE),
     })
@@ -273,8 +284,8 @@ fn edit_args<'a>(
             args.membership = Some(membership.to_table(builder));
         }
         AccessEdit::SetQuota(quota) => args.quota = Some(quota.to_table(builder)),
-        AccessEdit::RemoveQuota { principal, kind } => {
-            let quota = Quota { principal: principal.clone(), kind: *kind, limit: 0 };
+        AccessEdit::RemoveQuota { entity, kind } => {
+            let quota = Quota { entity: entity.clone(), kind: *kind, limit: 0 };
             args.quota = Some(quota.to_table(builder));
         }
     }
@@ -301,10 +312,14 @@ impl AccessEdit {
 }
 
 impl AccessDescribeReply {
-    /// Number of users, memberships, rules and quotas in the reply.
+    /// Number of users, memberships, rules, quotas and their uses in the reply.
     #[must_use]
     pub fn entries(&self) -> usize {
-        self.users.len() + self.memberships.len() + self.rules.len() + self.quotas.len()
+        self.users.len()
+            + self.memberships.len()
+            + self.rules.len()
+            + self.quotas.len()
+            + self.disk_uses.len()
     }
 }
 

@@ -113,7 +113,7 @@ impl Host {
 
     /// Installed memory, or the limit of the cgroup if that is lower.
     pub fn memory_bytes(&self) -> Option<u64> {
-        self.meminfo("MemTotal").into_iter().chain(self.cgroup.memory_bytes).min()
+        self.cgroup.usable_memory_bytes()
     }
 
     pub fn meminfo(&self, name: &str) -> Option<u64> {

@@ -7,7 +7,7 @@ use super::fact::Facts;
 use crate::capacity::Processor;
 use crate::host::Host;
 use crate::layout::sysctl_path;
-use crate::plan::{IO_BYTES, RINGS_PER_SHARD, SHARD_BYTES};
+use crate::plan::{IO_BYTES, RINGS_PER_SHARD};
 use crate::text::{bandwidth, bytes, time};
 
 pub const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
@@ -109,12 +109,12 @@ fn limits(facts: &mut Facts, host: &Host) {
 
 fn memory(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     let sysctl = |name| host.tree.number::<u64>(&sysctl_path(name));
-    let needed = host.usable_cores().len() as u64 * SHARD_BYTES;
+    let needed = host.usable_cores().len() as u64 * corelog_tuning::SHARD_BYTES_BASE;
     let (total, limit) = (host.meminfo("MemTotal"), host.cgroup.memory_bytes);
     let cure = "corelog-tune plan  # fits the shards into the memory";
     facts
         .add("memory.total", total.map(bytes))
-        .why("By default each core has a shard with a budget of 256 MiB.")
+        .why("By default each core has a shard, which needs 256 MiB for its full speed.")
         .flag(total < Some(needed), Warning, cure)
         .cost(
             measured.map(|it| format!("one core copies {}", bandwidth(it.copy_bytes_per_second))),
@@ -122,7 +122,7 @@ fn memory(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     facts
         .add("cgroup.memory", Some(limit.map_or("unlimited".into(), bytes)))
         .why(
-            "Beyond the limit the kernel kills the broker. By default it may use 256 MiB per core.",
+            "Beyond the limit the kernel kills the broker. For its full speed it needs 256 MiB per core.",
         )
         .flag(limit.is_some_and(|it| it < needed), Warning, cure);
     let (swap, swappiness) = (host.meminfo("SwapTotal"), sysctl("vm.swappiness"));

@@ -1,6 +1,7 @@
 //! `plan`: turns a host, its capacity and the operator's load into a layout. The same inputs give the same text.
 
 mod document;
+mod memory;
 mod model;
 mod placement;
 mod settings;
@@ -20,8 +21,7 @@ use crate::inspect::{self, Grade};
 use crate::layout::{self, Layout};
 use crate::{files, map, text};
 
-/// The broker's defaults for `memory.shard_bytes` and `memory.io_bytes`.
-pub const SHARD_BYTES: u64 = corelog_tuning::SHARD_BYTES_DEFAULT;
+/// The broker's default for `memory.io_bytes`.
 pub const IO_BYTES: u64 = 10 << 20;
 /// Each ring of a shard registers the I/O memory.
 pub const RINGS_PER_SHARD: u64 = 3;
@@ -79,6 +79,21 @@ struct Workload {
     /// Warn if the disk may not hold this many days
     #[arg(long, value_name = "DAYS", value_parser = text::number_within(0.0, 36_500.0))]
     retention_days: Option<f64>,
+    /// Topics of the cluster
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=20_000))]
+    topics: u64,
+    /// Mean number of partitions of a topic
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u64).range(1..=200_000))]
+    topic_partitions: u64,
+    /// Consumer groups that this broker coordinates, also while another broker is down
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=10_000_000))]
+    groups: u64,
+    /// Mean number of partitions that a group reads [default: all, up to 200]
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..=200_000))]
+    group_partitions: Option<u64>,
+    /// Producers, consumers and workers that are connected at once
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=500_000))]
+    clients: u64,
 }
 
 /// The inputs of all decisions after the placement.
@@ -149,6 +164,7 @@ impl Planner<'_> {
         document.cores("housekeeping_cores", &housekeeping.cores, &housekeeping.reason);
         let log = self.write_log(&mut document);
         let io_bytes = self.write_memory(&mut document, log);
+        self.write_network(&mut document);
         self.write_host(&mut document, io_bytes);
         self.write_sizing(&mut document, log);
         document

@@ -1,12 +1,12 @@
 //! Chooses the settings of the broker and of the host, each with its reason.
 
 use super::document::Document;
-use super::{Goal, IO_BYTES, Planner, RINGS_PER_SHARD, SHARD_BYTES};
+use super::{Goal, IO_BYTES, Planner, RINGS_PER_SHARD};
 use crate::capacity::{COMMIT_BYTES_MAX, DEPTH_MAX, FlushMethod};
 use crate::host::Device;
 use crate::inspect::{HUGE_PAGES, IDLE_EXIT_US_MAX, OPEN_FILES_MIN};
 use crate::layout::sysctl_path;
-use crate::text::{bandwidth, bytes};
+use crate::text::{bandwidth, bytes, count};
 
 /// Least ratio between two measurements that decides a setting. Smaller ones are noise.
 const GAIN_MIN: f64 = 1.1;
@@ -99,31 +99,7 @@ impl Planner<'_> {
     /// Returns the registered memory of one shard in bytes.
     pub fn write_memory(&self, document: &mut Document, log: LogSettings) -> u64 {
         document.section("memory");
-        let for_cache = self.workload.rate * self.workload.record_bytes / self.shards() / 10 * 32;
-        let memory = self.host.memory_bytes().unwrap_or(u64::MAX);
-        let share = (memory / 2 / self.shards()).min(1 << 40);
-        let (budget, reason) = if share < for_cache.max(SHARD_BYTES) {
-            (
-                share,
-                format!(
-                    "the shards divide half of {}. The rest is for indexes and sockets",
-                    bytes(memory)
-                ),
-            )
-        } else if for_cache > SHARD_BYTES {
-            (
-                for_cache,
-                "a 32nd of it caches new records for consumers, and holds 0.1 s of the rate".into(),
-            )
-        } else {
-            (
-                SHARD_BYTES,
-                "the default. Its cache of new records holds at least 0.1 s of the rate".into(),
-            )
-        };
-        // Whole MiB, and at least the broker's minimum.
-        let budget = (budget >> 20).max(8) << 20;
-        document.number("shard_bytes", budget, &format!("{}: {reason}.", bytes(budget)));
+        self.write_budget(document);
         let io_bytes = (log.lanes_per_shard * (DEPTH_MAX + 1) * COMMIT_BYTES_MAX).max(IO_BYTES);
         let reason = format!(
             "{} hold the open commit and all commits in flight of each lane.",
@@ -149,12 +125,16 @@ impl Planner<'_> {
             &placement.interrupts.reason,
         );
         document.cores("client_cores", &placement.clients.cores, &placement.clients.reason);
+        let connections = self.connections_max();
         // The kernel's default for `fs.nr_open` bounds the limit.
-        let files = (self.shards() * 13_334).clamp(OPEN_FILES_MIN, 1 << 20);
+        let files = (self.shards() * (4 * connections).div_ceil(3)).clamp(OPEN_FILES_MIN, 1 << 20);
         document.number(
             "open_files",
             files,
-            "10,000 connections per shard and a quarter for segments, within 100,000 to 1,048,576.",
+            &format!(
+                "{} connections per shard and a quarter for segments, within 100,000 to 1,048,576.",
+                count(connections as f64)
+            ),
         );
         let memlock = self.shards() * (RINGS_PER_SHARD * io_bytes + (1 << 20));
         document.number(

@@ -58,6 +58,14 @@ impl Planner<'_> {
             cluster has at most 200,000.";
         document.number("partitions_max", most, reason);
         document.summary.push(format!("Partitions: {lanes} to {}.", count(most as f64)));
+
+        let wanted = workload.topics * workload.topic_partitions;
+        if wanted > most {
+            document.warn(&format!(
+                "The topics have {} partitions, which is more than that: give them fewer.",
+                count(wanted as f64)
+            ));
+        }
     }
 
     /// Warns about a network that is too slow. The speed of a card is known without a probe.

@@ -125,3 +125,24 @@ fn prediction_from_a_disturbed_probe_has_a_caveat() {
         "WARNING: The probe ran on a busy host (a compiler ran)",
     );
 }
+
+#[test]
+fn groups_and_clients_raise_the_limits_until_half_of_the_memory_is_planned() {
+    let folder = Folder::of("numa-nvme");
+    let budget_mib = |options: &str| {
+        let layout = plan(&folder, &format!("--shards 4 --topics 10000 {options}"));
+        layout["memory"]["shard_bytes"].as_u64().unwrap() >> 20
+    };
+    let default = budget_mib("");
+    assert_eq!(budget_mib("--groups 5000 --clients 5000"), default);
+
+    assert!(budget_mib("--groups 50000") > default);
+    assert!(budget_mib("--clients 20000") > default);
+    assert_eq!(folder.toml("layout.toml")["network"]["connections_max"], 40_000);
+    assert!(!folder.read("layout.toml").contains("add memory"));
+
+    assert_eq!(budget_mib("--groups 5000 --group-partitions 10000") / 2, default);
+    assert_contains(&folder.read("layout.toml"), "WARNING: The groups and clients need");
+    budget_mib("--topic-partitions 30");
+    assert_contains(&folder.read("layout.toml"), "WARNING: The topics have");
+}

@@ -22,8 +22,12 @@ pub(super) fn require(
     let Some(subject) = grants.subject().cloned() else {
         return Err(grants.rights(metadata).denial(Describe, Cluster, CLUSTER_NAME).into());
     };
-    if !subject.is_unlimited() {
-        Check { grants, metadata, rights: Rights::new(&subject, metadata) }.request(request)?;
+    if !subject.is_unchecked() {
+        let verdict =
+            Check { grants, metadata, rights: Rights::new(&subject, metadata) }.request(request);
+        if !subject.is_unlimited() {
+            verdict?;
+        }
     }
     Ok(subject)
 }

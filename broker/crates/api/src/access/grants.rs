@@ -80,7 +80,7 @@ impl Grants {
     /// Whether the session may write to a partition, as far as it can tell without the rules.
     #[inline(always)]
     pub(super) fn is_known_writer(&self, metadata: &State, partition: PartitionId) -> bool {
-        self.subject.is_unlimited()
+        self.subject.is_unchecked()
             || self.current_range(metadata, partition).is_some_and(|range| range.writes)
     }
 
@@ -118,13 +118,17 @@ impl Grants {
     ) -> Result<(), DenyReason> {
         let (reads, writes) = (operation == Operation::Read, operation == Operation::Write);
         let is_known = |range: &GrantedRange| reads && range.reads || writes && range.writes;
-        if self.subject.is_unlimited()
+        if self.subject.is_unchecked()
             || self.current_range(metadata, partition).is_some_and(is_known)
         {
             return Ok(());
         }
         let Some(topic) = metadata.topic_of(partition) else {
-            return Err(DenyReason::UnknownPartition(partition));
+            return self
+                .subject
+                .is_unlimited()
+                .then_some(())
+                .ok_or(DenyReason::UnknownPartition(partition));
         };
         self.rights(metadata).require_topic_by_id(operation, &topic.name)?;
         if (reads || writes)
@@ -211,7 +215,7 @@ impl Grants {
         }
         self.security_version = metadata.security_version();
         let rights = Rights::new(&self.subject, metadata);
-        let mut has_lost = std::mem::take(&mut self.is_incomplete);
+        let mut has_lost = std::mem::take(&mut self.is_incomplete) && !self.subject.is_unlimited();
         self.ranges.retain_mut(|range| {
             let Some(topic) = metadata.topic_of(range.first) else { return false };
             if range.reads && !rights.on_topic(Operation::Read, &topic.name) {

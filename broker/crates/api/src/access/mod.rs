@@ -27,7 +27,7 @@ use corelog_protocol::ids::PartitionId;
 pub use grants::{FirstAccess, Grants};
 pub use pool::GrantPool;
 pub use rights::{Denial, Rights};
-pub use subject::Subject;
+pub use subject::{ClaimedAccount, Subject};
 
 use crate::{Batch, Request};
 
@@ -96,6 +96,10 @@ impl Allowed {
     #[inline(always)]
     pub fn into_parts(self) -> (Request, Subject) {
         (self.request, self.subject)
+    }
+
+    pub fn subject(&self) -> &Subject {
+        &self.subject
     }
 
     /// Keeps a fetch from waiting for records.

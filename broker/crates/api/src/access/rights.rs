@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use corelog_controller::State;
+use corelog_base::limits::ACCOUNTS_VERSION;
+use corelog_controller::{Change, State};
 use corelog_protocol::access::{self, CLUSTER_NAME, Operation, ResourceKind};
 use corelog_protocol::ids::PartitionId;
 
@@ -64,6 +65,19 @@ impl<'a> Rights<'a> {
             return self.subject.is_unlimited();
         };
         self.metadata.access().allows_some(principal, *address, operation, kind)
+    }
+
+    /// Limits a change of a topic, or of a group's configs, to the share of the subject's account. Admins have no limit.
+    pub fn within_share(self, change: Change) -> Change {
+        let is_admin = match self.subject {
+            Subject::Superuser => true,
+            Subject::User { .. } => self.on_cluster(Operation::Alter),
+            Subject::Unauthenticated | Subject::Unsecured(_) => false,
+        };
+        if is_admin || self.metadata.settings().version < ACCOUNTS_VERSION {
+            return change;
+        }
+        Change::Charged { account: self.subject.account(), change: Box::new(change) }
     }
 
     /// # Errors

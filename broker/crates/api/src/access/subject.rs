@@ -1,7 +1,9 @@
 //! [`Subject`]: the client to which the rules are applied.
 
+use std::cmp::Ordering;
 use std::net::{IpAddr, SocketAddr};
 
+use corelog_base::account::Account;
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
 use corelog_protocol::access::Principal;
 
@@ -12,24 +14,74 @@ pub enum Subject {
     #[default]
     Unauthenticated,
     /// Any client of a cluster without a key. It has all rights.
-    Unsecured,
+    Unsecured(ClaimedAccount),
     /// A holder of the cluster key. It has all rights, whatever the metadata says.
     Superuser,
     /// A client with the rights that the rules give to its principal at its address.
     User { principal: Principal, address: IpAddr },
 }
 
+/// The account that a client without a login has named by its client id.
+///
+/// A claim gives no right. So all claims compare equal, and a stored subject has none.
+#[derive(Clone, Debug)]
+pub struct ClaimedAccount(Account);
+
+impl PartialEq for ClaimedAccount {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for ClaimedAccount {}
+
+impl PartialOrd for ClaimedAccount {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for ClaimedAccount {
+    fn cmp(&self, _: &Self) -> Ordering {
+        Ordering::Equal
+    }
+}
+
 impl Subject {
+    /// A client of a cluster without a key, whose account is unknown.
+    pub const UNSECURED: Self = Self::Unsecured(ClaimedAccount(Account::Unknown));
+
+    /// A client of a cluster without a key.
+    pub fn unsecured(address: IpAddr, client_id: &str) -> Self {
+        Self::Unsecured(ClaimedAccount(Account::of_client(address, client_id)))
+    }
+
+    /// The account that pays for the requests of this subject.
+    pub fn account(&self) -> Account {
+        match self {
+            Self::Unauthenticated => Account::Unknown,
+            Self::Unsecured(ClaimedAccount(account)) => account.clone(),
+            Self::Superuser => Account::Reserve,
+            Self::User { principal, .. } => Account::User(principal.clone()),
+        }
+    }
+
     /// Whether no rule can limit this subject.
     #[inline]
     pub fn is_unlimited(&self) -> bool {
-        matches!(self, Self::Unsecured | Self::Superuser)
+        matches!(self, Self::Unsecured(_) | Self::Superuser)
+    }
+
+    /// Whether requests skip the check. Those of the superuser always pass it, but leave their trace in the audit log.
+    #[inline]
+    pub(super) fn is_unchecked(&self) -> bool {
+        matches!(self, Self::Unsecured(_))
     }
 
     pub fn principal(&self) -> Option<&Principal> {
         match self {
             Self::User { principal, .. } => Some(principal),
-            Self::Unauthenticated | Self::Unsecured | Self::Superuser => None,
+            Self::Unauthenticated | Self::Unsecured(_) | Self::Superuser => None,
         }
     }
 }
@@ -39,7 +91,7 @@ impl Field for Subject {
     fn write(&self, writer: &mut Writer) {
         match self {
             Self::Unauthenticated => writer.u8(0),
-            Self::Unsecured => writer.u8(1),
+            Self::Unsecured(_) => writer.u8(1),
             Self::Superuser => writer.u8(2),
             Self::User { principal, address } => {
                 writer.u8(3);
@@ -52,7 +104,7 @@ impl Field for Subject {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.u8()? {
             0 => Ok(Self::Unauthenticated),
-            1 => Ok(Self::Unsecured),
+            1 => Ok(Self::UNSECURED),
             2 => Ok(Self::Superuser),
             3 => {
                 let principal = Principal::parse(reader.text()?).or(Err(DecodeError))?;

@@ -8,7 +8,8 @@ use corelog_protocol::access::Operation::{AlterConfigs, Delete, Describe, Read, 
 use corelog_protocol::access::ResourceKind::Topic;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_NAME_BYTES_MAX, GroupCommit, GroupDelete, GroupDescribe, GroupHeartbeat,
-    GroupList, GroupOffsets, GroupRemoveMember, GroupReset, Subscription, is_queue_name,
+    GroupList, GroupOffsets, GroupPrune, GroupRemoveMember, GroupReset, Subscription,
+    is_queue_name,
 };
 
 use super::topics::validate_config_count;
@@ -17,7 +18,7 @@ use crate::kafka_group::classic::ClassicRequest;
 use crate::kafka_group::{
     ConsumerRequest, KafkaGroupRequest, OffsetChange, SHARE_GROUP_NAME_RULE, ShareRequest,
 };
-use crate::{GroupAlter, Refusal};
+use crate::{ChangeDescription, GroupAlter, Refusal};
 
 /// Offsets of a reset or deletion that its description lists.
 const OFFSETS_MAX: usize = 16;
@@ -71,7 +72,7 @@ declare!(GroupRemoveMember {
     cost: |_| Cost::Request,
     validate: |removal| Ok(removal.check()?),
     audit: |GroupRemoveMember { group, member }, _| {
-        Some(format!("remove member {member:?} from group {group:?}"))
+        Some(ChangeDescription::of_group("remove group member", group).with("member", member))
     },
 });
 
@@ -79,7 +80,20 @@ declare!(GroupDelete {
     rights: |delete, check| check.group(Delete, &delete.group),
     cost: |_| Cost::Request,
     validate: |delete| Ok(delete.check()?),
-    audit: |delete, _| Some(format!("delete group {:?}", delete.group)),
+    audit: |delete, _| Some(ChangeDescription::of_group("delete group", &delete.group)),
+});
+
+declare!(GroupPrune {
+    rights: |prune, check| {
+        check.group(Delete, &prune.group)?;
+        if prune.topic.is_empty() { Ok(()) } else { check.topic(Read, &prune.topic) }
+    },
+    cost: |_| Cost::Request,
+    validate: |prune| Ok(prune.check()?),
+    audit: |GroupPrune { group, topic, .. }, _| match topic.is_empty() {
+        true => Some(ChangeDescription::of_group("delete group", group)),
+        false => Some(ChangeDescription::of_group("delete offsets", group).with("topic", topic)),
+    },
 });
 
 declare!(GroupOffsets {
@@ -124,8 +138,8 @@ declare!(GroupAlter {
         }
     },
     audit: |GroupAlter { group, edits, check_only }, _| {
-        let edits: Vec<_> = edits.iter().map(ToString::to_string).collect();
-        (!check_only).then(|| format!("alter group {group:?}: {}", edits.join(", ")))
+        (!check_only)
+            .then(|| ChangeDescription::of_group("alter group", group).with_some("configs", edits))
     },
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
@@ -178,7 +192,10 @@ fn check_kafka_rights(check: &mut Check<'_>, request: &KafkaGroupRequest) -> Ver
     }
 }
 
-fn describe_kafka_group_change(view: &View, request: &KafkaGroupRequest) -> Option<String> {
+fn describe_kafka_group_change(
+    view: &View,
+    request: &KafkaGroupRequest,
+) -> Option<ChangeDescription> {
     let (group, request) = match request {
         KafkaGroupRequest::Consumer { group, request } => (group, request),
         KafkaGroupRequest::Classic { .. } | KafkaGroupRequest::List { .. } => return None,
@@ -198,12 +215,14 @@ fn describe_kafka_group_change(view: &View, request: &KafkaGroupRequest) -> Opti
             if partitions.len() > OFFSETS_MAX {
                 parts.push(format!("and {} more", partitions.len() - OFFSETS_MAX));
             }
-            Some(format!("delete offsets of group {group:?}: {}", parts.join(", ")))
+            Some(
+                ChangeDescription::of_group("delete offsets", group).with_some("partitions", parts),
+            )
         }
     }
 }
 
-fn describe_reset(view: &View, reset: &GroupReset) -> String {
+fn describe_reset(view: &View, reset: &GroupReset) -> ChangeDescription {
     let mut parts = Vec::new();
     for new in reset.offsets.iter().take(OFFSETS_MAX) {
         parts.push(format!("{} to offset {}", name_partition(view, new.partition), new.offset));
@@ -211,5 +230,5 @@ fn describe_reset(view: &View, reset: &GroupReset) -> String {
     if reset.offsets.len() > OFFSETS_MAX {
         parts.push(format!("and {} more", reset.offsets.len() - OFFSETS_MAX));
     }
-    format!("reset group {:?}: {}", reset.group, parts.join(", "))
+    ChangeDescription::of_group("reset group", &reset.group).with_some("offsets", parts)
 }

@@ -5,7 +5,7 @@
 //! | `rights` | which rules must allow the request. It runs first, so names may still be invalid |
 //! | `cost` | what the request takes from its user's quotas |
 //! | `validate` | the rules that it must obey by itself, so that no handler depends on what a decoder has checked |
-//! | `audit` | the line for the log, if it is an administrative change. Names from the client are escaped |
+//! | `audit` | its administrative changes for the logs, as an `Option` or a list |
 //! | `route` | for an admin request: which shards run it |
 //! | `freshness` | for an admin request: how current this broker's metadata must be |
 //!
@@ -40,9 +40,9 @@ macro_rules! declare {
                 $validate
             }
 
-            fn audit(&self, $names: &super::View) -> Option<String> {
+            fn audit(&self, $names: &super::View) -> Vec<crate::ChangeDescription> {
                 let $audited = self;
-                $audit
+                Vec::from_iter($audit)
             }
         }
 
@@ -84,14 +84,14 @@ pub use topics::{config_edits, invalid_config, new_topic_configs};
 
 use crate::access::{Check, Verdict};
 use crate::transaction::TransactionRequest;
-use crate::{AdminRequest, Refusal, Reply, Request};
+use crate::{AdminRequest, ChangeDescription, Refusal, Reply, Request};
 
 /// The parts that every request declares.
 pub(crate) trait Declaration {
     fn rights(&self, check: &mut Check<'_>) -> Verdict;
     fn cost(&self) -> Cost;
     fn validate(&self) -> Result<(), Invalid>;
-    fn audit(&self, view: &View) -> Option<String>;
+    fn audit(&self, view: &View) -> Vec<ChangeDescription>;
 }
 
 /// The further parts of an admin request. Any other request runs where its partition is.
@@ -199,9 +199,9 @@ impl Request {
 
     /// Says what the request would change, if it is an administrative change.
     #[inline(always)]
-    pub fn describe_change(&self, view: &View) -> Option<String> {
+    pub fn describe_change(&self, view: &View) -> Vec<ChangeDescription> {
         match self {
-            Self::Produce(produce) => produce.audit(view),
+            Self::Produce(_) => Vec::new(),
             _ => self.declaration().audit(view),
         }
     }
@@ -218,6 +218,7 @@ impl Request {
                 GroupRequest::Commit(request) => request,
                 GroupRequest::Reset(request) => request,
                 GroupRequest::Delete(request) => request,
+                GroupRequest::Prune(request) => request,
                 GroupRequest::RemoveMember(request) => request,
                 GroupRequest::Offsets(request) => request,
                 GroupRequest::Describe(request) => request,

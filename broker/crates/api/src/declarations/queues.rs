@@ -9,6 +9,7 @@ use corelog_protocol::message::{
 };
 
 use super::{Check, Cost, Verdict, name_partition};
+use crate::ChangeDescription;
 use crate::refusal::AUDIT_TOPIC_RESERVED;
 
 declare!(QueueFetch {
@@ -56,7 +57,7 @@ declare!(QueueConfigure {
         configure.check()?;
         Ok(configure.settings.iter().try_for_each(QueueSettings::check)?)
     },
-    audit: |configure, view| describe_configuration(view, configure),
+    audit: |configure, view| Some(describe_configuration(view, configure)),
 });
 
 declare!(QueueDelete {
@@ -68,7 +69,9 @@ declare!(QueueDelete {
     validate: |delete| Ok(delete.check()?),
     audit: |delete, view| {
         let partition = name_partition(view, delete.partition);
-        Some(format!("delete queue {:?} of {partition}", delete.queue))
+        Some(
+            ChangeDescription::of_group("delete queue", &delete.queue).with("partition", partition),
+        )
     },
 });
 
@@ -80,13 +83,15 @@ declare!(QueueEdit {
     cost: |_| Cost::Request,
     validate: |edit| Ok(edit.check()?),
     audit: |QueueEdit { partition, queue, action, first, end, .. }, view| {
-        let verb = match action {
-            EditAction::Release => "release",
-            EditAction::Cancel => "cancel",
+        let operation = match action {
+            EditAction::Release => "release jobs",
+            EditAction::Cancel => "cancel jobs",
         };
-        let end = if end.0 == u64::MAX { String::new() } else { end.to_string() };
-        let partition = name_partition(view, *partition);
-        Some(format!("{verb} offsets {first}..{end} in queue {queue:?} of {partition}"))
+        let change = ChangeDescription::of_group(operation, queue)
+            .with("partition", name_partition(view, *partition));
+        Some(
+            change.with("first", first).with_some("end", Some(end).filter(|end| end.0 != u64::MAX)),
+        )
     },
 });
 
@@ -120,22 +125,29 @@ fn check_dead_letter_topic(check: &Check<'_>, configure: &QueueConfigure) -> Ver
     check.creation(target)
 }
 
-fn describe_configuration(view: &View, configure: &QueueConfigure) -> Option<String> {
-    let queue = &configure.queue;
+fn describe_configuration(view: &View, configure: &QueueConfigure) -> ChangeDescription {
     let partition = name_partition(view, configure.partition);
-    if configure.restart {
-        return Some(format!(
-            "restart queue {queue:?} of {partition} at offset {}",
-            configure.start
-        ));
-    }
-
-    let verb = if configure.replace { "alter" } else { "create" };
-    let start = match (configure.start_at_end, configure.replay) {
-        (true, _) => ", from the end",
-        (false, true) => ", as a replay",
-        (false, false) => "",
+    let change = |operation| {
+        ChangeDescription::of_group(operation, &configure.queue).with("partition", &partition)
     };
-    let settings = configure.settings.as_ref()?;
-    Some(format!("{verb} queue {queue:?} of {partition}{start}: {settings:?}"))
+    let start = if configure.start_at_end { "end".into() } else { configure.start.to_string() };
+    let change = match (configure.restart, configure.replace) {
+        (true, _) => return change("restart queue").with("start", start),
+        (false, true) => change("alter queue"),
+        (false, false) => {
+            change("create queue").with("start", start).with("replay", configure.replay)
+        }
+    };
+
+    let settings = configure.settings.clone().unwrap_or_default();
+    change
+        .with("lease_ms", settings.lease_ms)
+        .with("deliveries_max", settings.deliveries_max)
+        .with("leases_max", settings.leases_max)
+        .with("backoff_ms", settings.backoff_ms)
+        .with("backoff_ms_max", settings.backoff_ms_max)
+        .with("delay_ms", settings.delay_ms)
+        .with("order_by_key", settings.order_by_key)
+        .with("dead_letter_topic", settings.dead_letter_topic)
+        .with("window_bytes", settings.window_bytes)
 }

@@ -5,8 +5,8 @@ use corelog_protocol::access::Operation::{Delete, Describe, Read, Write};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{DeleteRecords, FETCH_PARTITIONS_MAX, Fetch, OffsetsQuery, Watch};
 
-use super::{Cost, Invalid, name_partition};
-use crate::{Batch, FetchDialect, ProduceRequest};
+use super::{Cost, Invalid};
+use crate::{Batch, ChangeDescription, FetchDialect, ProduceRequest};
 
 declare!(ProduceRequest {
     rights: |produce, check| check.partitions(Write, [produce.header.partition]),
@@ -52,8 +52,10 @@ declare!(DeleteRecords {
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
     audit: |deletion, view| {
-        let partition = name_partition(view, deletion.partition);
-        Some(format!("trim {partition} before offset {}", deletion.before))
+        Some(
+            ChangeDescription::of_partition("trim topic", view, deletion.partition)
+                .with("before", deletion.before),
+        )
     },
 });
 

@@ -11,7 +11,7 @@ use corelog_protocol::message::{
 
 use super::records::validate_partition_count;
 use super::{AdminRoute, Check, Cost, Freshness, Report, Verdict};
-use crate::{Reply, SpacePage};
+use crate::{ChangeDescription, Reply, SpacePage};
 
 /// Makes a [`Report::add`] of a function that adds two replies to the named request.
 macro_rules! add_with {
@@ -86,8 +86,12 @@ declare!(Space {
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
     audit: |space, _| {
-        let verb = if space.pause_cleaner? { "pause" } else { "resume" };
-        Some(format!("{verb} the cleaner"))
+        let operation = if space.pause_cleaner == Some(true) {
+            "pause the cleaner"
+        } else {
+            "resume the cleaner"
+        };
+        space.pause_cleaner.map(|_| ChangeDescription::of_cluster(operation))
     },
     route: AdminRoute::EveryShard(SPACE),
     freshness: |_, _| Freshness::Any,

@@ -12,7 +12,7 @@ use corelog_protocol::message::{
 
 use super::{AdminDeclaration, AdminRoute, Cost, Freshness, Invalid};
 use crate::refusal::{AUDIT_TOPIC_RESERVED, Detail, INTERNAL_TOPIC};
-use crate::{Refusal, TopicCheck};
+use crate::{ChangeDescription, Refusal, TopicCheck};
 
 const INVALID_NAME: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]");
@@ -54,10 +54,7 @@ declare!(TopicCreate {
         new_topic_configs(create)?;
         validate_changed_topic(&create.name)
     },
-    audit: |create, _| {
-        let configs = describe_configs(&create.configs);
-        Some(format!("create topic {:?}: {:?}{configs}", create.name, create.settings))
-    },
+    audit: |create, _| Some(describe_creation(create)),
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
     heap_bytes: |create| {
@@ -84,10 +81,7 @@ declare!(TopicAlter {
         config_edits(alter)?;
         validate_changed_topic(&alter.name)
     },
-    audit: |alter, _| {
-        let configs = describe_configs(&alter.configs);
-        Some(format!("alter topic {:?}: {:?}{configs}", alter.name, alter.changes))
-    },
+    audit: |alter, _| Some(describe_alteration(alter)),
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
     heap_bytes: |alter| {
@@ -118,7 +112,7 @@ declare!(TopicDelete {
     rights: |delete, check| check.topic(Delete, &delete.name),
     cost: |_| Cost::Request,
     validate: |delete| validate_changed_topic(&delete.name),
-    audit: |delete, _| Some(format!("delete topic {:?}", delete.name)),
+    audit: |delete, _| Some(ChangeDescription::of_topic("delete topic", &delete.name)),
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
@@ -130,8 +124,8 @@ declare!(TopicDeleteById {
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
     audit: |&id, view| match view.state().topic_with_id(id) {
-        Some(topic) => Some(format!("delete topic {:?}", topic.name)),
-        None => Some(format!("delete the topic with id {id}")),
+        Some(topic) => Some(ChangeDescription::of_topic("delete topic", &topic.name)),
+        None => Some(ChangeDescription::of_topic("delete topic", "").with("topic_id", id)),
     },
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
@@ -207,6 +201,46 @@ fn config_bytes(name: &str, value: &str) -> usize {
     64 + name.len() + value.len()
 }
 
-fn describe_configs(configs: &[impl std::fmt::Debug]) -> String {
-    if configs.is_empty() { String::new() } else { format!(", {configs:?}") }
+fn describe_creation(create: &TopicCreate) -> ChangeDescription {
+    let settings = &create.settings;
+    let mut change = ChangeDescription::of_topic("create topic", &create.name)
+        .with("partitions", settings.partitions)
+        .with_some("retention_ms", settings.retention_ms)
+        .with_some("retention_bytes", settings.retention_bytes)
+        .with("policy", settings.cleanup.policy);
+    if settings.cleanup.policy.compacts() {
+        change = change
+            .with("lag_ms_min", settings.cleanup.lag_ms_min)
+            .with_some("lag_ms_max", settings.cleanup.lag_ms_max)
+            .with("tombstone_ms", settings.cleanup.tombstone_ms);
+    }
+
+    for config in create.configs.iter().take(TOPIC_CONFIGS_MAX) {
+        change = change.with(&format!("set.{}", config.name), &config.value);
+    }
+    change
+}
+
+fn describe_alteration(alter: &TopicAlter) -> ChangeDescription {
+    let TopicChanges { partitions, retention_ms, retention_bytes, cleanup, force } = alter.changes;
+    let mut change = ChangeDescription::of_topic("alter topic", &alter.name)
+        .with_some("partitions", partitions)
+        .with_some("retention_ms", retention_ms)
+        .with_some("retention_bytes", retention_bytes)
+        .with_some("policy", cleanup.policy)
+        .with_some("lag_ms_min", cleanup.lag_ms_min)
+        .with_some("lag_ms_max", cleanup.lag_ms_max)
+        .with_some("tombstone_ms", cleanup.tombstone_ms)
+        .with_some("force", force.then_some(true));
+
+    for ConfigChange { name, action, value } in alter.configs.iter().take(TOPIC_CONFIGS_MAX) {
+        let verb = match action {
+            ConfigAction::Set => "set",
+            ConfigAction::Delete => "delete",
+            ConfigAction::Append => "append",
+            ConfigAction::Subtract => "subtract",
+        };
+        change = change.with(&format!("{verb}.{name}"), value);
+    }
+    change
 }

@@ -7,9 +7,9 @@ use corelog_protocol::message::{
     TRANSACTION_TIMEOUT_MS_MAX, TransactionList, TransactionProducers, is_transactional_id,
 };
 
-use super::{Cost, Invalid, name_partition};
-use crate::Refusal;
+use super::{Cost, Invalid};
 use crate::transaction::{Action, Coordination, Write};
+use crate::{ChangeDescription, Refusal};
 
 const INVALID_TIMEOUT: Refusal =
     Refusal::new(ErrorCode::InvalidConfig, "the timeout of a transaction is 1 ms to one hour");
@@ -35,7 +35,8 @@ declare!(Coordination {
         Ok(())
     },
     audit: |Coordination { id, action, .. }, _| match action {
-        Action::Abort => Some(format!("abort the transaction of {id:?}")),
+        Action::Abort =>
+            Some(ChangeDescription::new("abort transaction", format!("TransactionalId:{id}"))),
         Action::Init { .. } | Action::Add { .. } | Action::End { .. } => None,
     },
 });
@@ -80,10 +81,10 @@ declare!(TransactionProducers {
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
     audit: |&TransactionProducers { partition, abort }, view| {
-        if abort == ProducerId::NONE {
-            return None;
-        }
-        let partition = name_partition(view, partition);
-        Some(format!("abort the transaction of producer {abort} in {partition}"))
+        let change = || {
+            ChangeDescription::of_partition("abort transaction", view, partition)
+                .with("producer", abort)
+        };
+        (abort != ProducerId::NONE).then(change)
     },
 });

@@ -165,7 +165,7 @@ pub enum ClassicError {
     UnknownGroup,
     /// The group to describe exists, and the coordinator assigns its partitions.
     NotClassic,
-    /// Groups fill their share of the shard's memory.
+    /// The group's account has filled its share of the memory for stored state.
     NoMemory,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! rule:       principal, kind u8, pattern type u8, name, operation u8, permission u8, host (empty: every host)
 //! membership: role, member
-//! quota:      principal, kind u8, limit u64
+//! quota:      entity, kind u8, limit u64
 //! verifier:   mechanism u8, iterations u32, salt, stored key, server key      each of the three with its length as u32
 //! edit:       action u8, then its fields. The actions are those of `protocol/WIRE.md`.
 //! ```
@@ -11,7 +11,8 @@
 use std::net::IpAddr;
 
 use corelog_protocol::access::{
-    Membership, Operation, Pattern, Permission, Principal, Quota, QuotaKind, ResourceKind, Rule,
+    DiskQuotaUse, Membership, Operation, Pattern, Permission, Principal, Quota, QuotaEntity,
+    QuotaKind, ResourceKind, Rule,
 };
 use corelog_protocol::message::{AccessEdit, PasswordVerifier};
 use corelog_protocol::scram::{Mechanism, Verifier};
@@ -22,7 +23,8 @@ fields!(Rule {
     principal, kind, pattern, operation, permission, host(read_host, write_host)
 } if |rule| rule.check().is_ok());
 fields!(Membership { role, member } if |membership| membership.check().is_ok());
-fields!(Quota { principal, kind, limit } if |quota| quota.check().is_ok());
+fields!(DiskQuotaUse { topics, bytes });
+fields!(Quota { entity, kind, limit } if |quota| quota.check().is_ok());
 fields!(Verifier { iterations, salt, stored_key, server_key });
 fields!(PasswordVerifier { mechanism, verifier } if |verifier| verifier.check().is_ok());
 variants!(AccessEdit {
@@ -36,12 +38,14 @@ variants!(AccessEdit {
     8 => AddMember(membership),
     9 => RemoveMember(membership),
     10 => SetQuota(quota),
-    11 => RemoveQuota { principal, kind },
+    11 => RemoveQuota { entity, kind },
 });
 
 values! {
     Principal: |writer, principal| writer.text(principal.as_str()),
         |reader| Self::parse(reader.text()?).or(Err(DecodeError));
+    QuotaEntity: |writer, entity| writer.text(&entity.to_wire()),
+        |reader| Self::from_wire(reader.text()?).or(Err(DecodeError));
     Mechanism: |writer, mechanism| writer.u8(mechanism.to_wire()),
         |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
     Operation: |writer, operation| writer.u8(operation.to_wire()),

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::io::memory::Slot;
+use crate::io::task::Task;
 
 /// Identifies an order in flight. Unique on its shard for the life of the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -28,6 +29,11 @@ pub struct DiskPath {
 /// Collects the disk orders of one step of a shard.
 pub trait DiskQueue {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder);
+
+    /// Has a long computation run beside the steps. A queue without a driver runs it at once.
+    fn push_task(&mut self, task: Task) {
+        task.run();
+    }
 }
 
 /// Keeps the orders in the sequence in which they were given.

@@ -7,6 +7,7 @@ pub mod connection;
 pub mod disk;
 pub mod jobs;
 pub mod memory;
+pub mod task;
 pub mod verify;
 
 pub use corelog_protocol::{random, time};

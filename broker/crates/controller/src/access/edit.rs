@@ -5,7 +5,7 @@ use std::sync::Arc;
 use corelog_base::codec::{Field, Writer, variants};
 use corelog_base::io::time::Wall;
 use corelog_base::limits::{ACCESS_BYTES_MAX, ROLES_PER_MEMBER_MAX};
-use corelog_protocol::access::{BuiltInRole, Membership, Principal, QuotaKind, Rule};
+use corelog_protocol::access::{BuiltInRole, DISK_QUOTAS_MAX, Membership, Principal, Rule};
 use corelog_protocol::message::{AccessEdit, PasswordVerifier};
 
 use super::{AccessTable, Credential, CredentialId, Credentials};
@@ -28,6 +28,8 @@ pub enum AccessError {
     TooManyRoles,
     /// The table would take more than [`ACCESS_BYTES_MAX`].
     Full,
+    /// There would be more than [`DISK_QUOTAS_MAX`] quotas on disk space.
+    TooManyDiskQuotas,
     /// The creator of a topic would have more partitions than its quota allows.
     PartitionQuota,
 }
@@ -42,6 +44,7 @@ variants!(AccessError {
     7 => TooManyRoles,
     8 => Full,
     9 => PartitionQuota,
+    20 => TooManyDiskQuotas,
 });
 
 impl AccessTable {
@@ -66,7 +69,7 @@ impl AccessTable {
 
     /// Returns the table after these edits. `now`: the time from which `keep_previous_ms` counts.
     pub(crate) fn edited(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
-        if !self.is_initialized() {
+        if !self.is_initialized() && !AccessEdit::need_no_key(edits) {
             return Err(AccessError::NotInitialized);
         }
         self.with_edits(edits, now)
@@ -91,7 +94,10 @@ impl AccessTable {
         if next.stored_bytes > ACCESS_BYTES_MAX {
             return Err(AccessError::Full);
         }
-        if !next.has_admin() {
+        if next.disk_quotas().count() > DISK_QUOTAS_MAX {
+            return Err(AccessError::TooManyDiskQuotas);
+        }
+        if next.is_initialized() && !next.has_admin() {
             return Err(AccessError::LastAdmin);
         }
         Ok(next)
@@ -147,9 +153,9 @@ impl AccessTable {
             AccessEdit::AddMember(membership) => self.add_member(membership)?,
             AccessEdit::RemoveMember(membership) => self.remove_member(membership),
             AccessEdit::SetQuota(quota) => {
-                self.put_quota(&quota.principal, quota.kind, Some(quota.limit));
+                self.put_quota(&quota.entity, quota.kind, Some(quota.limit));
             }
-            AccessEdit::RemoveQuota { principal, kind } => self.put_quota(principal, *kind, None),
+            AccessEdit::RemoveQuota { entity, kind } => self.put_quota(entity, *kind, None),
         }
         Ok(())
     }
@@ -200,8 +206,8 @@ impl AccessTable {
         for role in before.roles_of(&principal) {
             self.remove_member(&Membership { role: role.clone(), member: principal.clone() });
         }
-        for kind in QuotaKind::ALL {
-            self.put_quota(&principal, kind, None);
+        for quota in before.quotas().filter(|quota| quota.entity.user() == Some(&principal)) {
+            self.put_quota(&quota.entity, quota.kind, None);
         }
         self.put_created(&principal, Vec::new());
         Ok(())
@@ -245,7 +251,7 @@ impl AccessTable {
 }
 
 /// Size of a value in an image.
-pub(super) fn encoded_bytes(value: &impl Field) -> usize {
+pub(crate) fn encoded_bytes(value: &impl Field) -> usize {
     let mut writer = Writer::new(0, 0);
     let header_bytes = writer.written_bytes();
     writer.put(value);

@@ -40,7 +40,7 @@ impl Field for AccessTable {
         }
     }
 
-    /// Returns an error for a table that commands cannot have produced, and for one without its first admin.
+    /// Returns an error for a table that commands cannot have produced.
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut table =
             Self { version: reader.u64()?, last_credential: reader.get()?, ..Self::default() };
@@ -61,7 +61,7 @@ impl Field for AccessTable {
         }
         for _ in 0..reader.u32()? {
             let quota: Quota = reader.get()?;
-            table.put_quota(&quota.principal, quota.kind, Some(quota.limit));
+            table.put_quota(&quota.entity, quota.kind, Some(quota.limit));
         }
         for _ in 0..reader.u32()? {
             let creator = reader.get_if(Principal::is_identity)?;
@@ -70,10 +70,19 @@ impl Field for AccessTable {
             table.put_created(&creator, topics);
         }
 
+        let has_only_keyless_quotas = || {
+            table.users.is_empty()
+                && table.roles.is_empty()
+                && table.created.is_empty()
+                && table.rules().next().is_none()
+                && table.quotas().all(|quota| quota.entity.user().is_none())
+        };
+        let fits_its_key =
+            if table.is_initialized() { table.has_admin() } else { has_only_keyless_quotas() };
         let is_possible = (1..=COUNT_MAX).contains(&table.version)
             && table.last_credential.0 <= COUNT_MAX
             && table.stored_bytes <= ACCESS_BYTES_MAX
-            && table.has_admin();
+            && fits_its_key;
         if is_possible { Ok(table) } else { Err(DecodeError) }
     }
 }

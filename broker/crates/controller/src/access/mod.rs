@@ -15,18 +15,19 @@ mod tests;
 
 use std::sync::Arc;
 
-use corelog_protocol::access::{Membership, Principal, Quota, Rule};
+use corelog_protocol::access::{Membership, Principal, Quota, QuotaEntity, Rule};
 use corelog_protocol::ids::TopicId;
 pub use credentials::{Credential, CredentialId, Credentials};
 pub use decision::Decision;
 pub use edit::AccessError;
+pub(crate) use edit::encoded_bytes;
 use index::RuleIndex;
 use rpds::RedBlackTreeMapSync;
 
 /// All users, memberships, rules and quotas of a cluster. Only commands change it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessTable {
-    /// Number of applied changes. 0 until the first admin is written.
+    /// Number of applied changes.
     version: u64,
     /// The highest id that a credential has had. Ids are never reused.
     last_credential: CredentialId,
@@ -34,8 +35,8 @@ pub struct AccessTable {
     /// The roles of each member, sorted and never empty.
     roles: RedBlackTreeMapSync<Principal, Arc<Vec<Principal>>>,
     rules: RuleIndex,
-    /// The quotas of each principal, sorted and never empty.
-    quotas: RedBlackTreeMapSync<Principal, Arc<Vec<Quota>>>,
+    /// The quotas of each entity, sorted and never empty.
+    quotas: RedBlackTreeMapSync<QuotaEntity, Arc<Vec<Quota>>>,
     /// The existing topics that each principal has created, sorted and never empty.
     created: RedBlackTreeMapSync<Principal, Arc<Vec<TopicId>>>,
     /// Size of all entries in an image.
@@ -49,9 +50,10 @@ impl AccessTable {
         self.version
     }
 
-    /// Whether the first admin has been written. Until then the table is empty, and a failed login means nothing.
+    /// Whether the first admin has been written. Until then a failed login means nothing, and the table has only
+    /// the quotas that need no key.
     pub fn is_initialized(&self) -> bool {
-        self.version > 0
+        self.last_credential.0 > 0
     }
 
     /// The verifiers of the user with this name, which is without `User:`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use corelog_base::limits::ACCESS_BYTES_MAX;
-use corelog_protocol::access::{Principal, Quota, QuotaKind};
+use corelog_protocol::access::{Pattern, Principal, Quota, QuotaEntity, QuotaKind};
 use corelog_protocol::ids::TopicId;
 
 use super::edit::encoded_bytes;
@@ -12,34 +12,48 @@ use super::{AccessError, AccessTable};
 impl AccessTable {
     /// The limit that holds for an identity: its own, or else the default. `None`: unlimited.
     pub fn limit(&self, principal: &Principal, kind: QuotaKind) -> Option<u64> {
-        let limit_of = |principal: &str| {
-            let quotas = self.quotas.get(principal)?;
-            quotas.iter().find(|quota| quota.kind == kind).map(|quota| quota.limit)
-        };
-        limit_of(principal.as_str()).or_else(|| limit_of(Principal::EVERYONE))
+        let limit_of = |user: Principal| self.limit_of(&user.into(), kind);
+        limit_of(principal.clone()).or_else(|| limit_of(Principal::everyone()))
     }
 
-    /// All quotas, by principal and then by kind.
+    /// The limit that is set for exactly this entity.
+    pub fn limit_of(&self, entity: &QuotaEntity, kind: QuotaKind) -> Option<u64> {
+        let quotas = self.quotas.get(entity)?;
+        quotas.iter().find(|quota| quota.kind == kind).map(|quota| quota.limit)
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        !self.quotas.is_empty()
+    }
+
+    /// The topics and the limit of each quota on disk space.
+    pub fn disk_quotas(&self) -> impl Iterator<Item = (&Pattern, u64)> {
+        let lowest = QuotaEntity::Topics(Pattern::Literal("".into()));
+        let quotas = self.quotas.range(lowest..).flat_map(|(_, quotas)| quotas.iter());
+        quotas.filter_map(|quota| Some((quota.entity.topics()?, quota.limit)))
+    }
+
+    /// All quotas, by entity and then by kind.
     pub fn quotas(&self) -> impl Iterator<Item = &Quota> {
         self.quotas.values().flat_map(|quotas| quotas.iter())
     }
 
     /// Sets a quota, or removes it if `limit` is `None`.
-    pub(super) fn put_quota(&mut self, principal: &Principal, kind: QuotaKind, limit: Option<u64>) {
-        let mut quotas = self.quotas.get(principal).map_or(Vec::new(), |quotas| quotas.to_vec());
+    pub(super) fn put_quota(&mut self, entity: &QuotaEntity, kind: QuotaKind, limit: Option<u64>) {
+        let mut quotas = self.quotas.get(entity).map_or(Vec::new(), |quotas| quotas.to_vec());
         if let Some(at) = quotas.iter().position(|quota| quota.kind == kind) {
             self.stored_bytes -= encoded_bytes(&quotas.remove(at));
         }
         if let Some(limit) = limit {
-            let quota = Quota { principal: principal.clone(), kind, limit };
+            let quota = Quota { entity: entity.clone(), kind, limit };
             self.stored_bytes += encoded_bytes(&quota);
             quotas.push(quota);
             quotas.sort();
         }
         if quotas.is_empty() {
-            self.quotas.remove_mut(principal);
+            self.quotas.remove_mut(entity);
         } else {
-            self.quotas.insert_mut(principal.clone(), Arc::new(quotas));
+            self.quotas.insert_mut(entity.clone(), Arc::new(quotas));
         }
     }
 
@@ -60,7 +74,6 @@ impl AccessTable {
         creator: &Principal,
         topic: TopicId,
     ) -> Result<Self, AccessError> {
-        // An image has the table only once it is initialized.
         if !self.is_initialized() {
             return Err(AccessError::NotInitialized);
         }

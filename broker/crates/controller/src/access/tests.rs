@@ -457,7 +457,8 @@ fn quotas_and_creators_survive_an_image_and_go_with_their_user() {
     use corelog_protocol::ids::TopicId;
 
     let kind = QuotaKind::BytesIn;
-    let set = |principal, limit| AccessEdit::SetQuota(Quota { principal, kind, limit });
+    let set =
+        |user: Principal, limit| AccessEdit::SetQuota(Quota { entity: user.into(), kind, limit });
     let mut state = secured();
     change(&mut state, &[set(Principal::everyone(), 5)]).unwrap();
     let bytes_before = state.access().stored_bytes;

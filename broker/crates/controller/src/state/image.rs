@@ -1,7 +1,7 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49, plus 1 with access, plus 2 with groups | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -9,6 +9,7 @@
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
+//! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
 //! users, roles and rules, see `access/image.rs`                  only with access
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
@@ -33,11 +34,13 @@ use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
 const IMAGE_FORMAT: u8 = 10;
 const IMAGE_TAG: u8 = 0x49;
-/// Added to the tag by a cluster that has had a key. A version without access control refuses it, and so cannot serve
-/// protected data.
+/// Added to the tag by a cluster that has had a key or a quota. A version without access control refuses it, and so
+/// cannot serve protected data.
 const WITH_ACCESS: u8 = 1;
 /// Added to the tag if a group has configs.
 const WITH_GROUPS: u8 = 2;
+/// Added to the tag if a topic or a group counts for an account. That needs cluster version 3.
+const WITH_HOLDERS: u8 = 4;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -45,10 +48,13 @@ const VERSION_MAX: u64 = 1 << 62;
 impl State {
     /// Encodes the whole state.
     pub fn image(&self) -> Vec<u8> {
-        let has_access = self.access.is_initialized();
+        let has_access = self.access.version() > 0;
         let has_groups = !self.group_configs.is_empty();
-        let tag =
-            IMAGE_TAG + u8::from(has_access) * WITH_ACCESS + u8::from(has_groups) * WITH_GROUPS;
+        let has_holders = !self.holders.is_empty();
+        let tag = IMAGE_TAG
+            + u8::from(has_access) * WITH_ACCESS
+            + u8::from(has_groups) * WITH_GROUPS
+            + u8::from(has_holders) * WITH_HOLDERS;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
 
         writer.u64(self.version);
@@ -84,6 +90,9 @@ impl State {
                 writer.put(configs);
             }
         }
+        if has_holders {
+            self.holders.write(&mut writer);
+        }
         if has_access {
             writer.put(&self.access);
         }
@@ -94,7 +103,7 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts > WITH_ACCESS + WITH_GROUPS {
+        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS {
             return Err(DecodeError);
         }
 
@@ -162,6 +171,9 @@ impl State {
         }
         if parts & WITH_GROUPS != 0 {
             state.read_group_configs(&mut reader)?;
+        }
+        if parts & WITH_HOLDERS != 0 {
+            state.read_holders(&mut reader)?;
         }
         if state.config_bytes > CONFIG_BYTES_MAX {
             return Err(DecodeError);

@@ -1,3 +1,4 @@
+use corelog_base::account::Account;
 use corelog_base::codec::DecodeError;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::{
@@ -415,4 +416,84 @@ fn configs_of_all_topics_are_bounded_and_a_deletion_frees_their_room() {
     assert_eq!(state.apply(&alteration), Outcome::LimitReached);
     delete(&mut state, "t0");
     assert_eq!(state.apply(&alteration), Outcome::Done(TopicId(1)));
+}
+
+/// Applies a command for the application at this host, as a follower reads it.
+fn apply_for(state: &mut State, host: u8, command: Command) -> Outcome {
+    let account = Account::of_client([10, 0, 0, host].into(), "shop");
+    let charged = Command::Charged { account, command: Box::new(command) };
+    state.apply(&Command::decode(&charged.encode()).unwrap())
+}
+
+/// Creates such topics for a host until its share is used up. Returns their number.
+fn fill_share(state: &mut State, host: u8, partitions: u32, configs: &TopicConfigs) -> usize {
+    let mut count = 0;
+    loop {
+        let command = state.topic_create_with(
+            &format!("{host}-{partitions}-{count}"),
+            partitions,
+            configs.clone(),
+        );
+        match apply_for(state, host, command.unwrap()) {
+            Outcome::Done(_) => count += 1,
+            refusal => {
+                assert_eq!(refusal, Outcome::ShareUsedUp);
+                return count;
+            }
+        }
+    }
+}
+
+#[test]
+fn account_that_fills_its_share_of_the_metadata_leaves_room_for_another() {
+    let replicas: Vec<String> = (100..270).map(|partition| format!("{partition}:1")).collect();
+    let large = configs(&[(THROTTLED, &replicas.join(","))]);
+    let usual = configs(&[("retention.ms", "2592000000")]);
+    for (partitions, configs, fitting) in
+        [(10, &usual, 12_000..13_000), (10_000, &usual, 12..13), (1, &large, 1_900..2_000)]
+    {
+        let mut state = booted(2);
+        let count = fill_share(&mut state, 1, partitions, configs);
+        assert!(fitting.contains(&count), "{count} topics of {partitions} partitions");
+
+        let mut restarted = State::from_image(&state.image()).unwrap();
+        let command = state.topic_create_with("next", partitions, configs.clone()).unwrap();
+        assert_eq!(apply_for(&mut restarted, 1, command.clone()), Outcome::ShareUsedUp);
+        assert!(matches!(apply_for(&mut restarted, 2, command), Outcome::Done(_)));
+    }
+}
+
+#[test]
+fn admin_creates_a_topic_after_any_number_of_accounts_have_filled_their_shares() {
+    let mut state = booted(2);
+    let counts: Vec<_> =
+        (0..100).map(|host| fill_share(&mut state, host, 380, &configs(&[]))).collect();
+    assert_eq!(counts.last(), Some(&0));
+    assert!(matches!(create(&mut state, "urgent", 3_000), Outcome::Done(_)));
+}
+
+#[test]
+fn holder_pays_for_growth_and_gets_all_back_at_the_deletion() {
+    let mut state = booted(1);
+    create(&mut state, "a", 1);
+    for (host, partitions) in [(1, 5), (2, 9)] {
+        let command = state.topic_alter("a", grow(partitions), &[]).unwrap();
+        assert_eq!(apply_for(&mut state, host, command), Outcome::Done(TopicId(1)));
+    }
+    let shares = state.shares().filter(|share| share.resource == Resource::Partitions);
+    let held: Vec<_> = shares.map(|share| (share.account.to_string(), share.held)).collect();
+    assert_eq!(held, [("shop@10.0.0.1".to_owned(), 9)]);
+
+    let alter_group = |value| {
+        let edit = GroupConfigEdit::new(crate::GroupConfigKey::DeliveryLimit, value).unwrap();
+        Command::GroupAlter { group: "mails".into(), edits: vec![edit] }
+    };
+    assert_eq!(apply_for(&mut state, 3, alter_group(Some("3"))), Outcome::Applied);
+    assert_eq!(state.shares().count(), 6);
+    assert_eq!(State::from_image(&state.image()).as_ref(), Ok(&state));
+    refuse_flipped_bits(&state);
+
+    state.apply(&alter_group(None));
+    delete(&mut state, "a");
+    assert_eq!((state.shares().count(), state.config_bytes), (0, 0));
 }

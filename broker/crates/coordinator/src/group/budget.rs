@@ -1,19 +1,17 @@
-//! [`WorkBudget`]: bounds the work that the groups of a shard do in one step, and [`Waiting`]: the groups that need more.
+//! [`WorkBudget`]: bounds the work that the groups of a shard do in one step.
 //!
 //! A client chooses its pattern and the size of its subscription, but not how long a step takes. A group that finds the
 //! budget spent continues in a later turn of the shard, and its members keep their partitions meanwhile.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::Arc;
-
-use corelog_protocol::access::Principal;
 
 /// Work of one slice. A unit is about a nanosecond in the worst case.
 pub const SLICE_UNITS: usize = 1_000_000;
 /// Cost of looking up one topic or partition, with its rights.
 pub const ITEM_UNITS: usize = 500;
+/// Cost of passing one entry of a table in memory.
+pub const CHECK_UNITS: usize = 50;
 
 /// Clones draw on the same budget.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +39,10 @@ impl WorkBudget {
         self.0.take()
     }
 
+    pub(super) fn spent_units(&self) -> usize {
+        self.0.get().units
+    }
+
     pub(super) fn spend(&self, units: usize) {
         self.0.update(|work| Work { units: work.units.saturating_add(units), ..work });
     }
@@ -51,47 +53,5 @@ impl WorkBudget {
 
     pub(super) fn count_assignment(&self) {
         self.0.update(|work| Work { assignments: work.assignments + 1, ..work });
-    }
-}
-
-/// The groups that wait for a slice. Users take turns, and so do the groups of one user.
-#[derive(Debug, Default)]
-pub struct Waiting {
-    users: VecDeque<Option<Principal>>,
-    /// No queue is empty.
-    groups_of_user: BTreeMap<Option<Principal>, VecDeque<Arc<str>>>,
-    names: BTreeSet<Arc<str>>,
-}
-
-impl Waiting {
-    /// Queues a group, unless it is queued already.
-    pub fn push(&mut self, user: Option<&Principal>, group: &Arc<str>) {
-        if !self.names.insert(Arc::clone(group)) {
-            return;
-        }
-
-        let groups = self.groups_of_user.entry(user.cloned()).or_default();
-        if groups.is_empty() {
-            self.users.push_back(user.cloned());
-        }
-        groups.push_back(Arc::clone(group));
-    }
-
-    pub fn pop(&mut self) -> Option<Arc<str>> {
-        let user = self.users.pop_front()?;
-        let groups = self.groups_of_user.get_mut(&user)?;
-        let group = groups.pop_front()?;
-        if groups.is_empty() {
-            self.groups_of_user.remove(&user);
-        } else {
-            self.users.push_back(user);
-        }
-
-        self.names.remove(&group);
-        Some(group)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.users.is_empty()
     }
 }

@@ -21,9 +21,10 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{GroupHeartbeat, PATTERN_BYTES_MAX, Subscription};
 
 use super::describe::METADATA_BEHIND;
-use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::handler::{GroupHandler, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::heartbeat::{FENCED_EPOCH, HAS_CLASSIC_MEMBERS};
 use super::record::{KafkaClient, Ownership, Registration};
+use super::room::NO_MEMORY;
 use super::setbacks::Removal;
 use super::share::IS_SHARE_GROUP;
 use super::state::{Group, Rebalance};
@@ -235,10 +236,13 @@ impl GroupHandler<'_> {
         }
 
         // Only a change needs memory. A member that repeats its settings keeps its session during a shortage.
-        if !self.may_grow() {
+        if !self.cx.may_grow {
             return Err(NO_MEMORY);
         }
         if new.subscription != old.subscription {
+            if !self.may_grow(self.group.subscriptions.added_bytes(&new.subscription)) {
+                return Err(NO_MEMORY);
+            }
             self.admit_subscription(&new.subscription)?;
         }
 

@@ -130,7 +130,7 @@ fn commit_that_goes_back_keeps_the_lost_records_and_ends_the_standstill() {
     let mut scene = Scene::with_partitions(1);
     let partition = scene.partition(0);
     let offset = CommittedOffset { partition, offset: Offset(9), lost: 5, ..Default::default() };
-    scene.coordinator.apply_committed("g", &Record::Offset(Arc::new(offset)));
+    scene.coordinator.apply_committed(&scene.stored, "g", &Record::Offset(Arc::new(offset)));
     for id in ["a", "b", "c"] {
         scene.settle([Consumer::new(id)]);
         scene.ms += 45_000;
@@ -157,12 +157,12 @@ fn outsider_commits_only_while_the_group_has_no_members() {
 #[test]
 fn commit_without_memory_replaces_existing_offsets_only() {
     let mut scene = Scene::new();
-    scene.room = Room::ForExistingGroups;
+    scene.may_grow = false;
     assert_eq!(scene.commit(outsider(), scene.partition(0), 1), Err(ErrorCode::LimitReached));
     assert_eq!(scene.coordinator.usage(), Usage::default());
-    scene.room = Room::Plenty;
+    scene.may_grow = true;
     scene.commit(outsider(), scene.partition(0), 1).unwrap();
-    scene.room = Room::None;
+    scene.may_grow = false;
     assert_eq!(scene.commit(outsider(), scene.partition(1), 2), Err(ErrorCode::LimitReached));
     assert_eq!(scene.commit(outsider(), scene.partition(0), 3), Ok(()));
     assert_eq!(scene.committed(), [3]);
@@ -310,11 +310,13 @@ fn consumer_survives_a_replay() {
     let mut scene = Scene::new();
     let [mut consumer] =
         scene.settle([Consumer::new("a").with(|next| next.assignor = Some(Assignor::Range))]);
-    let records: Vec<_> = scene.coordinator.groups["g"].snapshot().collect();
+    scene.take_records();
+    assert!(scene.coordinator.continue_snapshot(&mut scene.journal));
+    let records = scene.take_records();
     scene.coordinator = Coordinator::default();
     for record in records {
         assert_eq!(Record::decode(&record.encode()), Ok(record.clone()));
-        scene.coordinator.apply_committed("g", &record);
+        scene.coordinator.apply_committed(&scene.stored, "g", &record);
     }
     scene.start();
     assert_eq!(scene.consume(&mut consumer).unwrap().assignment, None);

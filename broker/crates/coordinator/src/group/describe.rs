@@ -9,6 +9,7 @@ use corelog_protocol::message::{
     GroupState, GroupSummary, MISSING_TOPICS_MAX, SHARE_PROTOCOL_TYPE,
 };
 
+use super::handler::GroupHandler;
 use super::record::Ownership;
 use super::state::{Contact, Group, Rebalance};
 use super::timing::Timing;
@@ -18,6 +19,21 @@ pub const METADATA_BEHIND: GroupError = GroupError::new(
     ErrorCode::Recovering,
     "the coordinator does not know all partitions of the group yet: try again",
 );
+
+impl GroupHandler<'_> {
+    /// One page of the partitions that have a subscriber, an owner or an offset.
+    pub fn offsets_page(&mut self, first: PartitionId) -> Result<GroupOffsetsReply, GroupError> {
+        self.group.watch_coverage(self.cx);
+        self.group.classic.decode_owners(self.cx.metadata);
+        let page = self.group.partitions_from(self.cx, first);
+
+        let has_next_page = page.as_ref().is_ok_and(|page| page.more);
+        if !has_next_page || self.room_for_members() == 0 {
+            self.group.classic.forget_owners();
+        }
+        page
+    }
+}
 
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
@@ -44,6 +60,8 @@ impl Group {
             state: self.state(cx),
             members,
             protocol_type: self.protocol_type().into(),
+            account: self.account().to_string(),
+            idle_ms: self.idle_ms(cx),
         }
     }
 
@@ -115,8 +133,7 @@ impl Group {
         stuck.into_iter().chain(self.setbacks.loss(cx.metadata).map(Problem::Loss))
     }
 
-    /// One page of the partitions that have a subscriber, an owner or an offset.
-    pub fn partitions_from(
+    fn partitions_from(
         &self,
         cx: &Context<'_>,
         first: PartitionId,
@@ -143,7 +160,8 @@ impl Group {
             owners
                 .extend(member.owned.range(first..=last).map(|(partition, _)| (*partition, &**id)));
         }
-        owners.extend(self.classic.owners(cx.metadata).range(first..));
+        owners
+            .extend(self.classic.owners_from(first).filter(|(id, _)| is_shown(*id)).take(PAGE + 1));
 
         // An earlier coordinator may have had newer metadata. Without a partition's offset, the answer would be wrong.
         let mut newer = owners.range(cx.metadata.next_partition()..);

@@ -10,15 +10,16 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::assign::{Candidate, assign};
-use super::budget::ITEM_UNITS;
+use super::budget::{CHECK_UNITS, ITEM_UNITS};
 use super::coverage::Subscribed;
 use super::range::{self, Subscriber};
 use super::record::{Beginning, Header, Ownership, Record};
+use super::room::NO_MEMORY;
 use super::selection::Pause;
 use super::setbacks::{Removal, Setbacks};
 use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
-use super::{Context, GroupError, Journal, Room, topics};
+use super::{Context, GroupError, Journal, topics};
 
 /// The targets may grow by so many partitions even while groups may not grow.
 const SMALL_GROWTH_PARTITIONS: usize = 256;
@@ -27,10 +28,6 @@ pub const UNKNOWN_GROUP: GroupError =
     GroupError::new(ErrorCode::UnknownGroup, "no group of this name");
 pub const UNKNOWN_MEMBER: GroupError =
     GroupError::new(ErrorCode::UnknownMember, "the member was removed from the group: join again");
-pub const NO_MEMORY: GroupError = GroupError::new(
-    ErrorCode::LimitReached,
-    "groups fill their share of the shard's memory: delete some, or raise memory.shard_bytes",
-);
 pub const STALE_EPOCH: GroupError =
     GroupError::new(ErrorCode::StaleMemberEpoch, "the member has a newer epoch");
 pub const NOT_EMPTY: GroupError =
@@ -71,6 +68,7 @@ impl GroupHandler<'_> {
 
         if self.group.deleted_topics != metadata.deleted_topic_count() {
             self.group.deleted_topics = metadata.deleted_topic_count();
+            self.cx.budget.spend(self.group.offsets.len() * CHECK_UNITS);
             let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
             for partition in deleted.copied().collect::<Vec<_>>() {
                 self.write(Record::OffsetRemoved(partition));
@@ -92,6 +90,7 @@ impl GroupHandler<'_> {
             || !self.group.staged.is_empty();
         if is_expired && !is_in_use && !self.group.is_void() {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
+            self.cx.budget.spend(self.group.offsets.len() * CHECK_UNITS);
             self.write(Record::Deleted);
         }
 
@@ -223,9 +222,10 @@ impl GroupHandler<'_> {
     fn update_targets(&mut self) -> Result<(), Pause> {
         self.note_late_members();
 
+        let room_bytes = self.room_for_members();
         let Group { selections, members, rebalance, .. } = &mut *self.group;
         if *rebalance == Rebalance::Due || !selections.is_current(self.cx.metadata) {
-            let has_changed = selections.update(self.cx, members);
+            let has_changed = selections.update(self.cx, members, room_bytes);
             // A topic that lacks memory has no owner, so the group must not count as stable.
             if matches!(has_changed, Ok(true) | Err(Pause::NoMemory))
                 && !is_planted(Bug::NewPartitionsIgnored)
@@ -265,6 +265,8 @@ impl GroupHandler<'_> {
 
         let was_refused = self.group.pause == Some(Pause::NoMemory);
         let assignor = self.group.assignor();
+        let growth_max =
+            SMALL_GROWTH_PARTITIONS.max(self.room_for_members() / size_of::<PartitionId>());
         let metadata = self.cx.metadata;
         let Group { members, selections, subscribed, target_bytes, .. } = &mut *self.group;
 
@@ -273,9 +275,7 @@ impl GroupHandler<'_> {
             members.values().map(|member| member.target.len().max(member.owned.len())).sum();
         // Handing on the partitions of a member that has left is no growth.
         let present = present.max(*target_bytes / size_of::<PartitionId>());
-        let lacks_room = |wanted: &Subscribed| {
-            self.cx.room == Room::None && wanted.count() > present + SMALL_GROWTH_PARTITIONS
-        };
+        let lacks_room = |wanted: &Subscribed| wanted.count() > present + growth_max;
         if was_refused && !members.is_empty() && lacks_room(subscribed) {
             return Err(Pause::NoMemory);
         }
@@ -324,7 +324,7 @@ impl GroupHandler<'_> {
 
     /// I11: in the native protocol only the owner commits, in its current epoch, and only forwards.
     pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
-        let memory = self.check_memory(&commit.offsets);
+        let memory = if self.may_store(&commit.offsets) { Ok(()) } else { Err(NO_MEMORY) };
         if commit.member.is_empty() {
             memory?;
         }
@@ -392,7 +392,9 @@ impl GroupHandler<'_> {
         if offsets.iter().any(|offset| self.group.has_staged(offset.partition)) {
             return Err(HAS_STAGED_OFFSETS);
         }
-        self.check_memory(&offsets)?;
+        if !self.may_store(&offsets) {
+            return Err(NO_MEMORY);
+        }
         self.admit_outsider(&offsets)?;
         self.group.setbacks = Setbacks::default();
         offsets.into_iter().for_each(|offset| self.write(Record::Offset(Arc::new(offset))));
@@ -420,23 +422,5 @@ impl GroupHandler<'_> {
         }
         self.mark_used();
         Ok(())
-    }
-
-    /// Whether the shard has memory for more members, partitions or offsets of this group.
-    pub fn may_grow(&self) -> bool {
-        self.cx.room == Room::Plenty
-            || self.cx.room == Room::ForExistingGroups && !self.group.is_void()
-    }
-
-    /// Whether the offset replaces one that takes at least as much memory.
-    pub fn fits(&self, new: &CommittedOffset) -> bool {
-        self.group.offsets.get(&new.partition).is_some_and(|old| new.text.len() <= old.text.len())
-    }
-
-    /// Without memory to grow, existing offsets may still advance.
-    fn check_memory(&self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
-        let is_allowed = self.may_grow()
-            || !self.group.is_void() && offsets.iter().all(|offset| self.fits(offset));
-        if is_allowed { Ok(()) } else { Err(NO_MEMORY) }
     }
 }

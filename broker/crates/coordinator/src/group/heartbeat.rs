@@ -21,10 +21,11 @@ use corelog_protocol::message::{
     SMALL_ASSIGNMENT_PARTITIONS_MAX,
 };
 
-use super::handler::{GroupHandler, NO_MEMORY, UNKNOWN_MEMBER};
+use super::handler::{GroupHandler, UNKNOWN_MEMBER};
 use super::record::{KafkaClient, Ownership, Record, Registration};
+use super::room::NO_MEMORY;
 use super::setbacks::Removal;
-use super::state::{Contact, Member, Rebalance};
+use super::state::{Contact, MEMBER_BYTES, Member, OWNERSHIP_BYTES, Rebalance};
 use super::timing::Timing;
 use super::{GroupError, subscriptions, topics};
 
@@ -88,7 +89,7 @@ impl GroupHandler<'_> {
         if let Some(subscription) = request.subscription.map(subscriptions::sorted)
             && subscription != *registration.subscription
         {
-            if !self.may_grow() {
+            if !self.may_grow(self.group.subscriptions.added_bytes(&subscription)) {
                 return Err(NO_MEMORY);
             }
             self.admit_subscription(&subscription)?;
@@ -108,9 +109,9 @@ impl GroupHandler<'_> {
         let Some(member) = self.group.members.get(id) else { return Ok(()) };
         let owner = &member.registration.subject;
         let is_own =
-            *owner == Subject::Unsecured || owner.principal() == self.cx.subject.principal();
+            *owner == Subject::UNSECURED || owner.principal() == self.cx.subject.principal();
         // A cluster whose key was removed has no principals to tell apart.
-        if is_own || *self.cx.subject == Subject::Unsecured { Ok(()) } else { Err(OTHER_PRINCIPAL) }
+        if is_own || *self.cx.subject == Subject::UNSECURED { Ok(()) } else { Err(OTHER_PRINCIPAL) }
     }
 
     /// A member has the rights of the sender of its heartbeats, whose address may change with a connection.
@@ -119,7 +120,7 @@ impl GroupHandler<'_> {
         if self.member(id).registration.subject == *subject {
             return Ok(());
         }
-        if !self.may_grow() {
+        if !self.cx.may_grow {
             return Err(NO_MEMORY);
         }
         self.amend(id, |registration| registration.subject = subject.clone());
@@ -176,6 +177,8 @@ impl GroupHandler<'_> {
         let subscription =
             Arc::new(subscriptions::sorted(request.subscription.unwrap_or_default()));
         self.admit_subscription(&subscription)?;
+        let has_room =
+            self.may_grow(MEMBER_BYTES + self.group.subscriptions.added_bytes(&subscription));
 
         let mut members = self.group.members.iter().filter(|_| !instance.is_empty());
         let mut inherited = Vec::new();
@@ -191,7 +194,7 @@ impl GroupHandler<'_> {
                         "a newer member has taken over this instance id: stop this one, or give each its own id",
                     ));
                 }
-                if !self.may_grow() && subscription != old.registration.subscription {
+                if !has_room && subscription != old.registration.subscription {
                     return Err(NO_MEMORY);
                 }
                 inherited.extend(old.partitions(Ownership::Assigned));
@@ -205,7 +208,7 @@ impl GroupHandler<'_> {
                     "a group has at most 1,000 members",
                 ));
             }
-            None if !self.may_grow() => return Err(NO_MEMORY),
+            None if !has_room => return Err(NO_MEMORY),
             None => {}
         }
 
@@ -291,7 +294,7 @@ impl GroupHandler<'_> {
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, if is_planted(Bug::ReleaseNotAwaited) { &[] } else { reported });
         // A member gains only after it has released everything, since a new epoch would void its pending report.
-        if self.member(id).revoke_deadline.is_none() && self.may_grow() {
+        if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
             self.assign_free_partitions(id);
         }
         // This member may have been the last one to reach its target.
@@ -318,6 +321,7 @@ impl GroupHandler<'_> {
         let room = self
             .partitions_max(id, &member.target)
             .saturating_sub(member.owned.len())
+            .min(self.room_for_members() / OWNERSHIP_BYTES)
             .min(GAINED_PARTITIONS_MAX);
         let missing =
             member.target.iter().filter(|partition| !member.owned.contains_key(partition));

@@ -2,12 +2,14 @@
 
 use corelog_api::Caller;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
-use corelog_api::kafka_group::{ConsumerReply, KafkaGroupReply, KafkaGroupRequest, ListedGroup};
+use corelog_api::kafka_group::{
+    ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest, ListedGroup,
+};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::SHARE_PROTOCOL_TYPE;
 
 use super::classic::Answer;
-use super::handler::GroupHandler;
+use super::room::Sender;
 use super::state::Group;
 use super::{Context, Coordinator, GroupError, Journal, PAGE};
 
@@ -21,9 +23,11 @@ impl Coordinator {
         name: &str,
         request: ClassicRequest,
     ) -> Option<ClassicReply> {
-        self.change(name, |group| {
-            let mut handler = GroupHandler { group, journal, cx };
-            handler.refresh();
+        let sender = match request {
+            ClassicRequest::Describe | ClassicRequest::Leave(_) => Sender::Tool,
+            _ => Sender::Consumer,
+        };
+        self.serve(cx, journal, name, sender, |handler| {
             if handler.group.is_share_group() {
                 return Some(ClassicReply::Failed(match request {
                     ClassicRequest::Join(_) => ClassicError::InconsistentProtocol,
@@ -42,7 +46,8 @@ impl Coordinator {
 
     /// Ends the coordinator. Returns the callers that still wait for an answer.
     pub fn into_parked(self) -> Vec<Caller> {
-        let parked = self.groups.values().flat_map(|group| group.classic.parked());
+        let active = self.active.iter().filter_map(|name| self.groups.get(name));
+        let parked = active.flat_map(|group| group.classic.parked());
         parked.chain(self.answers.iter().map(|answer| answer.caller)).collect()
     }
 
@@ -54,19 +59,29 @@ impl Coordinator {
         request: KafkaGroupRequest,
     ) -> Result<KafkaGroupReply, GroupError> {
         let is_unconfirmed = request.is_of_member();
+        let is_commit = matches!(
+            request,
+            KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(_), .. }
+        );
+        let sender = if is_commit || request.heartbeat().is_some() {
+            Sender::Consumer
+        } else {
+            Sender::Tool
+        };
+
         match request {
             KafkaGroupRequest::Classic { .. } => {
                 unreachable!("`handle_classic` takes it, with its caller")
             }
-            KafkaGroupRequest::Consumer { group, request } => self.change(&group, |group| {
-                let mut handler = GroupHandler { group, journal, cx };
-                handler.refresh();
-                let result = handler.on_consumer_request(request);
-                if is_unconfirmed && is_fatal(&result) {
-                    handler.write_barrier();
-                }
-                result.map(KafkaGroupReply::Consumer)
-            }),
+            KafkaGroupRequest::Consumer { group, request } => {
+                self.serve(cx, journal, &group, sender, |handler| {
+                    let result = handler.on_consumer_request(request);
+                    if is_unconfirmed && is_fatal(&result) {
+                        handler.write_barrier();
+                    }
+                    result.map(KafkaGroupReply::Consumer)
+                })
+            }
             KafkaGroupRequest::List { after, .. } => {
                 let names = self.visible_names_after(cx, &after);
                 let page = names.iter().take(PAGE).filter_map(|name| self.groups.get(name));

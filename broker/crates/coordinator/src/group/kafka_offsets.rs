@@ -49,7 +49,10 @@ impl GroupHandler<'_> {
         changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
 
         // Decided before the first record, after which a new group would count as an existing one.
-        let may_grow = self.may_grow();
+        let may_grow = self.may_store(changes.iter().filter_map(|change| match change {
+            OffsetChange::Set(offset) => Some(offset),
+            OffsetChange::Remove(_) => None,
+        }));
         let (accepted, refused): (Vec<_>, Vec<_>) =
             changes.into_iter().partition(|change| match change {
                 OffsetChange::Set(offset) => may_grow || self.fits(offset),

@@ -25,11 +25,12 @@
 //! | Kafka's share groups | `share` |
 //! | offsets within transactions | `staging` |
 //! | failing members and lost records | `setbacks` |
-//!
-//! A *snapshot* writes all groups again, a few at a time between other records. Once it is committed, the records before
-//! its start are no longer needed.
+//! | accounts, and their shares | `room` for the memory, `backlog` for the journal |
+//! | the removal of dead groups | `prune` |
+//! | keeping the replay short | `snapshot` |
 
 mod assign;
+mod backlog;
 mod budget;
 mod classic;
 mod consumer;
@@ -42,14 +43,19 @@ mod heartbeat;
 mod kafka;
 mod kafka_offsets;
 mod pattern;
+mod prune;
 mod range;
 mod record;
+mod room;
 mod selection;
 mod setbacks;
 mod settings;
 mod share;
+mod snapshot;
 mod staging;
 mod state;
+#[cfg(test)]
+mod storage_tests;
 #[cfg(test)]
 mod subscription_tests;
 mod subscriptions;
@@ -63,10 +69,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use budget::Waiting;
+use backlog::Backlog;
+use budget::ITEM_UNITS;
 pub use budget::{Work, WorkBudget};
 pub use classic::Answer;
 use corelog_api::{Rights, Subject};
+use corelog_base::account::{Account, FairQueue, Ledger};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
@@ -81,9 +89,11 @@ use corelog_protocol::message::{
 };
 use handler::{GroupHandler, UNKNOWN_GROUP};
 pub use record::Record;
+use room::Sender;
 use selection::Pause;
 use setbacks::Removal;
 pub use settings::GroupSettings;
+use snapshot::SnapshotCursor;
 use state::Group;
 use timing::Timing;
 pub use wall_watch::WallWatch;
@@ -94,8 +104,6 @@ const PAGE: usize = 200;
 const SWEPT_GROUPS: usize = 16;
 /// Classic groups with a passed deadline that one sweep looks at.
 const DUE_GROUPS_MAX: usize = 64;
-/// A snapshot pauses while the journal has so many records.
-const SNAPSHOT_BACKLOG: usize = 256;
 /// The first cluster version with large subscriptions and assignments.
 const LARGE_MEMBERS_VERSION: u16 = 3;
 
@@ -127,7 +135,10 @@ pub struct Context<'a> {
     pub settings: GroupSettings,
     /// Heartbeat interval of a stable group.
     pub interval: Nanos,
-    pub room: Room,
+    /// The shard's memory for stored state.
+    pub stored: Ledger,
+    /// False during a shortage that will pass. Members then keep their sessions, and gain nothing.
+    pub may_grow: bool,
     /// Limit for the subscriptions of all members of a classic group.
     pub classic_bytes_max: usize,
     pub budget: WorkBudget,
@@ -178,14 +189,6 @@ pub enum Problem {
     Loss(GroupLoss),
 }
 
-/// How the state may still grow. New groups are refused first, so that existing ones can still replace their members.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    Plenty,
-    ForExistingGroups,
-    None,
-}
-
 /// The size of a coordinator's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
@@ -202,46 +205,64 @@ pub struct Coordinator {
     usage: Usage,
     /// Name of the last group that the sweep has looked at.
     swept: Arc<str>,
-    /// Name of the last group that the snapshot in progress has written. Empty between snapshots.
-    snapshot_at: Arc<str>,
+    snapshot: SnapshotCursor,
+    backlog: Backlog,
+    /// The groups that have members, or a part of their image. Dead groups may be far more, and no step walks them all.
+    active: BTreeSet<Arc<str>>,
     /// The earliest deadline of each classic group that has one. Its members wait, so no request makes it act in time.
     deadlines: BTreeSet<(Monotonic, Arc<str>)>,
     answers: Vec<Answer>,
     /// The groups with staged offsets.
     staging: BTreeSet<Arc<str>>,
-    waiting: Waiting,
+    /// The groups that have found the budget spent.
+    waiting: FairQueue<Arc<str>>,
 }
 
 impl Coordinator {
-    /// Applies a record of the group with this name during the replay.
-    pub fn apply_committed(&mut self, name: &str, record: &Record) {
+    /// Applies a record of the group with this name during the replay. Its account pays, whether it has room or not.
+    pub fn apply_committed(&mut self, stored: &Ledger, name: &str, record: &Record) {
         match record {
             Record::Ownership(..) if is_planted(Bug::OwnersNotReplayed) => {}
             Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
-            _ => self.change(name, |group| group.apply(record)),
+            _ => self.change(name, |group| {
+                group.apply(record);
+                if group.charge.is_none() || matches!(record, Record::Account(_)) {
+                    group.charge_to(stored, &group.stored_account.clone());
+                }
+            }),
         }
     }
 
     /// Ends the replay. Every member gets a whole session and `grace` to find its new coordinator.
     pub fn start(&mut self, cx: &Context<'_>, grace: Nanos) {
-        for member in self.groups.values_mut().flat_map(|group| group.members.values_mut()) {
-            let timing = Timing::of(&member.registration, cx);
-            member.session_deadline = cx.now.monotonic + timing.session + grace;
-            member.late_at = Some(cx.now.monotonic + timing.interval + grace);
-        }
         let now = cx.now.monotonic;
-        for name in self.names_after("", usize::MAX) {
-            self.change(&name, |group| group.classic.start(now, now + grace));
+        for name in self.active.clone() {
+            self.change(&name, |group| {
+                for member in group.members.values_mut() {
+                    let timing = Timing::of(&member.registration, cx);
+                    member.session_deadline = now + timing.session + grace;
+                    member.late_at = Some(now + timing.interval + grace);
+                }
+                group.classic.start(now, now + grace);
+            });
         }
     }
 
     /// Starts the grace of the members whose last heartbeat came on one of these connections. Walks all members.
     pub fn on_connections_closed(&mut self, cx: &Context<'_>, closed: &BTreeSet<ConnectionId>) {
-        if !is_planted(Bug::ClosedConnectionIgnored) {
-            self.groups
-                .values_mut()
-                .for_each(|group| group.on_connections_closed(cx.now.monotonic, closed));
+        if is_planted(Bug::ClosedConnectionIgnored) {
+            return;
         }
+        for name in &self.active {
+            if let Some(group) = self.groups.get_mut(name) {
+                group.on_connections_closed(cx.now.monotonic, closed);
+            }
+        }
+    }
+
+    /// Whether a request of this account may add records to the journal now.
+    pub fn admits(&self, journal: &Journal, account: &Account) -> bool {
+        self.backlog.admits(journal, account)
     }
 
     /// The replay has skipped lost records, so two members may seem to own one partition. All members must join again.
@@ -272,10 +293,11 @@ impl Coordinator {
         }
 
         let name = request.group().to_owned();
-        self.change(&name, |group| {
-            let mut handler = GroupHandler { group, journal, cx };
-            // A request must not find a member whose session has expired since the last sweep.
-            handler.refresh();
+        let sender = match request {
+            GroupRequest::Heartbeat(_) | GroupRequest::Commit(_) => Sender::Consumer,
+            _ => Sender::Tool,
+        };
+        self.serve(cx, journal, &name, sender, |handler| {
             let changed = GroupReply::Changed(GroupChanged { epoch: handler.group.header.epoch });
             match request {
                 GroupRequest::Heartbeat(_) | GroupRequest::Commit(_) | GroupRequest::Reset(_)
@@ -290,14 +312,14 @@ impl Coordinator {
                 GroupRequest::Reset(reset) => handler.reset(reset.offsets).map(|()| changed),
                 _ if handler.group.is_void() => Err(UNKNOWN_GROUP),
                 GroupRequest::Delete(_) => handler.delete().map(|()| changed),
+                GroupRequest::Prune(prune) => handler.prune(&prune).map(|()| changed),
                 GroupRequest::RemoveMember(removal) => {
                     handler.remove_by_name(&removal.member).map(|()| changed)
                 }
                 GroupRequest::Offsets(offsets) => {
-                    group.watch_coverage(cx);
-                    group.partitions_from(cx, offsets.first).map(GroupReply::Offsets)
+                    handler.offsets_page(offsets.first).map(GroupReply::Offsets)
                 }
-                GroupRequest::Describe(_) => Ok(GroupReply::Describe(group.describe(cx))),
+                GroupRequest::Describe(_) => Ok(GroupReply::Describe(handler.group.describe(cx))),
                 GroupRequest::List(_) => unreachable!("answered above"),
             }
         })
@@ -306,16 +328,31 @@ impl Coordinator {
     /// Expires members and offsets of the next few groups. Groups that get requests need no sweep.
     /// Also acts on the deadlines of all classic groups.
     pub fn sweep(&mut self, cx: &Context<'_>, journal: &mut Journal) {
-        let mut names = self.names_after(&self.swept, SWEPT_GROUPS);
-        self.swept = names.get(SWEPT_GROUPS - 1).cloned().unwrap_or_default();
         let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now.monotonic);
-        names.extend(due.take(DUE_GROUPS_MAX).map(|(_, name)| Arc::clone(name)));
-        for name in names {
-            self.change(&name, |group| {
-                GroupHandler { group, journal, cx }.refresh();
-                group.watch_coverage(cx);
-            });
+        let due: Vec<_> = due.take(DUE_GROUPS_MAX).map(|(_, name)| Arc::clone(name)).collect();
+        for name in due {
+            self.sweep_group(cx, journal, &name);
         }
+
+        // A spent budget ends the sweep, but only after one group. So every group is reached, however busy the shard is.
+        let names = self.names_after(&self.swept, SWEPT_GROUPS + 1);
+        for (count, name) in names.into_iter().enumerate() {
+            if count == SWEPT_GROUPS || count > 0 && cx.budget.is_spent() {
+                return;
+            }
+            self.sweep_group(cx, journal, &name);
+            self.swept = name;
+        }
+        self.swept = Arc::default();
+    }
+
+    fn sweep_group(&mut self, cx: &Context<'_>, journal: &mut Journal, name: &str) {
+        let backlog_before = journal.backlog();
+        self.change(name, |group| {
+            GroupHandler { group, journal, cx }.refresh();
+            group.watch_coverage(cx);
+        });
+        cx.budget.spend((journal.backlog() - backlog_before) * ITEM_UNITS);
     }
 
     /// Whether a group waits for [`Self::continue_waiting`].
@@ -326,39 +363,26 @@ impl Coordinator {
     /// Lets the groups continue that have found the budget spent, until it is spent again. Writes no records.
     pub fn continue_waiting(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         while !cx.budget.is_spent()
-            && let Some(name) = self.waiting.pop()
+            && let Some((account, name)) = self.waiting.pop()
         {
+            let spent_before = cx.budget.spent_units();
             self.change(&name, |group| {
+                group.is_waiting = false;
                 group.pause = None;
                 GroupHandler { group, journal, cx }.rebalance();
             });
+            self.waiting.spend(&account, (cx.budget.spent_units() - spent_before) as u64);
         }
     }
 
-    /// Adds the next groups of a snapshot to the journal. Returns true when the last group is written.
-    pub fn continue_snapshot(&mut self, journal: &mut Journal) -> bool {
-        let after = Arc::clone(&self.snapshot_at);
-        for (name, group) in self.groups.range((Bound::Excluded(after), Bound::Unbounded)) {
-            if journal.backlog() >= SNAPSHOT_BACKLOG {
-                return false;
-            }
-            group.snapshot().for_each(|record| journal.push(name, record));
-            self.snapshot_at = Arc::clone(name);
-        }
-        self.snapshot_at = Arc::default();
-        true
-    }
-
-    /// All groups, by name.
-    pub fn summaries(&self, cx: &Context<'_>) -> impl Iterator<Item = GroupSummary> {
-        self.groups.values().map(|group| group.summary(cx))
-    }
-
-    /// The problems of all groups, each with the name of its group.
-    pub fn problems(&self, cx: &Context<'_>) -> impl Iterator<Item = (&str, Problem)> {
-        self.groups
-            .iter()
-            .flat_map(|(name, group)| group.problems(cx).map(|problem| (&**name, problem)))
+    /// The groups behind this name, each with its problems.
+    pub fn reports_after(
+        &self,
+        cx: &Context<'_>,
+        name: &str,
+    ) -> impl Iterator<Item = (GroupSummary, Vec<Problem>)> {
+        let after = self.groups.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        after.map(|(_, group)| (group.summary(cx), group.problems(cx).collect()))
     }
 
     pub fn usage(&self) -> Usage {
@@ -377,7 +401,31 @@ impl Coordinator {
         after.take(count).map(|(name, _)| Arc::clone(name)).collect()
     }
 
-    /// Changes a group, which is void if it does not exist, and keeps the usage and the deadlines up to date.
+    /// Lets a client's request work on a group.
+    fn serve<R>(
+        &mut self,
+        cx: &Context<'_>,
+        journal: &mut Journal,
+        name: &str,
+        sender: Sender,
+        work: impl FnOnce(&mut GroupHandler<'_>) -> R,
+    ) -> R {
+        let backlog_before = journal.backlog();
+        let result = self.change(name, |group| {
+            let mut handler = GroupHandler { group, journal, cx };
+            // A request must not find a member whose session has expired since the last sweep.
+            handler.refresh();
+            handler.choose_account(sender);
+
+            let result = work(&mut handler);
+            handler.store_account();
+            result
+        });
+        self.backlog.on_request(journal, cx.subject.account(), backlog_before);
+        result
+    }
+
+    /// Changes a group, which is void if it does not exist, and keeps its charge, the usage and the indexes up to date.
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
         // The group leaves the totals here, and enters them again with its new size. So no change has to count for
         // itself.
@@ -393,6 +441,7 @@ impl Coordinator {
         };
 
         let old_deadline = group.classic.deadline_min();
+        let was_active = group.is_active();
         let result = change(group);
         self.answers.append(&mut group.classic.take_answers());
 
@@ -404,12 +453,15 @@ impl Coordinator {
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(&group.name))));
         }
 
-        if group.pause == Some(Pause::BudgetSpent) {
-            let member = group.members.values().next();
-            self.waiting.push(
-                member.and_then(|member| member.registration.subject.principal()),
-                &group.name,
-            );
+        if group.pause == Some(Pause::BudgetSpent) && !group.is_waiting {
+            group.is_waiting = true;
+            self.waiting.push(group.account(), Arc::clone(&group.name));
+        }
+
+        match (was_active, group.is_active()) {
+            (false, true) => _ = self.active.insert(Arc::clone(&group.name)),
+            (true, false) => _ = self.active.remove(name),
+            _ => {}
         }
 
         if !group.staged.is_empty() {
@@ -423,6 +475,10 @@ impl Coordinator {
         } else {
             self.usage.members += group.member_count();
             self.usage.bytes += group.total_bytes();
+            let charged_bytes = group.charged_bytes();
+            if let Some(charge) = &mut group.charge {
+                charge.set(charged_bytes);
+            }
         }
         result
     }

@@ -21,6 +21,8 @@
 //!                      All parts together: crc32c u32 | format u8 = 1 | 0 u8 | 0 u16 | pattern, count u32, count x topic
 //! tag 13 LargeMember:  as tag 8 with an empty subscription (subject 1: no key), then the id of a member that has the
 //!                      subscription. An empty id stands for the parts before this record.
+//! tag 14 Account:      u8 (0 unknown, 1 reserve, 2 user, 3 application), then a principal, or an address and a name.
+//!                      Needs cluster version 3.
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```
@@ -29,6 +31,7 @@ use std::sync::Arc;
 
 use corelog_api::Subject;
 use corelog_api::kafka_group::Assignor;
+use corelog_base::account::Account;
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId, TopicId};
@@ -44,6 +47,8 @@ const FORMAT: u8 = 2;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     Header(Header),
+    /// Names the account that pays for the group.
+    Account(Account),
     /// Removes the group with its members and offsets.
     Deleted,
     /// Adds a member, or changes it. Its partitions stay.
@@ -170,10 +175,11 @@ impl JournalRecord for Record {
                 out.u64(header.beginning.at.0.cast_unsigned());
                 out.u32(header.beginning.first_new_partition.0);
             }
+            Self::Account(account) => out.put(account),
             Self::Deleted => {}
             Self::Member(id, member) => {
                 write_member(&mut out, id, member);
-                if member.subject != Subject::Unsecured {
+                if member.subject != Subject::UNSECURED {
                     out.put(&member.subject);
                 }
             }
@@ -223,11 +229,12 @@ impl JournalRecord for Record {
                 },
             }),
             2 => Self::Deleted,
+            14 => Self::Account(fields.get()?),
             3 | 8 => {
                 let id = fields.text()?.into();
                 let mut member = read_registration(&mut fields)?;
                 if tag == 8 {
-                    member.subject = fields.get_if(|subject| *subject != Subject::Unsecured)?;
+                    member.subject = fields.get_if(|subject| *subject != Subject::UNSECURED)?;
                 }
                 Self::Member(id, Arc::new(member))
             }
@@ -307,7 +314,7 @@ fn read_registration(fields: &mut Reader<'_>) -> Result<Registration, DecodeErro
             true => Some(KafkaClient::decode(fields)?),
             false => None,
         },
-        subject: Subject::Unsecured,
+        subject: Subject::UNSECURED,
     })
 }
 
@@ -334,7 +341,7 @@ impl Record {
         match self {
             Self::Header(_) => 1,
             Self::Deleted => 2,
-            Self::Member(_, member) if member.subject == Subject::Unsecured => 3,
+            Self::Member(_, member) if member.subject == Subject::UNSECURED => 3,
             Self::Member(..) => 8,
             Self::MemberRemoved(_) => 4,
             Self::Ownership(..) => 5,
@@ -345,6 +352,7 @@ impl Record {
             Self::Unstaged(..) => 11,
             Self::SubscriptionPart { .. } => 12,
             Self::LargeMember { .. } => 13,
+            Self::Account(_) => 14,
             Self::Classic(ClassicRecord::ImagePart { .. }) => 16,
             Self::Classic(ClassicRecord::MemberRemoved(_)) => 17,
         }

@@ -23,12 +23,12 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{Subscription, is_state_topic};
 
-use super::budget::ITEM_UNITS;
+use super::Context;
+use super::budget::{CHECK_UNITS, ITEM_UNITS};
 use super::pattern::Pattern;
 use super::record::Registration;
 use super::share::AssignmentDigest;
 use super::state::Member;
-use super::{Context, Room};
 
 /// Estimates of heap bytes: of an empty selection, of a number in a set, and of a word of [`TopicBits`].
 const SELECTION_BYTES: usize = 384;
@@ -36,8 +36,6 @@ const NUMBER_BYTES: usize = 12;
 const WORD_BYTES: usize = 32;
 /// A selection may reach this size even while groups may not grow, so that small groups can still rebalance.
 const SMALL_SELECTION_BYTES: usize = 8 << 10;
-/// Cost of checking that a member still has its selection, or that a set has a topic.
-const CHECK_UNITS: usize = 50;
 
 static NO_TOPICS: BTreeSet<TopicId> = BTreeSet::new();
 
@@ -80,6 +78,7 @@ impl Selections {
         &mut self,
         cx: &Context<'_>,
         members: &mut BTreeMap<Arc<str>, Box<Member>>,
+        room_bytes: usize,
     ) -> Result<bool, Pause> {
         if !members.is_empty() {
             spend(cx, members.len() * CHECK_UNITS)?;
@@ -89,7 +88,7 @@ impl Selections {
         }
 
         self.follow_members(cx.metadata, members);
-        let result = self.update_each(cx);
+        let result = self.update_each(cx, room_bytes);
         self.bytes = self.all.values().map(|selection| selection.bytes()).sum();
         result.map(|()| std::mem::take(&mut self.has_changed))
     }
@@ -125,14 +124,17 @@ impl Selections {
         id
     }
 
-    fn update_each(&mut self, cx: &Context<'_>) -> Result<(), Pause> {
+    fn update_each(&mut self, cx: &Context<'_>, mut room_bytes: usize) -> Result<(), Pause> {
         let paused_at = self.paused_at;
         for (id, selection) in self.all.range_mut(paused_at.unwrap_or_default()..) {
             self.paused_at = Some(*id);
             if paused_at != Some(*id) {
                 selection.begin_update(cx.metadata);
             }
+
+            selection.bytes_max = selection.bytes() + room_bytes;
             self.has_changed |= selection.continue_update(cx)?;
+            room_bytes = selection.bytes_max.saturating_sub(selection.bytes());
         }
         self.paused_at = None;
         Ok(())
@@ -216,6 +218,8 @@ struct Selection {
     next_kept_topic: Option<TopicId>,
     next_name: u32,
     next_partition: PartitionId,
+    /// The size that the group's account allows during the current slice.
+    bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -243,6 +247,7 @@ impl Selection {
             first_new_partition: metadata.next_partition(),
             next_kept_topic: None,
             next_name: 0,
+            bytes_max: 0,
             next_partition: if has_pattern { PartitionId(0) } else { metadata.next_partition() },
         }
     }
@@ -275,7 +280,7 @@ impl Selection {
                 Some(topic) => self.examine(cx, topic)?,
                 None if self.missing.contains(&self.next_name) => {}
                 None => {
-                    self.require_room(cx, 0)?;
+                    self.require_room(0)?;
                     self.missing.insert(self.next_name);
                 }
             }
@@ -345,7 +350,7 @@ impl Selection {
         }
 
         if position.is_some() || self.matches(cx, &topic.name)? {
-            self.require_room(cx, 0)?;
+            self.require_room(0)?;
             self.topics.insert(topic.id);
             self.digest = None;
         } else {
@@ -357,7 +362,7 @@ impl Selection {
     fn matches(&mut self, cx: &Context<'_>, name: &str) -> Result<bool, Pause> {
         if matches!(self.program, Program::NotCompiled) {
             let pattern = Pattern::compile(&self.subscription.pattern, &cx.budget);
-            self.require_room(cx, pattern.as_ref().map_or(0, Pattern::heap_bytes))?;
+            self.require_room(pattern.as_ref().map_or(0, Pattern::heap_bytes))?;
             self.program = pattern.map_or(Program::None, Program::Compiled);
         }
         let Program::Compiled(pattern) = &self.program else { return Ok(false) };
@@ -365,8 +370,8 @@ impl Selection {
     }
 
     /// A selection grows long after its member was admitted, so it has to ask for memory itself.
-    fn require_room(&self, cx: &Context<'_>, more_bytes: usize) -> Result<(), Pause> {
-        let has_room = cx.room != Room::None || self.bytes() + more_bytes <= SMALL_SELECTION_BYTES;
+    fn require_room(&self, more_bytes: usize) -> Result<(), Pause> {
+        let has_room = self.bytes() + more_bytes <= self.bytes_max.max(SMALL_SELECTION_BYTES);
         if has_room { Ok(()) } else { Err(Pause::NoMemory) }
     }
 

@@ -23,6 +23,8 @@ pub struct GroupSettings {
     pub first_rebalance_delay_ms: u32,
     /// A group is deleted with its offsets after this time without members and commits.
     pub offsets_retention_ms: u64,
+    /// A transactional id without a transaction for this long is forgotten.
+    pub transactional_id_retention_ms: u64,
     /// A home gets a new snapshot after this many bytes of changes, or after the size of its groups if that is more.
     /// Also applies to the queues of a partition.
     pub snapshot_bytes: u32,
@@ -38,6 +40,7 @@ impl Default for GroupSettings {
             member_timeout_ms_max: 1_800_000,
             first_rebalance_delay_ms: 3_000,
             offsets_retention_ms: 7 * 24 * 3_600 * 1_000,
+            transactional_id_retention_ms: 7 * 24 * 3_600 * 1_000,
             snapshot_bytes: 64 << 10,
         }
     }

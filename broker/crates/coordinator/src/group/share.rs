@@ -14,11 +14,12 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{Assigner, GroupHeartbeat};
 
-use super::handler::{GroupHandler, NO_MEMORY, NOT_EMPTY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
+use super::handler::{GroupHandler, NOT_EMPTY, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::heartbeat::FENCED_EPOCH;
 use super::record::{Header, Record};
+use super::room::NO_MEMORY;
 use super::setbacks::Removal;
-use super::state::{Group, Rebalance};
+use super::state::{Group, MEMBER_BYTES, Rebalance, SHARE_TOPIC_BYTES};
 use super::{Context, GroupError, topics};
 
 pub const IS_SHARE_GROUP: GroupError = GroupError::new(
@@ -59,8 +60,10 @@ impl GroupHandler<'_> {
             {
                 return Err(NOT_EMPTY);
             }
-            ShareRequest::AddTopics(_) if !self.may_grow() => return Err(NO_MEMORY),
             ShareRequest::AddTopics(topics) => {
+                if !self.may_add_share_topics(topics.iter().copied()) {
+                    return Err(NO_MEMORY);
+                }
                 self.become_share_group();
                 self.add_share_topics(topics);
             }
@@ -92,6 +95,12 @@ impl GroupHandler<'_> {
         }
     }
 
+    fn may_add_share_topics(&self, topics: impl Iterator<Item = TopicId>) -> bool {
+        let added = topics.filter(|topic| !self.group.share_topics.contains(topic)).count();
+        // Even a request without topics creates its group.
+        self.may_grow((added + usize::from(self.group.is_void())) * SHARE_TOPIC_BYTES)
+    }
+
     fn add_share_topics(&mut self, topics: impl IntoIterator<Item = TopicId>) {
         for topic in topics {
             if !self.group.share_topics.contains(&topic) {
@@ -111,9 +120,8 @@ impl GroupHandler<'_> {
         if request.epoch == GroupHeartbeat::LEAVE {
             if let Some((id, _)) = known {
                 // The member may have read a topic that was created since its last heartbeat.
-                if self.may_grow() {
-                    let topics: Vec<_> =
-                        self.group.share_topics_of(self.cx.metadata, &id).collect();
+                let topics: Vec<_> = self.group.share_topics_of(self.cx.metadata, &id).collect();
+                if self.may_add_share_topics(topics.iter().map(|topic| topic.id)) {
                     self.add_share_topics(topics.iter().map(|topic| topic.id));
                 }
                 self.remove_member(id, Removal::Left);
@@ -137,7 +145,7 @@ impl GroupHandler<'_> {
                 id
             }
             None if request.epoch != GroupHeartbeat::JOIN => return Err(UNKNOWN_MEMBER),
-            None if !self.may_grow() => return Err(NO_MEMORY),
+            None if !self.may_grow(MEMBER_BYTES) => return Err(NO_MEMORY),
             None => {
                 self.become_share_group();
                 self.add_consumer(request)?
@@ -183,7 +191,7 @@ impl GroupHandler<'_> {
 
         let topics = assignment(self.group.share_topics_of(self.cx.metadata, id));
         if is_changed {
-            if !self.may_grow() {
+            if !self.may_add_share_topics(topics.iter().map(|topic| topic.id)) {
                 return if is_current { Ok(None) } else { Err(NO_MEMORY) };
             }
             self.add_share_topics(topics.iter().map(|topic| topic.id));

@@ -13,8 +13,9 @@ use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
-use super::handler::{GroupHandler, NO_MEMORY, STALE_EPOCH, UNKNOWN_MEMBER};
+use super::handler::{GroupHandler, STALE_EPOCH, UNKNOWN_MEMBER};
 use super::record::Record;
+use super::room::{NO_MEMORY, Sender};
 use super::state::Group;
 use super::{Context, Coordinator, GroupError, Journal, share};
 
@@ -32,9 +33,7 @@ impl Coordinator {
         producer: ProducerId,
         staged: &StagedOffsets,
     ) -> Result<(), GroupError> {
-        self.change(&staged.group, |group| {
-            let mut handler = GroupHandler { group, journal, cx };
-            handler.refresh();
+        self.serve(cx, journal, &staged.group, Sender::Consumer, |handler| {
             handler.stage(producer, staged)
         })
     }
@@ -78,8 +77,7 @@ impl GroupHandler<'_> {
         if self.group.is_share_group() {
             return Err(share::IS_SHARE_GROUP);
         }
-        // A group with offsets for these partitions has room for their staged copies, which are short-lived.
-        if !self.may_grow() && !staged.offsets.iter().all(|offset| self.fits(offset)) {
+        if !self.may_stage(&staged.offsets) {
             return Err(NO_MEMORY);
         }
 

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corelog_base::account::{Account, Charge};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{PartitionId, ProducerId, TopicId};
@@ -17,19 +18,23 @@ use super::record::{Header, Ownership, Record, Registration};
 use super::selection::{Pause, SelectionId, Selections};
 use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
-use super::subscriptions::{Subscriptions, member_records};
+use super::subscriptions::Subscriptions;
 
 /// Estimates of heap bytes, with the nodes of maps and without strings.
-const GROUP_BYTES: usize = 1_024;
-const MEMBER_BYTES: usize = 656;
-const OWNERSHIP_BYTES: usize = 32;
-const OFFSET_BYTES: usize = 120;
-const SHARE_TOPIC_BYTES: usize = 32;
+pub const GROUP_BYTES: usize = 1_024;
+pub const MEMBER_BYTES: usize = 656;
+pub const OWNERSHIP_BYTES: usize = 32;
+pub const OFFSET_BYTES: usize = 120;
+pub const SHARE_TOPIC_BYTES: usize = 32;
 
 #[derive(Debug)]
 pub struct Group {
     pub name: Arc<str>,
     pub header: Header,
+    /// The account that the records name.
+    pub stored_account: Account,
+    /// `None` only while the group is void. See `room`.
+    pub charge: Option<Charge>,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
     pub subscriptions: Subscriptions,
     pub selections: Selections,
@@ -40,9 +45,13 @@ pub struct Group {
     pub coverage: Coverage,
     /// Why the selections or the targets are out of date, if they are.
     pub pause: Option<Pause>,
+    /// Whether the group is in its coordinator's queue for a slice of work.
+    pub is_waiting: bool,
     /// Has members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
+    /// Estimate of the heap bytes of `offsets`.
+    pub offsets_bytes: usize,
     /// The offsets of unfinished transactions.
     pub staged: BTreeMap<(PartitionId, ProducerId), Arc<CommittedOffset>>,
     /// The topics on which a share group may have queues.
@@ -155,6 +164,8 @@ impl Group {
             bytes: GROUP_BYTES + name.len(),
             name,
             header: Header::default(),
+            stored_account: Account::Unknown,
+            charge: None,
             members: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
             selections: Selections::default(),
@@ -162,8 +173,10 @@ impl Group {
             coverage: Coverage::default(),
             target_bytes: 0,
             pause: None,
+            is_waiting: false,
             classic: Classic::default(),
             offsets: BTreeMap::new(),
+            offsets_bytes: 0,
             staged: BTreeMap::new(),
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
@@ -203,6 +216,11 @@ impl Group {
         self.member_count() > 0
     }
 
+    /// Whether the group has sessions, or other state that a new coordinator must start.
+    pub fn is_active(&self) -> bool {
+        !self.is_void() && (self.has_members() || self.classic.bytes() > 0)
+    }
+
     pub fn member_count(&self) -> usize {
         self.members.len() + self.classic.member_count()
     }
@@ -214,13 +232,14 @@ impl Group {
             + self.selections.bytes()
             + self.subscribed.bytes()
             + self.target_bytes;
-        self.bytes + topic_bytes + self.setbacks.bytes() + self.classic.bytes() + share_bytes
+        let own_bytes = self.bytes + self.offsets_bytes + self.setbacks.bytes();
+        own_bytes + topic_bytes + self.classic.bytes() + share_bytes
     }
 
     pub fn apply(&mut self, record: &Record) {
-        let offset_bytes = |offset: Arc<CommittedOffset>| OFFSET_BYTES + offset.text.len();
         match record {
             Record::Header(header) => self.header = *header,
+            Record::Account(account) => self.stored_account = account.clone(),
             Record::Deleted => *self = Self::new(Arc::clone(&self.name)),
             Record::Classic(record) => self.classic.replay(record),
             Record::Member(id, registration) => {
@@ -263,22 +282,24 @@ impl Group {
                 self.bytes += member.owned.len() * OWNERSHIP_BYTES;
             }
             Record::Offset(committed) => {
-                self.bytes += offset_bytes(Arc::clone(committed));
+                self.offsets_bytes += offset_bytes(committed);
                 let old = self.offsets.insert(committed.partition, Arc::clone(committed));
-                self.bytes -= old.map_or(0, offset_bytes);
+                self.offsets_bytes -= old.as_deref().map_or(0, offset_bytes);
             }
             Record::Staged(producer, staged) => {
-                self.bytes += offset_bytes(Arc::clone(staged));
+                self.bytes += offset_bytes(staged);
                 let old = self.staged.insert((staged.partition, *producer), Arc::clone(staged));
-                self.bytes -= old.map_or(0, offset_bytes);
+                self.bytes -= old.as_deref().map_or(0, offset_bytes);
             }
             Record::Unstaged(producer, partition) => {
-                self.bytes -= self.staged.remove(&(*partition, *producer)).map_or(0, offset_bytes);
+                self.bytes -=
+                    self.staged.remove(&(*partition, *producer)).as_deref().map_or(0, offset_bytes);
             }
             Record::ShareTopic { topic, is_used: true } => _ = self.share_topics.insert(*topic),
             Record::ShareTopic { topic, is_used: false } => _ = self.share_topics.remove(topic),
             Record::OffsetRemoved(partition) => {
-                self.bytes -= self.offsets.remove(partition).map_or(0, offset_bytes);
+                self.offsets_bytes -=
+                    self.offsets.remove(partition).as_deref().map_or(0, offset_bytes);
             }
         }
     }
@@ -300,30 +321,9 @@ impl Group {
         member.registration = Arc::new(Registration { subscription, ..rest.clone() });
         self.bytes += member.bytes(id);
     }
+}
 
-    /// The records that build this group from nothing.
-    pub fn snapshot(&self) -> impl Iterator<Item = Record> + '_ {
-        let members = self.members.iter().flat_map(|(id, member)| {
-            let owned = member.owned.iter();
-            let owned = owned.map(|(partition, ownership)| {
-                Record::Ownership(Arc::clone(id), *partition, Some(*ownership))
-            });
-            let first = self.first_member_with(&member.registration.subscription);
-            let like = first.filter(|first| *first != id);
-            member_records(id, &member.registration, like).into_iter().chain(owned)
-        });
-        let offsets = self.offsets.values().filter(|_| !is_planted(Bug::SnapshotOmitsOffsets));
-        let offsets = offsets.cloned().map(Record::Offset);
-        let staged = self.staged.iter().filter(|_| !is_planted(Bug::StagedMissingInSnapshot));
-        let staged =
-            staged.map(|((_, producer), staged)| Record::Staged(*producer, Arc::clone(staged)));
-        std::iter::once(Record::Header(self.header))
-            .chain(members)
-            .chain(self.classic.image())
-            .chain(offsets)
-            .chain(staged)
-            .chain(
-                self.share_topics.iter().map(|&topic| Record::ShareTopic { topic, is_used: true }),
-            )
-    }
+/// Estimate of the heap bytes of a committed or staged offset.
+pub fn offset_bytes(offset: &CommittedOffset) -> usize {
+    OFFSET_BYTES + offset.text.len()
 }

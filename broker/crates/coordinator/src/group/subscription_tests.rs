@@ -31,7 +31,7 @@ fn listing(id: &str, topics: usize) -> GroupHeartbeat {
 }
 
 impl Scene {
-    fn with_topics(count: usize, partitions: u32) -> Self {
+    pub fn with_topics(count: usize, partitions: u32) -> Self {
         let mut scene = Self::new();
         scene.metadata.apply(&Command::Upgrade { version: LARGE_MEMBERS_VERSION });
         (0..count).for_each(|number| scene.create_topic(&name(number), partitions));
@@ -57,7 +57,7 @@ impl Scene {
     }
 
     /// Takes the journal's records, as a replay reads them from the smallest batches.
-    fn take_records(&mut self) -> Vec<Record> {
+    pub fn take_records(&mut self) -> Vec<Record> {
         let mut journal = std::mem::take(&mut self.journal);
         let mut records = Vec::new();
         while journal.backlog() > 0 {
@@ -70,16 +70,18 @@ impl Scene {
         records
     }
 
-    fn replay(&mut self, records: &[Record]) {
+    pub fn replay(&mut self, records: &[Record]) {
         self.coordinator = Coordinator::default();
-        records.iter().for_each(|record| self.coordinator.apply_committed("g", record));
+        records
+            .iter()
+            .for_each(|record| self.coordinator.apply_committed(&self.stored, "g", record));
         self.start();
     }
 
     fn problems(&mut self) -> Vec<Problem> {
         self.run(Coordinator::sweep);
         self.run(|coordinator, cx, _| {
-            coordinator.problems(cx).map(|(_, problem)| problem).collect()
+            coordinator.reports_after(cx, "").flat_map(|(_, problems)| problems).collect()
         })
     }
 }
@@ -153,13 +155,24 @@ fn matching_ends_although_topics_come_and_go_in_every_turn() {
 }
 
 #[test]
-fn user_with_many_waiting_groups_gets_no_more_turns_than_another() {
-    let mut waiting = Waiting::default();
-    for (user, group) in [("User:t", "t1"), ("User:t", "t2"), ("User:t", "t1"), ("User:v", "v")] {
-        waiting.push(Some(&Principal::parse(user).unwrap()), &group.into());
+fn account_with_many_waiting_groups_gets_no_more_turns_than_another() {
+    let mut scene = Scene::with_topics(20, 1);
+    scene.subject = Subject::unsecured([10, 0, 0, 1].into(), "flood");
+    for number in 0..20 {
+        scene
+            .beat(&mut GroupHeartbeat { group: format!("flood-{number}"), ..matching("a", COSTLY) })
+            .unwrap();
     }
-    let order: Vec<_> = std::iter::from_fn(|| waiting.pop()).collect();
-    assert_eq!(order, ["t1", "v", "t2"].map(Arc::from));
+
+    scene.subject = Subject::unsecured([10, 0, 0, 2].into(), "billing");
+    let mut reader = matching("a", COSTLY);
+    scene.beat(&mut reader).unwrap();
+    assert!(owned(&reader).is_empty());
+
+    (0..15).for_each(|_| scene.run(Coordinator::continue_waiting));
+    scene.beat(&mut reader).unwrap();
+    assert_eq!(owned(&reader).len(), 2);
+    assert!(scene.coordinator.has_waiting());
 }
 
 #[test]
@@ -272,11 +285,11 @@ fn selection_stops_growing_without_memory_and_continues_with_it() {
     let mut scene = Scene::with_topics(2_000, 1);
     let mut reader = matching("a", "te.*");
     scene.beat(&mut reader).unwrap();
-    scene.room = Room::None;
+    scene.may_grow = false;
     scene.run_turns();
     assert!(scene.coordinator.usage().bytes < 12_000);
 
-    scene.room = Room::Plenty;
+    scene.may_grow = true;
     scene.beat_around_turns(&mut reader);
     assert_eq!(owned(&reader).len(), 2_000);
 }

@@ -75,6 +75,12 @@ impl Subscriptions {
         subscription
     }
 
+    /// The bytes that one more member with this sorted subscription would add.
+    pub fn added_bytes(&self, subscription: &Subscription) -> usize {
+        let is_stored = self.iter().any(|stored| **stored == *subscription);
+        bytes_per_member(subscription) + if is_stored { 0 } else { heap_bytes(subscription) }
+    }
+
     /// Undoes the [`Self::add`] that has returned this copy.
     pub fn remove(&mut self, subscription: &Arc<Subscription>) {
         self.bytes -= bytes_per_member(subscription);

@@ -2,6 +2,7 @@
 
 use corelog_api::Subject;
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
+use corelog_base::account::Use;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Wall};
 use corelog_controller::command::Command;
@@ -19,7 +20,8 @@ pub struct Scene {
     pub coordinator: Coordinator,
     pub metadata: State,
     pub ms: u64,
-    pub room: Room,
+    pub stored: Ledger,
+    pub may_grow: bool,
     pub subject: Subject,
     /// Has all records so far.
     pub journal: Journal,
@@ -47,8 +49,9 @@ impl Scene {
             coordinator: Coordinator::default(),
             metadata,
             ms: 0,
-            room: Room::Plenty,
-            subject: Subject::Unsecured,
+            stored: Ledger::new(96 << 20),
+            may_grow: true,
+            subject: Subject::UNSECURED,
             journal: Journal::default(),
             work: Vec::new(),
         }
@@ -59,13 +62,14 @@ impl Scene {
         work: impl FnOnce(&mut Coordinator, &Context<'_>, &mut Journal) -> R,
     ) -> R {
         let now = Now { monotonic: Monotonic(self.ms * 1_000_000), wall: Wall(1) };
-        let (metadata, room, settings) = (&self.metadata, self.room, GroupSettings::default());
+        let settings = GroupSettings::default();
         let cx = Context {
             now,
-            metadata,
+            metadata: &self.metadata,
             settings,
             interval: settings.interval(0),
-            room,
+            stored: self.stored.clone(),
+            may_grow: self.may_grow,
             classic_bytes_max: 4 << 20,
             budget: WorkBudget::default(),
             is_wall_trusted: true,
@@ -165,7 +169,8 @@ fn changed_subscription_moves_partitions() {
 fn short_memory_refuses_new_groups_first_and_deletion_returns_all_of_it() {
     let mut scene = Scene::new();
     let [mut first] = scene.stable(["a"]);
-    scene.room = Room::ForExistingGroups;
+    let mut filler = scene.stored.charge(&Account::Unknown, Use::Queues);
+    filler.set(filler.room() - 10_000);
     assert_eq!(
         scene.beat(&mut GroupHeartbeat { group: "new".into(), ..member("a") }),
         Err(ErrorCode::LimitReached)
@@ -174,12 +179,13 @@ fn short_memory_refuses_new_groups_first_and_deletion_returns_all_of_it() {
     scene.beat(&mut first).unwrap();
     let [mut second] = scene.stable(["b"]);
     assert_eq!(owned(&second).len(), 6);
-    scene.room = Room::None;
+    filler.set(filler.amount() + filler.room());
     assert_eq!(scene.beat(&mut member("c")), Err(ErrorCode::LimitReached));
     second.epoch = GroupHeartbeat::LEAVE;
     scene.beat(&mut second).unwrap();
     scene.ask(GroupRequest::Delete(GroupDelete { group: "g".into() })).unwrap();
     assert_eq!(scene.coordinator.usage(), Usage::default());
+    assert_eq!(scene.stored.held(), filler.amount());
 }
 
 #[test]
@@ -238,7 +244,7 @@ fn existing_offset_advances_beside_one_that_lacks_memory() {
         })
     };
     scene.ask(commit(1, Offset(1))).unwrap();
-    scene.room = Room::None;
+    scene.may_grow = false;
     assert_eq!(scene.ask(commit(2, Offset(2))), Err(ErrorCode::LimitReached));
     assert!(
         scene.coordinator.groups["g"]
@@ -276,7 +282,7 @@ fn offsets_are_refused_until_the_coordinator_knows_their_partitions() {
     scene.stable(["a"]);
     let partition = scene.metadata.next_partition();
     let offset = CommittedOffset { partition, ..Default::default() };
-    scene.coordinator.apply_committed("g", &Record::Offset(Arc::new(offset)));
+    scene.coordinator.apply_committed(&scene.stored, "g", &Record::Offset(Arc::new(offset)));
     let request = GroupRequest::Offsets(GroupOffsets { group: "g".into(), first: PartitionId(0) });
     assert_eq!(scene.ask(request.clone()), Err(ErrorCode::Recovering));
     scene.metadata = Scene::with_partitions(7).metadata;

@@ -29,6 +29,7 @@ use super::leases::Expiry;
 use super::record::{
     ATTEMPTS_MAX, Attempt, AttemptWord, Lease, Outcome, RANGES_MAX, Record, Stage, push_range,
 };
+use super::roster::{Allowance, Failure};
 use super::{ATTEMPTS_MIN, Availability, Context, Journal, Queue};
 
 /// The worker that asks for records.
@@ -90,8 +91,44 @@ impl Queue {
     }
 
     pub fn availability_for(&self, cx: &Context<'_>, fetcher: Fetcher) -> Availability {
+        self.availability_within(cx, fetcher, self.allowance(cx, fetcher))
+    }
+
+    fn allowance(&self, cx: &Context<'_>, fetcher: Fetcher) -> Allowance {
+        let Some(worker) = fetcher.worker else { return Allowance::FULL };
+        let lease_time = Nanos::from_millis(self.settings().lease_ms.into());
+        self.roster.allowance(cx.now.monotonic, worker, &self.leases, lease_time)
+    }
+
+    /// The failed record that this worker would get now. Isolated records go first.
+    fn next_failed(&self, now: Wall, fetcher: Fetcher, allowance: Allowance) -> Option<Offset> {
+        let last_wait = |offset| allowance.last_wait.filter(|_| self.has_one_retry_left(offset));
+        if let Some(isolated) = self.failed.first_isolated()
+            && !fetcher.holds_isolated
+            && last_wait(isolated).is_none()
+        {
+            return Some(isolated);
+        }
+
+        let retry = self.failed.first_retry().filter(|retry| retry.due <= now)?;
+        let wait = last_wait(retry.offset).unwrap_or(allowance.retry_wait);
+        (now.0.abs_diff(retry.due.0) >= wait.as_millis()).then_some(retry.offset)
+    }
+
+    fn has_one_retry_left(&self, offset: Offset) -> bool {
+        let next_delivery = self.progress.deliveries(offset).saturating_add(1);
+        (2..=next_delivery).contains(&self.settings().deliveries_max)
+    }
+
+    fn availability_within(
+        &self,
+        cx: &Context<'_>,
+        fetcher: Fetcher,
+        allowance: Allowance,
+    ) -> Availability {
         let now = cx.now.wall;
-        match self.failed.due(now, !fetcher.holds_isolated).next() {
+        match self.next_failed(now, fetcher, allowance) {
+            _ if allowance.records_max == 0 => Availability::Empty,
             _ if self.leases.count() >= self.settings().leases_max as usize => Availability::Empty,
             Some(retry) if self.failed.get(retry).is_some() => Availability::Ready,
             Some(_) => Availability::Reading,
@@ -107,15 +144,20 @@ impl Queue {
     /// The due records that the queue knows and may lease, in the order of delivery.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let room = (self.settings().leases_max as usize).saturating_sub(self.leases.count());
-        self.failed.due(now, true).chain(self.window.available(now)).take(room)
+        self.failed.due(now).chain(self.window.available(now)).take(room)
     }
 
     /// The record that this worker would get now.
-    fn peek(&self, cx: &Context<'_>, fetcher: Fetcher) -> Option<&QueueRecord> {
-        if self.availability_for(cx, fetcher) != Availability::Ready {
+    fn peek(
+        &self,
+        cx: &Context<'_>,
+        fetcher: Fetcher,
+        allowance: Allowance,
+    ) -> Option<&QueueRecord> {
+        if self.availability_within(cx, fetcher, allowance) != Availability::Ready {
             return None;
         }
-        match self.failed.due(cx.now.wall, !fetcher.holds_isolated).next() {
+        match self.next_failed(cx.now.wall, fetcher, allowance) {
             Some(retry) => self.failed.get(retry),
             None => self.window.get(self.window.available(cx.now.wall).next()?),
         }
@@ -131,18 +173,20 @@ impl Queue {
     ) -> Grant {
         let id = cx.next_lease_id();
         let length_ms = self.settings().lease_ms;
-        let is_isolated =
-            self.peek(cx, fetcher).is_some_and(|next| self.failed.is_isolated(next.offset));
+        let allowance = self.allowance(cx, fetcher);
+        let is_isolated = self
+            .peek(cx, fetcher, allowance)
+            .is_some_and(|next| self.failed.is_isolated(next.offset));
         let Fetcher { worker, number: fetch, .. } = fetcher;
         let lease = Lease { id, worker, fetch, length_ms, is_isolated };
         // An isolated record travels alone, so that a death of its worker can be blamed on it.
-        let records_max = if is_isolated { records_max.min(1) } else { records_max };
+        let records_max = records_max.min(if is_isolated { 1 } else { allowance.records_max });
 
         let mut records = Vec::new();
         let mut ranges = Vec::new();
         let mut bytes = 0;
         while records.len() < records_max as usize
-            && let Some(next) = self.peek(cx, fetcher)
+            && let Some(next) = self.peek(cx, fetcher, allowance)
         {
             let offset = next.offset;
             // `availability` has the same limit, but does not see the attempts of this lease yet.
@@ -236,7 +280,10 @@ impl Queue {
             let now = cx.now.wall;
             match ack.action {
                 AckAction::Accept => push_range(&mut accepted, offset..offset.next()),
-                AckAction::Release => failed.push((offset, self.released(now, offset, ack))),
+                AckAction::Release => {
+                    self.note_failure(cx.now.monotonic, lease.worker, offset, ack.time_ms > 0);
+                    failed.push((offset, self.released(now, offset, ack)));
+                }
                 AckAction::Reject => {
                     failed.push((offset, self.rejected(offset, ack.reason.clone())))
                 }
@@ -252,6 +299,11 @@ impl Queue {
             }
         }
 
+        // One acceptance shows that the worker is not broken, whatever else it has answered.
+        if !accepted.is_empty() {
+            self.roster.on_accepted(worker);
+        }
+
         // A refusal or a renewal may write no record of its own, but a deposed leader must not report it.
         if !refused.positions.is_empty() || acks.iter().any(|ack| !ack.action.is_final()) {
             cx.write_barrier();
@@ -265,6 +317,17 @@ impl Queue {
         self.finish(cx, Outcome::Accepted, &accepted);
         self.write_attempts(cx.journal, &failed, None);
         refused
+    }
+
+    fn note_failure(
+        &mut self,
+        now: Monotonic,
+        worker: Option<u64>,
+        offset: Offset,
+        is_postponement: bool,
+    ) {
+        let has_idle_workers = self.interest.has_idle_workers;
+        self.roster.on_failed(now, worker, Failure { offset, is_postponement, has_idle_workers });
     }
 
     /// Renews or detaches a lease. Returns its new durable part.
@@ -293,6 +356,8 @@ impl Queue {
             && at <= cx.now.monotonic
         {
             self.leases.end(offset..offset.next());
+            let worker = self.lease_of(offset).and_then(|lease| lease.worker);
+            self.note_failure(cx.now.monotonic, worker, offset, false);
             expired.push((offset, self.abandoned(cx.now.wall, offset, "the lease expired")));
         }
         self.write_attempts(cx.journal, &expired, Some(LeaseEnd::Expired));
@@ -300,6 +365,7 @@ impl Queue {
 
     /// Ends the leases of a worker that has not come back after its connection closed.
     pub fn on_worker_gone(&mut self, cx: &mut Context<'_>, worker: u64) {
+        self.roster.on_gone(worker);
         let abandoned = |offset| (offset, self.abandoned(cx.now.wall, offset, "the worker died"));
         let ended: Changes = self.leases.held_by(worker, 0..u64::MAX).map(abandoned).collect();
         self.write_attempts(cx.journal, &ended, Some(LeaseEnd::WorkerGone));

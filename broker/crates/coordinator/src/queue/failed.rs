@@ -44,11 +44,19 @@ impl Failed {
         })
     }
 
-    /// The records that may be delivered again now, in order. The isolated ones go first, if they are wanted.
-    pub fn due(&self, now: Wall, with_isolated: bool) -> impl Iterator<Item = Offset> {
-        let isolated = self.isolated.iter().copied().take_while(move |_| with_isolated);
+    /// The records that may be delivered again now, in order. The isolated ones go first.
+    pub fn due(&self, now: Wall) -> impl Iterator<Item = Offset> {
+        let isolated = self.isolated.iter().copied();
         let retries = self.retries().take_while(move |retry| retry.due <= now);
         isolated.chain(retries.map(|retry| retry.offset))
+    }
+
+    pub fn first_isolated(&self) -> Option<Offset> {
+        self.isolated.first().copied()
+    }
+
+    pub fn first_retry(&self) -> Option<Rank> {
+        self.retries().next()
     }
 
     pub fn is_isolated(&self, offset: Offset) -> bool {
@@ -66,8 +74,8 @@ impl Failed {
 
     /// The first record of each list. Only these records are read from the log.
     fn heads(&self) -> [Option<Offset>; 3] {
-        let retry = self.retries().next().map(|retry| retry.offset);
-        [retry, self.isolated.first().copied(), self.next_rejecting()]
+        let retry = self.first_retry().map(|retry| retry.offset);
+        [retry, self.first_isolated(), self.next_rejecting()]
     }
 
     /// The lowest offset whose contents are needed now, and are not loaded.

@@ -29,6 +29,7 @@
 //! | the durable state | `progress`, `record`, `attempts`, `revocations`, `deleted` |
 //! | records before their first delivery | `window`, `spilled`, `keys`, `due` |
 //! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter` |
+//! | workers that fail every record | `roster` |
 //! | the space of finished records | `removal` |
 //! | the operator's view | `status`, `census` |
 
@@ -45,6 +46,7 @@ mod progress;
 mod record;
 mod removal;
 mod revocations;
+mod roster;
 mod spilled;
 mod staging;
 mod status;
@@ -75,6 +77,7 @@ pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{Attempt, Outcome, RANGES_MAX, Stage, push_range};
 pub use removal::Removal;
+pub use roster::{FailingWorker, Roster};
 use window::Window;
 
 /// Each queue is charged at least this much state, and may use it even when the shard has no room for more.
@@ -127,6 +130,8 @@ pub struct Budget {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Interest {
     pub has_workers: bool,
+    /// A worker waits for a record.
+    pub has_idle_workers: bool,
     /// The status with its due times was requested.
     pub is_observed: bool,
 }
@@ -160,9 +165,12 @@ pub struct Queue {
     /// An index of the records in [`Stage::Staged`]. It may also name records that an operator has canceled since.
     staged: BTreeSet<(ProducerId, Offset)>,
     failed: Failed,
+    roster: Roster,
     census: Census,
     clock: Clock,
     interest: Interest,
+    /// The state that the queue's account has room for.
+    state_bytes_max: usize,
 }
 
 impl Queue {
@@ -204,9 +212,11 @@ impl Queue {
             leases,
             staged,
             failed,
+            roster: Roster::default(),
             census,
             clock,
             interest,
+            state_bytes_max: usize::MAX,
         };
         queue.reschedule();
         queue.resume_leases(cx);
@@ -273,10 +283,15 @@ impl Queue {
         self.window.set_limits(end, bytes);
     }
 
+    /// Lowers [`Budget::state_bytes`] for this queue, until the next call.
+    pub fn limit_state(&mut self, bytes: usize) {
+        self.state_bytes_max = bytes;
+    }
+
     /// Whether the state may grow. Revocations and the census are left out: they are small, and waiting would not shrink them.
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
-        bytes <= cx.budget.state_bytes.max(STATE_BYTES_MIN)
+        bytes <= cx.budget.state_bytes.min(self.state_bytes_max).max(STATE_BYTES_MIN)
     }
 
     /// Ends a sweep that has read all its zones. The swept records are available only from then on.
@@ -288,7 +303,7 @@ impl Queue {
     ///
     /// `may_grow` is false if the shard has no memory for more records. The window then reads only if it is full already.
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
-        let Interest { has_workers, is_observed } = self.interest;
+        let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();
         let for_window = self.window.next_read(cx.now.wall, &self.progress);
         let for_window = for_window.filter(|_| may_grow || self.window.bytes() >= bytes);
@@ -522,6 +537,14 @@ impl Queue {
 
     pub fn settings(&self) -> &QueueSettings {
         self.overridden.as_deref().unwrap_or(&self.progress.settings)
+    }
+
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub fn roster_mut(&mut self) -> &mut Roster {
+        &mut self.roster
     }
 
     /// Number of leased records.

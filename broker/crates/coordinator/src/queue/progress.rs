@@ -42,7 +42,7 @@ pub struct Replay {
 impl Progress {
     pub(super) fn apply(&mut self, record: &Record) {
         match record {
-            Record::Settings(settings) => self.configure(settings, &Subject::Unsecured),
+            Record::Settings(settings) => self.configure(settings, &Subject::UNSECURED),
             Record::OwnedSettings { settings, owner } => self.configure(settings, owner),
             Record::Forgotten | Record::Barrier | Record::Removed(_) => {}
             Record::Deleted => {

@@ -155,7 +155,7 @@ impl Attempt {
 impl Record {
     pub(super) fn settings(settings: QueueSettings, owner: Subject) -> Self {
         match owner {
-            Subject::Unsecured => Self::Settings(settings),
+            Subject::Unsecured(_) => Self::Settings(settings),
             owner => Self::OwnedSettings { settings, owner },
         }
     }

@@ -34,9 +34,9 @@ impl Queue {
         if self.is_staged(producer, offset) {
             return true;
         }
-        if self.leases.get(offset, lease).is_none() {
-            return false;
-        }
+        let Some(lease) = self.leases.get(offset, lease) else { return false };
+        self.roster.on_accepted(lease.worker);
+
         let attempt = Attempt {
             deliveries: self.progress.deliveries(offset),
             stage: Stage::Staged(producer),

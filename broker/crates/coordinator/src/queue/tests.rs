@@ -33,7 +33,8 @@ struct Surroundings {
     state_bytes: Option<usize>,
 }
 
-const WORKERS: Interest = Interest { has_workers: true, is_observed: false };
+const WORKERS: Interest =
+    Interest { has_workers: true, has_idle_workers: false, is_observed: false };
 
 impl Surroundings {
     fn cx(&mut self) -> Context<'_> {
@@ -61,7 +62,7 @@ impl Rig {
             "q".into(),
             Progress::default(),
             settings,
-            Subject::Unsecured,
+            Subject::UNSECURED,
             Offset(0),
         );
         Self {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use corelog_api::Refusal;
 use corelog_api::transaction::Action;
+use corelog_base::account::{Account, Charge};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
@@ -57,6 +58,8 @@ pub struct Id {
     pub decide_at: Monotonic,
     /// When the broker accepted the newest connection on which this coordinator has heard from the id.
     pub newest_connection: Option<Monotonic>,
+    /// The id's bytes in the shard's stored state. `None` during the replay.
+    pub charge: Option<Charge>,
 }
 
 impl Id {
@@ -67,6 +70,7 @@ impl Id {
             deadline: Monotonic(0),
             decide_at: Monotonic(0),
             newest_connection: None,
+            charge: None,
         }
     }
 
@@ -101,10 +105,20 @@ impl IdHandler<'_, '_> {
         self.id.written_end = self.cx.journal.end();
     }
 
+    /// Gives the id to an account. The next record of the id makes that durable.
+    pub fn set_owner(&mut self, account: &Account) {
+        if let Some(charge) = &mut self.id.charge {
+            charge.transfer(account);
+        }
+        self.id.state.owner =
+            if self.cx.stores_owners { account.clone() } else { Account::Unknown };
+    }
+
     /// `loaded_at`: when this coordinator began to serve.
     pub fn handle(
         &mut self,
         action: &Action,
+        sender: &Account,
         connected_at: Option<Monotonic>,
         loaded_at: Monotonic,
     ) -> Result<Answer, Refusal> {
@@ -118,19 +132,29 @@ impl IdHandler<'_, '_> {
             return Err(STALE_CONNECTION);
         }
         let answer = match *action {
-            Action::Init { timeout_ms, current } => self.init(timeout_ms, current),
+            Action::Init { timeout_ms, current } => self.init(timeout_ms, current, sender),
             Action::Add { producer, ref partitions } => self.add(producer, partitions),
             Action::End { producer, outcome, raises_epoch } => {
                 self.end(producer, outcome, raises_epoch)
             }
             Action::Abort => Ok(self.abort()),
         }?;
+
+        // An id from before cluster version 3 goes to its producer, which need not initialize it again.
+        if self.id.state.owner == Account::Unknown && matches!(action, Action::End { .. }) {
+            self.set_owner(sender);
+        }
         self.id.newest_connection = self.id.newest_connection.max(connected_at);
         Ok(answer)
     }
 
     /// Answers only when earlier transactions have ended in all lanes, so that the new producer finds their results.
-    fn init(&mut self, timeout_ms: u32, current: Option<ProducerEpoch>) -> Result<Answer, Refusal> {
+    fn init(
+        &mut self,
+        timeout_ms: u32,
+        current: Option<ProducerEpoch>,
+        sender: &Account,
+    ) -> Result<Answer, Refusal> {
         let IdState { producer, previous, .. } = self.id.state;
         let is_repeated = current.is_some() && current == previous;
         if current.is_some_and(|current| current != producer) && !is_repeated {
@@ -139,7 +163,8 @@ impl IdHandler<'_, '_> {
         if self.id.state.ending.is_some() {
             return Ok(Answer::Later);
         }
-        if is_repeated {
+        // Another principal needs an epoch of its own, since lanes may know the present one under its former owner.
+        if is_repeated && !is_foreign(&self.id.state.owner, sender) {
             return Ok(Answer::AfterCommit(changed(producer)));
         }
         if self.id.state.open.is_some() {
@@ -151,6 +176,7 @@ impl IdHandler<'_, '_> {
             );
             return Ok(Answer::Later);
         }
+        self.set_owner(sender);
         self.id.state.producer = self.next_producer();
         self.id.state.previous = current;
         self.id.state.timeout_ms = timeout_ms;

@@ -19,9 +19,10 @@ use std::sync::Arc;
 use corelog_api::refusal::{OVERLOADED, TRANSACTIONAL_ID_DENIED};
 use corelog_api::transaction::{Action, CommitMessage, Coordination};
 use corelog_api::{Refusal, Rights, Subject};
+use corelog_base::account::{Account, Ledger, Use};
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_controller::state::State;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, ResourceKind};
@@ -39,17 +40,16 @@ pub use state::Record;
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
 /// A lane repeats its request to join, so the coordinator may forget an unanswered one.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
-/// An id without a transaction for so long is forgotten, in ms: 7 days, as in Kafka.
-const IDLE_MS_MAX: i64 = 7 * 24 * 3_600_000;
-/// When memory is short, an id that has been idle for so long makes room for a new one, in ms.
-const IDLE_MS_WHEN_FULL: i64 = 10 * 60_000;
+/// So many ids of a home whose names differ only from their first digit on look like the leak of one program.
+const SIMILAR_IDS_MAX: usize = 8;
 /// Ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
 const PAGE: usize = 200;
 /// Estimate of an id's heap bytes with its indexes, without its name and its lanes.
-const ID_BYTES: usize = 640;
+const ID_BYTES: usize = 768;
 
 const NO_ROOM: Refusal = Refusal {
-    message: "transactional ids fill their share of the shard's memory: use fewer ids, or raise memory.shard_bytes",
+    message: "this account has no room for another transactional id in the shard's memory: reuse ids, \
+              lower groups.transactional_id_retention_ms, or raise memory.shard_bytes",
     ..OVERLOADED
 };
 
@@ -66,8 +66,12 @@ pub struct Context<'a> {
     pub counts: &'a mut Counts,
     /// The last epoch of a producer id.
     pub epoch_max: u16,
-    /// Whether the shard has memory for further ids.
-    pub has_room: bool,
+    /// An id without a transaction for so long is forgotten.
+    pub idle_ms_max: i64,
+    /// The shard's stored state, in bytes.
+    pub stored: &'a Ledger,
+    /// Whether the cluster version allows owners in records and messages.
+    pub stores_owners: bool,
 }
 
 /// Transactions that were decided.
@@ -131,9 +135,12 @@ impl Coordinator {
     /// Ends the replay. The timeout of an open transaction goes on, or frequent changes of the leader would keep it open for ever.
     ///
     /// At least a tenth of the timeout remains. So a producer can still commit after an outage, or if the clocks differ.
-    pub fn start(&mut self, now: Now) {
+    pub fn start(&mut self, now: Now, stored: &Ledger) {
         self.loaded_at = now.monotonic;
-        for id in self.ids.values_mut() {
+        for (name, id) in &mut self.ids {
+            let charge = id.charge.insert(stored.charge(&id.state.owner, Use::Transactions));
+            charge.set(bytes_of(name, &id.state));
+
             let Some(open) = &id.state.open else { continue };
             let timeout_ms = u64::from(id.state.timeout_ms);
             let age_ms = u64::try_from(now.wall.0.saturating_sub(open.began_at.0)).unwrap_or(0);
@@ -147,16 +154,19 @@ impl Coordinator {
         &mut self,
         cx: &mut Context<'_>,
         request: &Coordination,
+        sender: &Account,
     ) -> Result<Answer, Refusal> {
         let Coordination { id: name, action, connected_at } = request;
         let (loaded_at, journal_end) = (self.loaded_at, cx.journal.end());
         let result = match (
-            self.change(cx, name, |handler| handler.handle(action, *connected_at, loaded_at)),
+            self.change(cx, name, |handler| {
+                handler.handle(action, sender, *connected_at, loaded_at)
+            }),
             action,
         ) {
             (Some(result), _) => result,
             (None, Action::Init { timeout_ms, current }) => {
-                self.create(cx, name, *timeout_ms, *current, *connected_at)
+                self.create(cx, name, sender, *timeout_ms, *current, *connected_at)
             }
             (None, _) => Err(UNKNOWN_ID),
         };
@@ -172,11 +182,12 @@ impl Coordinator {
         &mut self,
         cx: &mut Context<'_>,
         name: &str,
+        sender: &Account,
         timeout_ms: u32,
         current: Option<ProducerEpoch>,
         connected_at: Option<Monotonic>,
     ) -> Result<Answer, Refusal> {
-        if !cx.has_room && self.forget_idle(cx, IDLE_MS_WHEN_FULL, 2) == 0 {
+        if !self.has_room_for(cx.stored, name, sender) {
             return Err(NO_ROOM);
         }
         let producer = handler::new_producer(cx, name);
@@ -191,10 +202,31 @@ impl Coordinator {
             open,
             ending,
             last_end,
+            owner: Account::Unknown,
         };
-        self.insert(name.into(), Id { newest_connection: connected_at, ..Id::new(state) });
-        self.change(cx, name, |handler| handler.write());
+
+        let charge = Some(cx.stored.charge(sender, Use::Transactions));
+        self.insert(name.into(), Id { newest_connection: connected_at, charge, ..Id::new(state) });
+        self.change(cx, name, |handler| {
+            handler.set_owner(sender);
+            handler.write();
+        });
         Ok(Answer::AfterCommit(handler::changed(producer)))
+    }
+
+    /// Whether an account may store a new id. No other id is dropped for it, since that would end the fencing of its zombies.
+    fn has_room_for(&self, stored: &Ledger, name: &str, sender: &Account) -> bool {
+        let Some(room) = stored.room(sender).checked_sub(ID_BYTES + name.len()) else {
+            return false;
+        };
+        if room >= stored.held_by(sender) / 8 {
+            return true;
+        }
+
+        // Several programs may share the account. A series such as `job-1`, `job-2` leaves the last of its room to the others.
+        let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
+        let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
+        from_stem.nth(SIMILAR_IDS_MAX - 1).is_none_or(|(other, _)| !other.starts_with(stem))
     }
 
     /// Handles a message of a lane. [`Self::take_messages`] has the answer.
@@ -253,6 +285,9 @@ impl Coordinator {
 
         let result = self.change(cx, &name, |handler| {
             handler.check_producer(producer)?;
+            if is_foreign(&handler.id.state.owner, &subject.account()) {
+                return Err(FENCED);
+            }
             match &handler.id.state.open {
                 _ if may_open => handler.add_lanes([(lane, partition)].into_iter()),
                 Some(open) if open.has_lane(lane) => Ok(()),
@@ -361,6 +396,7 @@ impl Coordinator {
                 number,
                 journal_end,
                 remaining_ms,
+                owner: id.state.owner.clone(),
             }));
             !is_ready && now < join.until
         });
@@ -414,22 +450,21 @@ impl Coordinator {
             }
         }
         if is_wall_trusted {
-            self.forget_idle(cx, IDLE_MS_MAX, PAGE);
+            self.forget_idle(cx);
         }
     }
 
-    /// Forgets up to `count_max` of the ids that have been idle for `idle_ms`, and returns their number.
-    fn forget_idle(&mut self, cx: &mut Context<'_>, idle_ms: i64, count_max: usize) -> usize {
+    /// Forgets a page of the ids that have expired.
+    fn forget_idle(&mut self, cx: &mut Context<'_>) {
         let expired = self
             .idle
             .iter()
-            .take_while(|(used_at, _)| cx.now.wall.0.saturating_sub(used_at.0) >= idle_ms);
-        let names: Vec<_> = expired.take(count_max).map(|(_, name)| Arc::clone(name)).collect();
+            .take_while(|(used_at, _)| cx.now.wall.0.saturating_sub(used_at.0) >= cx.idle_ms_max);
+        let names: Vec<_> = expired.take(PAGE).map(|(_, name)| Arc::clone(name)).collect();
         for name in &names {
             self.remove(name);
             cx.journal.push(name, Record::Forgotten);
         }
-        names.len()
     }
 
     /// One page of the ids that the subject may describe.
@@ -529,9 +564,14 @@ impl Coordinator {
         Some(result)
     }
 
-    fn insert(&mut self, name: Arc<str>, id: Id) {
+    fn insert(&mut self, name: Arc<str>, mut id: Id) {
         self.remove(&name);
-        self.bytes += bytes_of(&name, &id.state);
+        let bytes = bytes_of(&name, &id.state);
+        self.bytes += bytes;
+        if let Some(charge) = &mut id.charge {
+            charge.set(bytes);
+        }
+
         self.by_producer
             .extend(producers_of(&id.state).map(|producer| (producer, Arc::clone(&name))));
         match id.state.is_unfinished() {

@@ -2,9 +2,10 @@
 //!
 //! A record has the whole state, so a snapshot is one record per id, and a crash cannot keep half a change.
 
+use corelog_base::account::Account;
 use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
 use corelog_base::io::time::Wall;
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, read_owner, write_owner};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::TransactionState;
@@ -37,6 +38,8 @@ pub struct IdState {
     pub(super) ending: Option<Ending>,
     /// The latest decision, for a request that repeats it.
     pub(super) last_end: Option<LastEnd>,
+    /// The sender of the latest `Init`. No other principal may write under the id. Unknown before cluster version 3.
+    pub(super) owner: Account,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,7 +140,8 @@ variants!(Cause {
 });
 fields!(IdState {
     producer, previous(read_optional, write_optional), timeout_ms, used_at,
-    open(read_optional, write_optional), ending(read_optional, write_optional), last_end(read_optional, write_optional)
+    open(read_optional, write_optional), ending(read_optional, write_optional), last_end(read_optional, write_optional),
+    owner(read_owner, write_owner)
 });
 fields!(Transaction { number, began_at, lanes });
 fields!(Ending { transaction, producer, outcome, decided_end });

@@ -123,8 +123,8 @@ pub enum FlushMethod {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MemorySettings {
-    /// Memory budget of one shard for receive, commit, read and send buffers together. 0: 256 MiB, or less in a
-    /// cgroup with little memory.
+    /// Memory budget of one shard for buffers, requests, groups and queues together. 0: the shards divide a quarter
+    /// of the memory of the host or its cgroup.
     pub shard_bytes: u64,
     /// Registered I/O memory of one shard. Buffers are allocated from it first.
     pub io_bytes: u64,
@@ -419,6 +419,7 @@ impl Config {
         within!(groups.member_timeout_ms_max, self.groups.member_timeout_ms_min.into(), 3_600_000);
         within!(groups.first_rebalance_delay_ms, 0, 3_600_000);
         within!(groups.offsets_retention_ms, 1_000, 1 << 50);
+        within!(groups.transactional_id_retention_ms, 1_000, 1 << 50);
         within!(groups.snapshot_bytes, 1 << 10, 1 << 30);
         Ok(())
     }

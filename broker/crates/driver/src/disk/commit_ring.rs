@@ -9,11 +9,14 @@
 //!              ├───── hit: the order is complete ──────────────────────────────────▶ result
 //!              └───── miss: the shard is busy, or the time is over ──▶ the executor awaits the result
 //! ```
-//! An acknowledged client often sends again at once. So after a flush the shard waits for a request in the same way.
+//! An acknowledged client often sends again at once. So after a flush or a request, the shard waits for the next request in the same way.
 //!
-//! Only glommio's reactor sees timers, new connections and messages of other shards. It runs again when requests have bypassed it
+//! Only glommio's reactor sees timers and new connections. It runs again when requests have bypassed it
 //! for `runtime.disk_wait_us_max`. With the waits before and after, that delays those events by at most four times this setting.
-//! A forwarded request counts as a miss.
+//! A message of another shard counts as a request.
+//!
+//! A shard is *undisturbed* after a second without a new connection. Its waits are then up
+//! to ten times as long, but end at its next timer. So records that come every few milliseconds need no parking either.
 //!
 //! Decision 14 has the measurements.
 
@@ -37,12 +40,20 @@ pub const WRITE_BYTES_MAX: usize = 64 << 10;
 /// Most waits that are skipped after a miss. A miss costs about as much as a hit saves.
 const SKIPS_MAX: u32 = 256;
 
+/// After this time without a disturbance, waits may be longer by this factor.
+const UNDISTURBED_AFTER: Duration = Duration::from_secs(1);
+const LONG_WAIT_FACTOR: u32 = 10;
+
 /// An io_uring for one order at a time.
 pub struct CommitRing {
     ring: SideRing,
     /// An event of any connection interrupts a wait: new input, or room for a blocked send.
     readiness: Rc<Readiness>,
-    wait_max: Duration,
+    /// `runtime.disk_wait_us_max`.
+    short_wait: Duration,
+    /// The current limit of a wait, and of the time without the reactor. See [`Self::plan_waits`].
+    wait_max: Cell<Duration>,
+    disturbed_at: Cell<Instant>,
     order_backoff: Backoff,
     request_backoff: Backoff,
     /// Start of the first wait that a request has ended, since this ring last let glommio's reactor run.
@@ -63,11 +74,25 @@ impl CommitRing {
         Ok(Self {
             ring: SideRing::new()?,
             readiness,
-            wait_max,
+            short_wait: wait_max,
+            wait_max: Cell::new(wait_max),
+            disturbed_at: Cell::new(Instant::now()),
             order_backoff: Backoff::default(),
             request_backoff: Backoff::default(),
             bypassed_since: Cell::new(None),
         })
+    }
+
+    /// Sets the length of the next waits. `until_timer`: the time until the shard's deadline.
+    pub fn plan_waits(&self, now: Instant, until_timer: Duration) {
+        let is_undisturbed = now >= self.disturbed_at.get() + UNDISTURBED_AFTER;
+        let factor = if is_undisturbed { LONG_WAIT_FACTOR } else { 1 };
+        self.wait_max.set(until_timer.clamp(self.short_wait, self.short_wait * factor));
+    }
+
+    /// An event has come that no wait of this ring sees, and more of its kind may follow.
+    pub fn on_disturbed(&self, now: Instant) {
+        self.disturbed_at.set(now);
     }
 
     /// Returns whether an order may use this ring. Otherwise counts its wait as skipped.
@@ -127,7 +152,7 @@ impl CommitRing {
     /// `None`: the wait has missed.
     async fn wait_for_result(&self, serve: impl AsyncFn() -> bool) -> Option<io::Result<usize>> {
         let mut now = Instant::now();
-        let until = now + self.wait_max;
+        let mut until = now + self.wait_max.get();
         while now < until {
             if self.take_reactor_due(now) {
                 // Timers and new connections have their turn while the disk works.
@@ -143,11 +168,13 @@ impl CommitRing {
                 break;
             }
             now = Instant::now();
+            // A request may have set an earlier timer.
+            until = until.min(now + self.wait_max.get());
         }
         None
     }
 
-    /// Returns whether the shard may wait for a request after this flush. Otherwise its executor parks.
+    /// Returns whether the shard may wait for a request. Otherwise its executor parks.
     pub fn try_begin_request_wait(&self) -> bool {
         !self.take_reactor_due(Instant::now()) && self.request_backoff.try_admit()
     }
@@ -156,18 +183,12 @@ impl CommitRing {
     pub fn block_for_request(&self) -> bool {
         self.on_reactor_bypassed(Instant::now());
         let mut connections = [PollFd::new(&*self.readiness, PollFlags::IN)];
-        let is_hit = poll(&mut connections, Some(&timeout(self.wait_max))) == Ok(1);
+        let is_hit = poll(&mut connections, Some(&timeout(self.wait_max.get()))) == Ok(1);
         self.request_backoff.on_wait(is_hit);
         if !is_hit {
             self.bypassed_since.set(None);
         }
         is_hit
-    }
-
-    /// Another shard has forwarded a request, or answered one. Waits would delay the next such message.
-    pub fn on_forwarded(&self) {
-        self.order_backoff.on_wait(false);
-        self.request_backoff.on_wait(false);
     }
 
     fn on_reactor_bypassed(&self, wait_began: Instant) {
@@ -176,7 +197,8 @@ impl CommitRing {
 
     /// Returns whether the caller must let the reactor run now.
     fn take_reactor_due(&self, now: Instant) -> bool {
-        let is_due = self.bypassed_since.get().is_some_and(|since| now >= since + self.wait_max);
+        let is_due =
+            self.bypassed_since.get().is_some_and(|since| now >= since + self.wait_max.get());
         if is_due {
             self.bypassed_since.set(None);
         }
@@ -185,7 +207,7 @@ impl CommitRing {
 }
 
 fn timeout(time: Duration) -> Timespec {
-    time.try_into().expect("the settings limit a wait to 1 ms")
+    time.try_into().expect("the settings limit a wait to 10 ms")
 }
 
 impl Backoff {
@@ -344,11 +366,20 @@ mod tests {
     }
 
     #[test]
-    fn shard_that_gets_forwarded_requests_parks_its_executor() {
+    fn waits_are_long_only_while_the_shard_is_undisturbed_and_has_no_near_timer() {
         on_io_uring(async || {
-            let ring = new_ring(PATIENCE);
-            (0..10).for_each(|_| ring.on_forwarded());
-            assert!(!(0..100).any(|_| ring.try_admit_order() || ring.try_begin_request_wait()));
+            let ring = new_ring(Duration::from_millis(1));
+            let start = Instant::now();
+            let wait_ms = |after_ms, timer_ms| {
+                ring.plan_waits(
+                    start + Duration::from_millis(after_ms),
+                    Duration::from_millis(timer_ms),
+                );
+                ring.wait_max.get().as_millis()
+            };
+            assert_eq!([50, 3, 0].map(|timer_ms| wait_ms(1_000, timer_ms)), [10, 3, 1]);
+            ring.on_disturbed(start + Duration::from_secs(1));
+            assert_eq!([1_999, 2_000].map(|after_ms| wait_ms(after_ms, 50)), [1, 10]);
         });
     }
 

@@ -7,11 +7,13 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use corelog_base::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::time::Monotonic;
 use corelog_runtime::{Buffer, DirectFile};
 
 use super::commit_ring::CommitRing;
 use super::directories::Directories;
 use super::file_watch::NamedFile;
+use super::read_limit::ReadLimit;
 use super::reclaim::Reclaimer;
 use crate::config::FlushMethod;
 use crate::net::log_limit::LogLimit;
@@ -48,6 +50,8 @@ pub struct Disks {
     /// Where the next check of names goes on.
     next_checked: FileId,
     queue: VecDeque<(OpId, DiskOrder)>,
+    /// Holds reads only while other reads are queued or in flight.
+    reads: ReadLimit,
     idle_workers: Vec<Waker>,
     in_flight: usize,
     /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
@@ -73,6 +77,7 @@ impl Disks {
             named: BTreeMap::new(),
             next_checked: FileId(0),
             queue: VecDeque::new(),
+            reads: ReadLimit::default(),
             idle_workers: Vec::new(),
             in_flight: 0,
             zeros: None,
@@ -82,7 +87,20 @@ impl Disks {
         }
     }
 
-    pub fn push(&mut self, op: OpId, order: DiskOrder) {
+    pub fn push(&mut self, now: Monotonic, op: OpId, order: DiskOrder) {
+        match self.reads.pass(now, op, order) {
+            Some((op, order)) => self.enqueue(op, order),
+            None => self.enqueue_reads(now),
+        }
+    }
+
+    fn enqueue_reads(&mut self, now: Monotonic) {
+        while let Some((op, order)) = self.reads.next_read(now) {
+            self.enqueue(op, order);
+        }
+    }
+
+    fn enqueue(&mut self, op: OpId, order: DiskOrder) {
         self.queue.push_back((op, order));
         if let Some(waker) = self.idle_workers.pop() {
             waker.wake();
@@ -105,8 +123,10 @@ impl Disks {
         }
     }
 
-    pub fn finish_order(&mut self) {
+    pub fn finish_order(&mut self, now: Monotonic, op: OpId) {
         self.in_flight -= 1;
+        self.reads.on_done(op);
+        self.enqueue_reads(now);
     }
 
     /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
@@ -189,6 +209,13 @@ impl Disks {
         self.in_flight + self.queue.len()
     }
 
+    /// Keeps the waits of the commit ring short for a while: see [`CommitRing::on_disturbed`].
+    pub fn on_disturbed(&self) {
+        if let Some(ring) = &self.commit_ring {
+            ring.on_disturbed(std::time::Instant::now());
+        }
+    }
+
     /// Returns the commit ring if the caller's `own_orders` are the only orders.
     pub fn commit_ring_for(&self, own_orders: usize) -> Option<Rc<CommitRing>> {
         self.commit_ring.as_ref().filter(|_| self.orders() == own_orders).cloned()
@@ -197,6 +224,7 @@ impl Disks {
     /// Drops the orders that have not started, and wakes the idle workers so that they end.
     pub fn clear_queue(&mut self) {
         self.queue.clear();
+        self.reads = ReadLimit::default();
         for waker in self.idle_workers.drain(..) {
             waker.wake();
         }

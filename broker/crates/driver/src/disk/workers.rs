@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Instant;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Slot};
@@ -50,7 +51,7 @@ pub async fn work(core: Rc<Core>) {
         };
         core.with(|inner| inner.on_disk_done(op, done));
         if matches!(order, DiskOrder::Flush { .. }) {
-            wait_for_request_if_idle(&core).await;
+            core.with(|inner| inner.schedule.on_work_done());
         }
     }
 }
@@ -150,24 +151,49 @@ async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
     let ring =
         core.with(|inner| inner.disks.commit_ring_for(1)).filter(|it| it.try_admit_order())?;
     // The step that gave this order may have woken other tasks.
-    let is_idle = core.run_until_idle(1).await;
+    let is_idle = prepare_wait(core, 1).await;
     core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
     is_idle.then_some(ring)
+}
+
+/// Lets the other tasks run, and fits the next wait to the timers that they have set. Returns whether the shard is idle.
+async fn prepare_wait(core: &Core, own_orders: usize) -> bool {
+    let is_idle = core.run_until_idle(own_orders).await;
+    core.with(|inner| {
+        if let Some(ring) = &inner.disks.commit_ring {
+            let now = Instant::now();
+            ring.plan_waits(now, inner.schedule.until_timer(now));
+        }
+    });
+    is_idle
 }
 
 /// Serves the requests that have come during an order of the commit ring. Returns whether the shard is idle again.
 async fn serve_requests(core: &Core) -> bool {
     core.with(Inner::wake_ready_connections);
-    core.run_until_idle(1).await
+    prepare_wait(core, 1).await
 }
 
-/// Waits for the next request without parking the executor, if the shard has nothing else to do.
+/// The only task that blocks the thread between requests. A second one could block before the first one's requests are read.
+pub async fn idle_loop(core: Rc<Core>) {
+    while core.life() != Life::Dead {
+        std::future::poll_fn(|cx| core.with(|inner| inner.schedule.poll_work_done(cx))).await;
+        wait_for_request_if_idle(&core).await;
+    }
+}
+
+/// Waits for the next requests without parking the executor, while the shard has nothing else to do.
 async fn wait_for_request_if_idle(core: &Core) {
-    if let Some(ring) = core.with(|inner| inner.disks.commit_ring_for(0))
-        && ring.try_begin_request_wait()
-        && core.run_until_idle(0).await
-        && ring.block_for_request()
+    // A consumer's next fetch comes before the next record, and leaves the shard idle.
+    while let Some(ring) = core.with(|inner| inner.disks.commit_ring_for(0))
+        && prepare_wait(core, 0).await
     {
+        // No task is ready now. So a return parks the executor, as the ring expects when it declines a wait.
+        core.with(|inner| inner.schedule.on_idle());
+        if !ring.try_begin_request_wait() || !ring.block_for_request() {
+            return;
+        }
+
         core.with(|inner| inner.counters.request_wait_hits += 1);
         core.with(Inner::wake_ready_connections);
     }

@@ -13,6 +13,7 @@ use corelog_base::io::connection::{Conn, DialId, Transport};
 use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::verify::Verdict;
 use corelog_controller::View;
+use corelog_health::disk_quotas::DiskQuotas;
 use corelog_health::observation::{Depth, Observation};
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
@@ -43,6 +44,7 @@ pub enum Command {
     /// This broker's encoded report, for the other brokers.
     HealthReport(Vec<u8>),
     HealthEvaluated(HealthReply),
+    DiskQuotasMeasured(Arc<DiskQuotas>),
     /// Host names of the configuration have new addresses.
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.
@@ -67,6 +69,10 @@ pub enum Command {
     Dialed(DialId, Option<Stream>),
     /// From the gate: the answer to `Effect::Verify`.
     Verified(Conn, Verdict),
+    /// From the helper thread: the answer to `Effect::Offload`.
+    Offloaded {
+        has_panicked: bool,
+    },
     /// From the gate: it has rejected this many further connections.
     Rejected(u64),
     /// From the gate: authorities or revocations have changed, so the certificates of open connections need a check.

@@ -11,11 +11,12 @@ use std::collections::VecDeque;
 use std::net::Shutdown;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::{Sender, SyncSender};
 use std::task::{Context, Poll};
 
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::task::Task;
 use corelog_base::io::time::Now;
 use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
@@ -25,11 +26,13 @@ use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
 use socket2::SockRef;
 
+use super::core_sampler::cpu_time_ns;
 use super::counters::DriverCounters;
 use super::machine::Machine;
-use super::mail::{Mail, Outbox};
+use super::mail::{Mail, Mailbox};
 use super::memory::DmaMemory;
 use super::schedule::Schedule;
+use super::step_timer::StepTimer;
 use super::waiting::WaitingTask;
 use crate::disk::orders::Disks;
 use crate::net::connections::{Closing, Connection, Connections, Reading};
@@ -37,7 +40,7 @@ use crate::net::dial_queue::{Dial, DialQueue};
 use crate::net::gate::GateHandle;
 use crate::net::log_limit::LogLimit;
 use crate::net::preambles::PendingPreambles;
-use crate::net::readiness::Readiness;
+use crate::net::readiness::{MAILBOX, Readiness};
 use crate::net::tls::CIPHERTEXT_BYTES;
 use crate::process::audit::AuditLog;
 
@@ -70,11 +73,13 @@ pub struct Inner {
     pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
     /// Present if the broker has a cluster key. Then no connection bypasses it.
     pub gate: Option<GateHandle>,
+    /// Leads to the helper thread, until the shard ends.
+    helper: Option<Sender<Task>>,
     audit: Arc<AuditLog>,
     pub connections: Connections,
     pub readiness: Rc<Readiness>,
     pub disks: Disks,
-    pub outboxes: Vec<Outbox>,
+    pub mailbox: Mailbox,
     pub dials: DialQueue,
     pub preambles: PendingPreambles,
     /// The shard's listening sockets, while it accepts connections.
@@ -86,6 +91,7 @@ pub struct Inner {
     lifecycle: Lifecycle,
     /// Steps of the state machine so far.
     steps: u64,
+    step_timer: StepTimer,
     effects: Effects,
     /// Completions that occurred while an effect was applied, for the next steps.
     pub pending: VecDeque<Event>,
@@ -110,8 +116,9 @@ impl Core {
         machine: Box<dyn Machine>,
         readiness: Rc<Readiness>,
         disks: Disks,
-        shards: usize,
+        mailbox: Mailbox,
         gate: Option<GateHandle>,
+        helper: Sender<Task>,
         audit: Arc<AuditLog>,
     ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
@@ -123,11 +130,12 @@ impl Core {
                 receive,
                 ciphertext: Box::new([0; CIPHERTEXT_BYTES]),
                 gate,
+                helper: Some(helper),
                 audit,
                 connections: Connections::default(),
                 readiness,
                 disks,
-                outboxes: (0..shards).map(|_| Outbox::default()).collect(),
+                mailbox,
                 dials: DialQueue::default(),
                 preambles: PendingPreambles::default(),
                 listeners: Vec::new(),
@@ -139,6 +147,7 @@ impl Core {
                 },
                 lifecycle: Lifecycle { life: Life::Recovering, task: WaitingTask::default() },
                 steps: 0,
+                step_timer: StepTimer::default(),
                 effects: Effects::default(),
                 pending: VecDeque::new(),
             }),
@@ -206,9 +215,16 @@ impl Inner {
         read: impl FnOnce(&mut Shard, Now, &mut DmaMemory) -> T,
     ) {
         if let Some(shard) = self.machine.as_shard() {
+            let now = self.schedule.now();
+            self.step_timer.begin(now.monotonic, cpu_time_ns);
             // The receiver may have timed out.
-            _ = reply.try_send(read(shard, self.schedule.now(), &mut self.memory));
+            _ = reply.try_send(read(shard, now, &mut self.memory));
+            self.end_step("report");
         }
+    }
+
+    fn end_step(&mut self, cause: &str) {
+        self.step_timer.end(self.schedule.now().monotonic, cpu_time_ns, cause, &mut self.counters);
     }
 
     pub fn deliver(&mut self, event: Event) {
@@ -222,17 +238,22 @@ impl Inner {
             let now = self.schedule.now();
             let mut effects = std::mem::take(&mut self.effects);
             self.steps += 1;
+            let cause = cause_of(&event);
+            self.step_timer.begin(now.monotonic, cpu_time_ns);
+
             self.machine.step(now, event, &mut self.memory, &mut effects);
             for effect in effects.list.drain(..) {
-                self.apply(effect, &effects.pieces);
+                self.apply(now, effect, &effects.pieces);
             }
             effects.pieces.clear();
             self.effects = effects;
+
+            self.end_step(cause);
             next = self.pending.pop_front();
         }
     }
 
-    fn apply(&mut self, effect: Effect, pieces: &[Piece]) {
+    fn apply(&mut self, now: Now, effect: Effect, pieces: &[Piece]) {
         match effect {
             Effect::Receive { conn, target } => {
                 if let Some(connection) = self.connections.get(conn) {
@@ -253,6 +274,7 @@ impl Inner {
                 }
             }
             Effect::Dial { dial, address, broker, shard } => {
+                self.disks.on_disturbed();
                 self.dials.push(Dial { dial, address, broker, shard });
             }
             Effect::Verify { conn, peer, credential } => match &self.gate {
@@ -263,9 +285,14 @@ impl Inner {
                 }
             },
             Effect::Audit(event) => self.audit.record(*event),
-            Effect::Disk { op, order } => self.disks.push(op, order),
+            Effect::Disk { op, order } => self.disks.push(now.monotonic, op, order),
+            Effect::Offload(task) => {
+                if let Some(helper) = &self.helper {
+                    helper.send(task).expect("the helper thread outlives its sender");
+                }
+            }
             Effect::SendToShard { to, message } => {
-                self.outboxes[usize::from(to.0)].push(Mail::Message(message));
+                self.mailbox.send(usize::from(to.0), Mail::Message(message));
             }
             Effect::Turn => self.schedule.request_turn(),
             Effect::Wake { at } => self.schedule.set_deadline(at),
@@ -299,10 +326,12 @@ impl Inner {
         })
     }
 
-    /// Wakes the connections that have an event. Returns whether further events may be left.
+    /// Wakes the connections that have an event, and the mailbox. Returns whether further events may be left.
     pub fn wake_ready_connections(&mut self) -> bool {
         self.readiness.take_events(|conn, input| {
-            if let Some(connection) = self.connections.get(conn) {
+            if conn == MAILBOX {
+                self.mailbox.on_signal();
+            } else if let Some(connection) = self.connections.get(conn) {
                 connection.on_ready(input);
             }
         })
@@ -310,7 +339,7 @@ impl Inner {
 
     /// Reports a completed disk order to the shard.
     pub fn on_disk_done(&mut self, op: OpId, done: DiskDone) {
-        self.disks.finish_order();
+        self.disks.finish_order(self.schedule.now().monotonic, op);
         self.deliver(Event::Disk { op, done });
     }
 
@@ -318,9 +347,10 @@ impl Inner {
     pub fn mark_dead(&mut self) {
         self.lifecycle.set(Life::Dead);
         self.disks.clear_queue();
+        self.helper = None;
         self.stop_accepting();
         self.preambles.wake_all();
-        self.outboxes.iter_mut().for_each(Outbox::wake);
+        self.mailbox.on_signal();
         self.dials.clear();
     }
 
@@ -342,11 +372,23 @@ impl Inner {
         (
             connections,
             schedule,
-            self.outboxes.iter_mut().map(std::mem::take).collect::<Vec<_>>(),
             std::mem::take(&mut self.dials),
             self.disks.commit_ring.take(),
             std::mem::take(&mut self.lifecycle.task),
         )
+    }
+}
+
+/// Names the event of a long step in the log.
+fn cause_of(event: &Event) -> &'static str {
+    match event {
+        Event::Received { .. } => "received bytes",
+        Event::Closed { .. } => "closed connection",
+        Event::Disk { .. } => "disk",
+        Event::FromShard { .. } => "message of a shard",
+        Event::Turn => "turn",
+        Event::Woken => "timer",
+        _ => "other",
     }
 }
 
@@ -375,8 +417,9 @@ mod tests {
                 Box::new(IgnoresEvents),
                 Rc::new(Readiness::new().unwrap()),
                 disks,
-                1,
+                Mailbox::connect_all(1).unwrap().remove(0),
                 None,
+                std::sync::mpsc::channel().0,
                 Arc::default(),
             );
             let shared = Rc::clone(&core);
@@ -404,7 +447,9 @@ mod tests {
     fn shard_is_busy_with_a_requested_turn_a_disk_order_or_unread_input() {
         assert_idle(false, async |core| core.with(|inner| inner.schedule.request_turn()));
         assert_idle(false, async |core| {
-            core.with(|inner| inner.disks.push(OpId(1), DiskOrder::Flush { file: FileId(1) }));
+            core.with(|inner| {
+                inner.disks.push(Default::default(), OpId(1), DiskOrder::Flush { file: FileId(1) })
+            });
         });
         assert_idle(false, async |core| {
             let readiness = core.with(|inner| Rc::clone(&inner.readiness));

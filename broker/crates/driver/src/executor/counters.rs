@@ -34,6 +34,10 @@ impl ShardCounters {
 pub struct DriverCounters {
     /// The shard runs on epoll and threads, not on io_uring.
     pub io_threads: bool,
+    /// Processor time of the longest step in the last 30 to 60 s, with its sends.
+    pub step_longest_us: u64,
+    /// Steps with more than 5 ms of processor time.
+    pub steps_long: u64,
     pub receives: u64,
     pub send_calls: u64,
     pub sends_blocked: u64,
@@ -70,6 +74,8 @@ impl DriverCounters {
     /// Calls `visit` with each counter, in a fixed order.
     pub fn each(&self, mut visit: impl FnMut(&'static str, u64)) {
         visit("driver_io_threads", self.io_threads.into());
+        visit("driver_step_longest_us", self.step_longest_us);
+        visit("driver_steps_long", self.steps_long);
         visit("driver_receives", self.receives);
         visit("driver_send_calls", self.send_calls);
         visit("driver_sends_blocked", self.sends_blocked);

@@ -1,12 +1,17 @@
 //! Messages from one shard's executor to another's.
+//!
+//! A mailbox signals through an eventfd in its shard's epoll instance. So every wait that a request ends, a message ends too.
 
-use std::collections::VecDeque;
+use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll};
 
-use corelog_runtime::{IoBackend, channel};
+use corelog_protocol::ids::ShardId;
 use corelog_shard::message::ShardMessage;
+use rustix::event::{EventfdFlags, eventfd};
 
 use super::waiting::WaitingTask;
 
@@ -21,55 +26,116 @@ pub enum Mail {
     Message(Box<ShardMessage>),
 }
 
-/// Queue of the task that sends to one other shard.
-#[derive(Debug, Default)]
-pub struct Outbox {
-    queue: VecDeque<Mail>,
+/// One shard's incoming messages, and its way to the other shards. The messages of one sender keep their order.
+pub struct Mailbox {
+    shard: ShardId,
+    incoming: mpsc::Receiver<(ShardId, Mail)>,
+    /// One for each shard, this one included.
+    recipients: Arc<[Recipient]>,
     task: WaitingTask,
 }
 
-impl Outbox {
-    /// Queues a message. No message is dropped while both shards run.
-    pub fn push(&mut self, mail: Mail) {
-        self.queue.push_back(mail);
-        self.task.wake();
+struct Recipient {
+    sender: mpsc::Sender<(ShardId, Mail)>,
+    /// An eventfd. It is watched edge-triggered, so each write is an event, and it is never read.
+    signal: OwnedFd,
+    /// The recipient will look at its messages without a further signal.
+    is_signaled: AtomicBool,
+}
+
+impl Mailbox {
+    /// Returns one mailbox for each shard.
+    pub fn connect_all(shards: usize) -> io::Result<Vec<Self>> {
+        let mut recipients = Vec::new();
+        let mut receivers = Vec::new();
+        for _ in 0..shards {
+            let (sender, receiver) = mpsc::channel();
+            let signal = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+            recipients.push(Recipient { sender, signal, is_signaled: AtomicBool::new(false) });
+            receivers.push(receiver);
+        }
+
+        let recipients: Arc<[Recipient]> = recipients.into();
+        let mailboxes = (0..).zip(receivers).map(|(shard, incoming)| Self {
+            shard: ShardId(shard),
+            incoming,
+            recipients: Arc::clone(&recipients),
+            task: WaitingTask::default(),
+        });
+        Ok(mailboxes.collect())
     }
 
-    /// Ready with the next message.
-    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<Mail> {
-        match self.queue.pop_front() {
-            Some(mail) => Poll::Ready(mail),
-            None => self.task.wait(cx),
+    /// The descriptor after whose events the shard must call [`Self::on_signal`].
+    pub fn signal(&self) -> BorrowedFd<'_> {
+        self.own().signal.as_fd()
+    }
+
+    /// Never waits. No message is dropped while both shards run.
+    pub fn send(&self, to: usize, mail: Mail) {
+        let recipient = &self.recipients[to];
+        let is_running = recipient.sender.send((self.shard, mail)).is_ok();
+        if is_running && !recipient.is_signaled.swap(true, Ordering::SeqCst) {
+            // This fails only after 2^64 signals.
+            _ = rustix::io::write(&recipient.signal, &1_u64.to_ne_bytes());
         }
     }
 
-    /// Wakes the sending task, so that it sees the end of the shard.
-    pub fn wake(&mut self) {
+    pub fn on_signal(&mut self) {
         self.task.wake();
+    }
+
+    /// Ready with the next message and its sender.
+    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(ShardId, Mail)> {
+        let next = self.incoming.try_recv().or_else(|_| {
+            // A sender that has found the flag set gave no signal. The swap makes its message visible to the second look.
+            self.own().is_signaled.swap(false, Ordering::SeqCst);
+            self.incoming.try_recv()
+        });
+        next.map_or_else(|_| self.task.wait(cx), Poll::Ready)
+    }
+
+    fn own(&self) -> &Recipient {
+        &self.recipients[usize::from(self.shard.0)]
     }
 }
 
-/// The channels of one shard to and from each other shard. `None` at its own index.
-pub struct ShardChannels {
-    pub senders: Vec<Option<channel::Sender<Mail>>>,
-    pub receivers: Vec<Option<channel::Receiver<Mail>>>,
-}
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
 
-impl ShardChannels {
-    /// Connects all pairs of shards. The result has one entry per shard.
-    pub fn connect_all(shards: usize, backend: IoBackend) -> Vec<Self> {
-        let unconnected = |_| Self {
-            senders: (0..shards).map(|_| None).collect(),
-            receivers: (0..shards).map(|_| None).collect(),
-        };
-        let mut all: Vec<Self> = (0..shards).map(unconnected).collect();
-        for from in 0..shards {
-            for to in (0..shards).filter(|to| *to != from) {
-                let (sender, receiver) = channel::new(backend);
-                all[from].senders[to] = Some(sender);
-                all[to].receivers[from] = Some(receiver);
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    use super::*;
+    use crate::net::readiness::Readiness;
+
+    #[test]
+    fn sleeping_shard_gets_all_messages_of_two_senders_in_order() {
+        const COUNT: usize = 20_000;
+        let mut senders = Mailbox::connect_all(3).unwrap();
+        let mut recipient = senders.pop().unwrap();
+        let readiness = Readiness::new().unwrap();
+        readiness.watch_mailbox(recipient.signal()).unwrap();
+        for sender in senders {
+            let numbered = |bytes| Mail::Message(Box::new(ShardMessage::ReplyTaken { bytes }));
+            std::thread::spawn(move || {
+                (0..COUNT).for_each(|number| sender.send(2, numbered(number)))
+            });
+        }
+
+        let mut received = [0; 2];
+        while received != [COUNT; 2] {
+            let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
+            let ready = poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Some(&patience));
+            assert_eq!(ready, Ok(1), "a signal was lost");
+            readiness.take_events(|_, _| {});
+
+            while let Poll::Ready((from, Mail::Message(message))) =
+                recipient.poll_next(&Context::from_waker(Waker::noop()))
+            {
+                let next = &mut received[usize::from(from.0)];
+                assert!(matches!(*message, ShardMessage::ReplyTaken { bytes } if bytes == *next));
+                *next += 1;
             }
         }
-        all
     }
 }

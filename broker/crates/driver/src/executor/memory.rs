@@ -12,6 +12,8 @@ use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
 /// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
 const IDLE_BYTES_MAX: usize = 32 << 20;
+/// Idle bytes of all classes beside which the pool allocates. So its size stays within this much of its highest use.
+const ALL_IDLE_BYTES_MAX: usize = 48 << 20;
 
 /// The memory of a slot.
 enum Contents {
@@ -64,7 +66,26 @@ impl IdleBlocks {
         if self.0.len() <= class {
             self.0.resize_with(class + 1, Vec::new);
         }
-        self.0[class].pop().unwrap_or_else(|| Buffer::new(bytes))
+        self.0[class].pop().unwrap_or_else(|| {
+            self.trim();
+            Buffer::new(bytes)
+        })
+    }
+
+    /// Frees the largest idle blocks while there are too many. An earlier load may have left them in other classes.
+    #[cold]
+    fn trim(&mut self) {
+        let sizes = self.0.iter().enumerate();
+        let mut idle_bytes: usize =
+            sizes.map(|(class, blocks)| blocks.len() * (SLOT_BYTES_MIN << class)).sum();
+
+        for blocks in self.0.iter_mut().rev() {
+            while idle_bytes > ALL_IDLE_BYTES_MAX
+                && let Some(block) = blocks.pop()
+            {
+                idle_bytes -= block.len();
+            }
+        }
     }
 
     /// Keeps the buffer if it is a block, and its class has room.

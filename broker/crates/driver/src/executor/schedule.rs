@@ -1,7 +1,7 @@
 //! When a shard wants to run next: at its next turn, or at a deadline.
 
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_base::io::time::{Monotonic, Now};
 
@@ -18,6 +18,11 @@ pub struct Schedule {
     /// Deadline that the timer is currently set to.
     timer_at: Option<Monotonic>,
     timer_task: WaitingTask,
+    /// Time of the next sample of the core. A late sample would count as stolen time.
+    sample_at: Instant,
+    /// The task that waits for requests while the shard is idle.
+    idle_task: WaitingTask,
+    may_be_idle: bool,
 }
 
 impl Schedule {
@@ -28,6 +33,9 @@ impl Schedule {
             turn_task: WaitingTask::default(),
             wake_at: None,
             timer_at: None,
+            sample_at: Instant::now(),
+            idle_task: WaitingTask::default(),
+            may_be_idle: false,
             timer_task: WaitingTask::default(),
         }
     }
@@ -39,6 +47,35 @@ impl Schedule {
     /// Time until `then`, or zero if it has passed.
     pub fn until(&self, then: Monotonic) -> Duration {
         self.clock.until(then)
+    }
+
+    pub fn set_next_sample(&mut self, at: Instant) {
+        self.sample_at = at;
+    }
+
+    /// Time until the next timer that must be punctual.
+    pub fn until_timer(&self, now: Instant) -> Duration {
+        let until_deadline = self.wake_at.map_or(Duration::MAX, |at| self.until(at));
+        until_deadline.min(self.sample_at.saturating_duration_since(now))
+    }
+
+    /// A flush or a round of requests has ended.
+    pub fn on_work_done(&mut self) {
+        self.may_be_idle = true;
+        self.idle_task.wake();
+    }
+
+    /// The shard has been found idle, after all work that was reported.
+    pub fn on_idle(&mut self) {
+        self.may_be_idle = false;
+    }
+
+    /// Ready once after each [`Self::on_work_done`].
+    pub fn poll_work_done(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if std::mem::take(&mut self.may_be_idle) {
+            return Poll::Ready(());
+        }
+        self.idle_task.wait(cx)
     }
 
     pub fn request_turn(&mut self) {

@@ -9,9 +9,8 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use corelog_protocol::ids::ShardId;
 use corelog_runtime::{
-    IoBackend, ReadableWatch, Socket, backend, channel, sleep, spawn, yield_now, yield_to_io,
+    IoBackend, ReadableWatch, Socket, backend, sleep, spawn, yield_now, yield_to_io,
 };
 use corelog_shard::event::Event;
 
@@ -19,8 +18,9 @@ use super::command::{Command, CommandReceiver, ShardReport};
 use super::core::{Core, Inner, Life};
 use super::core_sampler::sample_loop;
 use super::counters::ShardCounters;
+use super::helper::Helper;
 use super::machine::Machine;
-use super::mail::{Mail, ShardChannels};
+use super::mail::{Mail, Mailbox};
 use crate::config::FlushMethod;
 use crate::disk::commit_ring::CommitRing;
 use crate::disk::directories::Directories;
@@ -38,14 +38,17 @@ use crate::net::readiness::{
 use crate::net::serve::{close_distrusted, close_stalled_loop};
 use crate::process::audit::AuditLog;
 
-/// After a turn of this length, sockets and timers are served before the next. Such a turn has opened a large batch.
-const LONG_TURN: Duration = Duration::from_millis(1);
+/// After a turn of this length, sockets and timers are served before the next. Such a turn has used up a slice.
+const LONG_TURN: Duration = Duration::from_micros(200);
 
 /// Interval of a shard's heartbeats to the watchdog.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Turns in a row, after which the executor processes I/O completions.
 const TURNS_IN_A_ROW: u32 = 4;
+
+/// Messages of other shards in a row, after which the executor processes I/O completions.
+const MAIL_IN_A_ROW: u32 = 1024;
 
 /// What an executor needs to start.
 pub struct Setup {
@@ -56,12 +59,15 @@ pub struct Setup {
     pub flush: FlushMethod,
     /// Longest wait on the commit ring. Zero: the shard has none.
     pub disk_wait: Duration,
+    /// The executor spins before it parks, so the shard must not sleep between requests.
+    pub spins: bool,
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
+    pub helper: Helper,
     pub accept_config: AcceptConfig,
     pub gate: Option<GateHandle>,
     pub audit: Arc<AuditLog>,
-    pub channels: ShardChannels,
+    pub mailbox: Mailbox,
     pub command_receiver: CommandReceiver,
     /// Counts heartbeats for the watchdog.
     pub heartbeats: Arc<AtomicU64>,
@@ -70,8 +76,7 @@ pub struct Setup {
 
 /// Runs one shard until it receives [`Command::Exit`].
 pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
-    let Setup { shard, machine, directories, accept_config, channels, command_receiver, .. } =
-        setup;
+    let Setup { shard, machine, directories, accept_config, mailbox, command_receiver, .. } = setup;
     for (_, directory) in directories.iter() {
         if let Err(error) = workers::probe(directory).await {
             let text =
@@ -80,7 +85,11 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
             return;
         }
     }
-    let mut wake_socket = match Socket::new(command_receiver.wake_socket.into()) {
+
+    let watched = watch.source().watch_mailbox(mailbox.signal());
+    let mut wake_socket = match watched
+        .and_then(|()| Socket::new(command_receiver.wake_socket.into()))
+    {
         Ok(socket) => socket,
         Err(error) => {
             let text = format!("cannot watch a socket ({error}): check fs.epoll.max_user_watches");
@@ -97,30 +106,31 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         None
     });
     let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
-    let core =
-        Core::new(machine(), readiness, disks, channels.senders.len(), setup.gate, setup.audit);
+    let core = Core::new(
+        machine(),
+        readiness,
+        disks,
+        mailbox,
+        setup.gate,
+        setup.helper.tasks,
+        setup.audit,
+    );
 
     workers::spawn_workers(&core);
     let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));
     let mut tasks = vec![
         spawn(turn_loop(Rc::clone(&core))),
         spawn(timer_loop(Rc::clone(&core))),
+        spawn(mail_loop(Rc::clone(&core))),
         spawn(dial_loop(Rc::clone(&core))),
         spawn(heartbeat_loop(setup.heartbeats)),
         spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
     ];
+    if !setup.spins && core.with(|inner| inner.disks.commit_ring.is_some()) {
+        tasks.push(spawn(workers::idle_loop(Rc::clone(&core))));
+    }
     if core.with(|inner| inner.gate.is_some()) {
         tasks.push(spawn(close_stalled_loop(Rc::clone(&core))));
-    }
-    for (to, sender) in channels.senders.into_iter().enumerate() {
-        if let Some(sender) = sender {
-            tasks.push(spawn(send_loop(Rc::clone(&core), to, sender)));
-        }
-    }
-    for (from, receiver) in channels.receivers.into_iter().enumerate() {
-        if let Some(receiver) = receiver {
-            tasks.push(spawn(receive_loop(Rc::clone(&core), from, receiver)));
-        }
     }
     core.deliver(Event::Start);
     tasks.push(spawn(sample_loop(Rc::clone(&core))));
@@ -140,6 +150,7 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
     for task in tasks {
         task.cancel().await;
     }
+    _ = setup.helper.thread.join();
 }
 
 fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
@@ -182,12 +193,17 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
             });
         }),
         Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
+        Command::DiskQuotasMeasured(quotas) => core.deliver(Event::DiskQuotasMeasured { quotas }),
         Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
         Command::Admit { stream, protocol, peer, transport } => {
             core.open(stream, protocol, peer, transport)
         }
         Command::Dialed(dial, stream) => core.on_dialed(dial, stream),
         Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),
+        Command::Offloaded { has_panicked } => {
+            assert!(!has_panicked, "a task of the helper thread has panicked");
+            core.deliver(Event::Offloaded);
+        }
         Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
         Command::TrustChanged(keyring) => {
             spawn(close_distrusted(Rc::clone(core), keyring));
@@ -298,31 +314,30 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
     }
 }
 
-/// Sends this shard's messages to one other shard. No other task sends on this channel.
-async fn send_loop(core: Rc<Core>, to: usize, sender: channel::Sender<Mail>) {
-    let poll_next = |cx: &mut Context<'_>| {
-        core.with(|inner| {
-            if inner.life() == Life::Dead {
+/// Delivers the messages of other shards.
+async fn mail_loop(core: Rc<Core>) {
+    let readiness = core.with(|inner| Rc::clone(&inner.readiness));
+    let mut in_a_row = 0;
+    loop {
+        let next = poll_fn(|cx| {
+            if core.life() == Life::Dead {
                 return Poll::Ready(None);
             }
-            inner.outboxes[to].poll_next(cx).map(Some)
-        })
-    };
-    sender.send_all(|| poll_fn(poll_next)).await;
-}
+            let next = core.with(|inner| inner.mailbox.poll_next(cx));
+            in_a_row = if next.is_ready() { in_a_row + 1 } else { 0 };
+            next.map(Some)
+        });
+        let Some((from, mail)) = next.await else { return };
 
-/// Delivers the messages of one other shard. Never waits for anything else.
-async fn receive_loop(core: Rc<Core>, from: usize, receiver: channel::Receiver<Mail>) {
-    let deliver = |mail| match mail {
-        Mail::Socket { descriptor, peer } => core.open_plain(descriptor, Protocol::Native, peer),
-        Mail::Message(message) => {
-            if message.is_forwarded_traffic()
-                && let Some(ring) = core.with(|inner| inner.disks.commit_ring.clone())
-            {
-                ring.on_forwarded();
+        match mail {
+            Mail::Socket { descriptor, peer } => {
+                core.open_plain(descriptor, Protocol::Native, peer)
             }
-            core.deliver(Event::FromShard { from: ShardId(from as u16), message });
+            Mail::Message(message) => core.deliver(Event::FromShard { from, message }),
         }
-    };
-    receiver.receive_all(deliver).await;
+        if in_a_row == MAIL_IN_A_ROW {
+            in_a_row = 0;
+            readiness.hold_unread(yield_to_io()).await;
+        }
+    }
 }

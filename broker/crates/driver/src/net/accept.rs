@@ -90,6 +90,7 @@ pub async fn accept_loop(
             yield_to_io().await;
         }
         let result = watched.accept().await;
+        core.with(|inner| inner.disks.on_disturbed());
         if core.life() != Life::Ready {
             return;
         }
@@ -181,7 +182,7 @@ fn route(
     }
     core.with(|inner| {
         inner.counters.sockets_handed_over += 1;
-        inner.outboxes[wanted].push(Mail::Socket { descriptor: socket, peer });
+        inner.mailbox.send(wanted, Mail::Socket { descriptor: socket, peer });
     });
 }
 

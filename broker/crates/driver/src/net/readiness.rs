@@ -22,6 +22,9 @@ use crate::executor::core::{Core, Inner};
 /// Connections that one round wakes. Further ones stay in the epoll instance for the next round.
 pub const EVENTS_MAX: usize = 256;
 
+/// Stands for the shard's mailbox among the events. No table of connections grows so large.
+pub const MAILBOX: Conn = Conn { index: u32::MAX, generation: u32::MAX };
+
 /// An epoll instance with the sockets of a shard's connections. It is readable while one of them has an unreported event.
 #[derive(Debug)]
 pub struct Readiness {
@@ -43,6 +46,16 @@ impl Readiness {
             socket,
             data,
             EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET,
+        )?)
+    }
+
+    /// Reports each signal of the mailbox as an event of [`MAILBOX`].
+    pub fn watch_mailbox(&self, signal: BorrowedFd<'_>) -> io::Result<()> {
+        Ok(epoll::add(
+            &self.epoll,
+            signal,
+            EventData::new_u64(u64::MAX),
+            EventFlags::IN | EventFlags::ET,
         )?)
     }
 
@@ -107,6 +120,7 @@ pub async fn poll_loop(core: Rc<Core>, watch: ReadableWatch<Rc<Readiness>>) {
         }
         // The woken connections read before the poll is armed again.
         readiness.hold_unread(yield_now()).await;
+        core.with(|inner| inner.schedule.on_work_done());
     }
 }
 

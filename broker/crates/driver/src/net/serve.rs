@@ -68,6 +68,7 @@ impl Core {
             if inner.life() != Life::Ready {
                 return None;
             }
+            inner.disks.on_disturbed();
             inner.counters.tls_connections += u64::from(stream.tls.is_some());
             let conn = inner.connections.insert(Connection::new(stream));
             if let Err(error) =
@@ -125,6 +126,7 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
                 inner.counters.tls_distrusted += 1;
                 closed += 1;
             }
+            inner.disks.on_disturbed();
         });
         yield_to_io().await;
     }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_health::report::Fault;
-pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult};
+pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription};
 
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);
@@ -132,6 +132,7 @@ impl AuditLog {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "a result that is taken apart at once")]
 enum Merged {
     /// The event needs a line of its own.
     First(AuditEvent),

@@ -156,7 +156,10 @@ impl Monitor {
         let health = results.evaluator.reply();
         results.evaluated_at = Some(Instant::now());
         // Sent even if unchanged: a shard refuses to answer with an old result.
-        shards.iter().for_each(|shard| shard.send(Command::HealthEvaluated(health.clone())));
+        for shard in shards {
+            shard.send(Command::HealthEvaluated(health.clone()));
+            shard.send(Command::DiskQuotasMeasured(Arc::clone(results.evaluator.disk_quotas())));
+        }
         (results.health, results.view) = (health, facts.view);
         results.add_history(facts.now.wall.0, &changes);
         drop(results);

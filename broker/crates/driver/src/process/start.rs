@@ -43,7 +43,7 @@ use crate::net::port;
 /// File with the id of a local cluster, beside the folders of its brokers.
 pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
 
-const _: () = assert!(corelog_tuning::SHARD_BYTES_DEFAULT == SHARD_MEMORY_BYTES_DEFAULT as u64);
+const _: () = assert!(corelog_tuning::SHARD_BYTES_BASE == SHARD_MEMORY_BYTES_DEFAULT as u64);
 
 /// Everything that a start needs.
 #[derive(Debug)]
@@ -77,6 +77,11 @@ impl Prepared {
     /// Address for clients: the configured one, with the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.resources.address
+    }
+
+    /// The version of the metadata that `corelogd recover` has kept, if this is the first start after it.
+    pub fn recovered_version(&self) -> Option<u64> {
+        self.recovered_metadata.as_ref().map(State::version)
     }
 
     /// The keys and certificates. `None` if the broker is not secured.

@@ -182,6 +182,7 @@ impl<T: Field> Nullable for Vec<T> {
             return Err(DecodeError::Truncated);
         }
         reader.charge(len.saturating_mul(size_of::<T>()))?;
+        reader.count_elements(len)?;
         let mut elements = Vec::with_capacity(len);
         for _ in 0..len {
             elements.push(reader.read()?);

@@ -3,9 +3,15 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
+use corelog_base::limits::{PARTITIONS_MAX, TOPICS_MAX};
+
 use super::{Field, Version};
 
 const SASL_HANDSHAKE_KEY: i16 = 17;
+
+/// Elements of all lists in a request, which is decoded in one step. That is enough to name each topic and partition.
+const REQUEST_ELEMENTS_MAX: usize = 1 << 18;
+const _: () = assert!(REQUEST_ELEMENTS_MAX >= TOPICS_MAX + PARTITIONS_MAX as usize);
 
 /// Why bytes are not a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +23,8 @@ pub enum DecodeError {
     UnexpectedNull,
     /// The decoded message would take more memory than the caller allows.
     TooLarge,
+    /// The lists of a request are longer than any cluster needs.
+    TooManyElements,
     /// The broker does not announce this API, or this version of it.
     Unsupported {
         key: i16,
@@ -31,6 +39,10 @@ impl fmt::Display for DecodeError {
             Self::Varint => f.write_str("a varint has more than 32 bits"),
             Self::UnexpectedNull => f.write_str("a field that needs a value is null"),
             Self::TooLarge => f.write_str("the message needs more memory than the shard has left"),
+            Self::TooManyElements => write!(
+                f,
+                "its lists have more than {REQUEST_ELEMENTS_MAX} elements: split the request"
+            ),
             Self::Unsupported { key: SASL_HANDSHAKE_KEY, .. } => f.write_str(
                 "SASL is not supported: set the client's `security.protocol` to PLAINTEXT",
             ),
@@ -51,11 +63,16 @@ pub struct Reader<'a> {
     rest: &'a [u8],
     version: Version,
     heap_bytes_left: usize,
+    elements_left: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8], version: Version, heap_bytes_max: usize) -> Self {
-        Self { rest: bytes, version, heap_bytes_left: heap_bytes_max }
+        Self { rest: bytes, version, heap_bytes_left: heap_bytes_max, elements_left: usize::MAX }
+    }
+
+    pub(crate) fn for_request(self) -> Self {
+        Self { elements_left: REQUEST_ELEMENTS_MAX, ..self }
     }
 
     pub fn read<T: Field>(&mut self) -> Result<T, DecodeError> {
@@ -82,6 +99,12 @@ impl<'a> Reader<'a> {
     pub(super) fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.heap_bytes_left =
             self.heap_bytes_left.checked_sub(bytes).ok_or(DecodeError::TooLarge)?;
+        Ok(())
+    }
+
+    pub(super) fn count_elements(&mut self, count: usize) -> Result<(), DecodeError> {
+        self.elements_left =
+            self.elements_left.checked_sub(count).ok_or(DecodeError::TooManyElements)?;
         Ok(())
     }
 

@@ -76,7 +76,7 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// Reads the fields that all versions of a header have. The reader continues with [`Self::begin_body`].
     pub fn read(bytes: &[u8], heap_bytes_max: usize) -> Result<(Self, Reader<'_>), DecodeError> {
-        let mut reader = Reader::new(bytes, NOT_FLEXIBLE, heap_bytes_max);
+        let mut reader = Reader::new(bytes, NOT_FLEXIBLE, heap_bytes_max).for_request();
         let (key, version, correlation) = (reader.read()?, reader.read()?, reader.read()?);
         let client_id = reader.read::<Option<String>>()?.unwrap_or_default();
         Ok((Self { key, version, correlation, client_id }, reader))

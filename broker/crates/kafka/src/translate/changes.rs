@@ -71,6 +71,8 @@ impl From<Refusal> for Failure {
             ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,
             ErrorCode::InvalidConfig => KafkaError::INVALID_CONFIG,
             ErrorCode::LimitReached | ErrorCode::KeysWouldMove => KafkaError::POLICY_VIOLATION,
+            ErrorCode::SecurityDisabled => KafkaError::SECURITY_DISABLED,
+            ErrorCode::UpgradeRequired => KafkaError::INVALID_REQUEST,
             ErrorCode::UnknownUser => KafkaError::RESOURCE_NOT_FOUND,
             ErrorCode::LastAdmin => KafkaError::POLICY_VIOLATION,
             ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {

@@ -221,9 +221,9 @@ pub(super) fn error_code(error: ClassicError) -> KafkaError {
         ClassicError::InvalidSessionTimeout => KafkaError::INVALID_SESSION_TIMEOUT,
         ClassicError::RebalanceInProgress => KafkaError::REBALANCE_IN_PROGRESS,
         ClassicError::MemberIdRequired => KafkaError::MEMBER_ID_REQUIRED,
-        ClassicError::GroupFull => KafkaError::GROUP_MAX_SIZE_REACHED,
+        // Clients show this error to their application. They would repeat any retriable one in silence.
+        ClassicError::GroupFull | ClassicError::NoMemory => KafkaError::GROUP_MAX_SIZE_REACHED,
         ClassicError::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
         ClassicError::UnknownGroup | ClassicError::NotClassic => KafkaError::GROUP_ID_NOT_FOUND,
-        ClassicError::NoMemory => KafkaError::COORDINATOR_NOT_AVAILABLE,
     }
 }

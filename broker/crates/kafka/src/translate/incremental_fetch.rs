@@ -40,7 +40,7 @@ pub(super) fn open_session(
     let mut session = session.borrow();
 
     session.open(NextRequest { id, epoch: 1, ..identify(request) });
-    if session.update(&positions, broker.room_bytes()).is_none() {
+    if session.update(&positions, broker.session_room_bytes()).is_none() {
         session.close();
         return 0;
     }
@@ -99,7 +99,7 @@ async fn fetch_changes(
     }
     report_returned();
 
-    let count_max = (broker.room_bytes() / 4 / ANSWER_BYTES).max(PARTITIONS_MIN);
+    let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
     let may_wait = is_long_poll && session.borrow().due_count() <= count_max;
     let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
     let wait_ms = if may_wait { remaining_ms(broker, deadline) } else { 0 };
@@ -138,7 +138,7 @@ fn apply_request(
         }
     }
 
-    let returned = session.borrow().update(&positions, broker.room_bytes())?;
+    let returned = session.borrow().update(&positions, broker.session_room_bytes())?;
     session.borrow().forget(&forgotten);
     Some(returned)
 }

@@ -1,12 +1,13 @@
-//! DescribeClientQuotas and AlterClientQuotas, which `kafka-configs.sh --entity-type users` sends.
+//! DescribeClientQuotas and AlterClientQuotas, which `kafka-configs.sh` sends.
 //!
-//! Kafka's *entity* is a user, a client id, both, or an address. Only users have quotas here: a client chooses its own id.
+//! Kafka's *entity* is a user, a client id, both, or an address. Addresses have no quotas here.
 
 use corelog_api::AdminRequest;
-use corelog_protocol::access::{Operation, Principal, QUOTA_LIMIT_MAX, Quota, QuotaKind};
+use corelog_protocol::access::{
+    Operation, Principal, QUOTA_LIMIT_MAX, Quota, QuotaEntity, QuotaKind, WILDCARD,
+};
 use corelog_protocol::message::{AccessChange, AccessEdit};
 
-use super::acls::require_on_cluster;
 use super::changes::{Failure, confirmed_view, error_of, make_changes, repeated};
 use crate::message::{
     AlterClientQuotasRequest, AlterClientQuotasRequestEntry, AlterClientQuotasRequestOp,
@@ -19,7 +20,8 @@ use crate::{Broker, KafkaError};
 
 /// Types of entities.
 const USER: &str = "user";
-const OTHER_TYPES: [&str; 2] = ["client-id", "ip"];
+const CLIENT_ID: &str = "client-id";
+const ADDRESS: &str = "ip";
 
 /// Ways in which a filter matches the name of an entity.
 const MATCH_EXACT: i8 = 0;
@@ -33,20 +35,22 @@ const USER_PREFIX: &str = "User:";
 const RESULT_BYTES: usize = 768;
 
 /// The first two keys are Kafka's. The remaining quotas exist only in Corelog.
-fn key_of(kind: QuotaKind) -> &'static str {
-    match kind {
-        QuotaKind::BytesIn => "producer_byte_rate",
-        QuotaKind::BytesOut => "consumer_byte_rate",
-        QuotaKind::Requests => "request_rate",
-        QuotaKind::Connections => "connection_count",
-        QuotaKind::ProducerIds => "producer_ids_per_minute",
-        QuotaKind::Partitions => "partition_count",
-    }
-}
+const KEYS: [(QuotaKind, &str); 6] = [
+    (QuotaKind::BytesIn, "producer_byte_rate"),
+    (QuotaKind::BytesOut, "consumer_byte_rate"),
+    (QuotaKind::Requests, "request_rate"),
+    (QuotaKind::Connections, "connection_count"),
+    (QuotaKind::ProducerIds, "producer_ids_per_minute"),
+    (QuotaKind::Partitions, "partition_count"),
+];
 
-/// The name of a principal's entity. `None` stands for the default.
-fn name_of(principal: &Principal) -> Option<&str> {
-    principal.as_str().strip_prefix(USER_PREFIX).filter(|_| principal.is_identity())
+/// The type and the name of each part of an entity. `None` stands for the default. Topics have no parts.
+fn parts_of(entity: &QuotaEntity) -> impl Iterator<Item = (&'static str, Option<&str>)> {
+    let user = entity.user().and_then(|user| user.as_str().strip_prefix(USER_PREFIX));
+    let names = [(USER, user), (CLIENT_ID, entity.client_id())];
+    names.into_iter().filter_map(|(entity_type, name)| {
+        Some((entity_type, Some(name?).filter(|name| *name != WILDCARD)))
+    })
 }
 
 pub(super) async fn describe_client_quotas(
@@ -63,32 +67,33 @@ async fn describe(
     broker: &Broker,
     request: &DescribeClientQuotasRequest,
 ) -> Result<Vec<DescribeClientQuotasResponseEntry>, Failure> {
-    require_on_cluster(broker, Operation::DescribeConfigs)?;
+    broker.require_cluster(Operation::DescribeConfigs)?;
     request.components.iter().try_for_each(check_component)?;
     if !repeated(request.components.iter().map(|component| &component.entity_type)).is_empty() {
         return Err(Failure::invalid_request("the filter names a type of entity twice"));
     }
 
     let view = confirmed_view(broker).await?;
-    // A strict filter matches only entities whose types it names.
-    let may_match = !(request.strict && request.components.is_empty());
-    let is_wanted = |quota: &&Quota| {
-        let name = name_of(&quota.principal);
-        may_match && request.components.iter().all(|component| matches_user(component, name))
-    };
+    let is_wanted = |quota: &&Quota| matches_filter(request, &quota.entity);
     let quotas: Vec<&Quota> = view.access().quotas().filter(is_wanted).collect();
     broker.reserve(quotas.len() * RESULT_BYTES).await;
 
-    let value_of = |quota: &&Quota| DescribeClientQuotasResponseValue {
-        key: key_of(quota.kind).into(),
-        value_bits: (quota.limit as f64).to_bits().cast_signed(),
+    let value_of = |quota: &&Quota| {
+        let (_, key) = KEYS.into_iter().find(|(kind, _)| *kind == quota.kind)?;
+        let value_bits = (quota.limit as f64).to_bits().cast_signed();
+        Some(DescribeClientQuotasResponseValue { key: key.into(), value_bits })
     };
+    let part_of = |(entity_type, name): (&str, Option<&str>)| ClientQuotasEntity {
+        entity_type: entity_type.into(),
+        entity_name: name.map(Into::into),
+    };
+
     let mut entries = Vec::new();
-    for own in quotas.chunk_by(|one, other| one.principal == other.principal) {
-        let entity_name = own.first().and_then(|quota| name_of(&quota.principal)).map(Into::into);
+    for own in quotas.chunk_by(|one, other| one.entity == other.entity) {
+        let Some(first) = own.first() else { continue };
         entries.push(DescribeClientQuotasResponseEntry {
-            entity: vec![ClientQuotasEntity { entity_type: USER.into(), entity_name }],
-            values: own.iter().map(value_of).collect(),
+            entity: parts_of(&first.entity).map(part_of).collect(),
+            values: own.iter().filter_map(value_of).collect(),
         });
     }
     Ok(entries)
@@ -96,7 +101,7 @@ async fn describe(
 
 fn check_component(component: &DescribeClientQuotasRequestComponent) -> Result<(), Failure> {
     let entity_type = component.entity_type.as_str();
-    if entity_type != USER && !OTHER_TYPES.contains(&entity_type) {
+    if ![USER, CLIENT_ID, ADDRESS].contains(&entity_type) {
         let message = "the type of an entity is user, client-id or ip";
         return Err(Failure::new(KafkaError::UNSUPPORTED_VERSION, message));
     }
@@ -106,13 +111,21 @@ fn check_component(component: &DescribeClientQuotasRequestComponent) -> Result<(
     }
 }
 
-fn matches_user(component: &DescribeClientQuotasRequestComponent, name: Option<&str>) -> bool {
-    component.entity_type == USER
-        && match component.match_type {
+fn matches_filter(filter: &DescribeClientQuotasRequest, entity: &QuotaEntity) -> bool {
+    // A strict filter matches only entities whose types it names.
+    let part_count = parts_of(entity).count();
+    if part_count == 0 || filter.strict && part_count != filter.components.len() {
+        return false;
+    }
+
+    filter.components.iter().all(|component| {
+        let part = parts_of(entity).find(|(entity_type, _)| component.entity_type == *entity_type);
+        part.is_some_and(|(_, name)| match component.match_type {
             MATCH_EXACT => component.match_name.as_deref() == name,
             MATCH_DEFAULT => name.is_none(),
             _ => true,
-        }
+        })
+    })
 }
 
 /// Each entity has its own change, and its own result.
@@ -120,7 +133,7 @@ pub(super) async fn alter_client_quotas(
     broker: &Broker,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
-    let allowed = require_on_cluster(broker, Operation::AlterConfigs);
+    let allowed = broker.require_cluster(Operation::AlterConfigs).map_err(Failure::from);
     broker.reserve(request.entries.len().saturating_mul(RESULT_BYTES)).await;
     let changes =
         request.entries.iter().map(|entry| allowed.clone().and_then(|()| change_of(entry)));
@@ -137,42 +150,54 @@ pub(super) async fn alter_client_quotas(
 }
 
 fn change_of(entry: &AlterClientQuotasRequestEntry) -> Result<AdminRequest, Failure> {
-    let principal = match &entry.entity[..] {
-        [entity] if entity.entity_type == USER => principal_of(entity.entity_name.as_deref())?,
-        _ => {
-            return Err(Failure::invalid_request(
-                "only users have quotas: name no client id or address",
-            ));
-        }
-    };
+    let entity = entity_of(&entry.entity)?;
     if entry.ops.is_empty() || !repeated(entry.ops.iter().map(|op| &op.key)).is_empty() {
         return Err(Failure::invalid_request("a change names at least one quota, and none twice"));
     }
-    let edits = entry.ops.iter().map(|op| edit_of(&principal, op)).collect::<Result<_, _>>()?;
+    let edits = entry.ops.iter().map(|op| edit_of(&entity, op)).collect::<Result<_, _>>()?;
     Ok(AdminRequest::call(AccessChange { edits }))
 }
 
-fn principal_of(name: Option<&str>) -> Result<Principal, Failure> {
-    let Some(name) = name else { return Ok(Principal::everyone()) };
-    match Principal::parse(&[USER_PREFIX, name].concat()) {
-        Ok(principal) if principal.is_identity() => Ok(principal),
-        Ok(_) => Err(Failure::invalid_request("the default has no name: use --entity-default")),
-        Err(error) => Err(Failure::invalid_request(error.rule)),
+fn entity_of(parts: &[ClientQuotasEntity]) -> Result<QuotaEntity, Failure> {
+    const RULE: &str = "a quota belongs to a user, a client id, or both";
+
+    let mut user = None;
+    let mut client_id = None;
+    for part in parts {
+        if part.entity_name.as_deref() == Some(WILDCARD) {
+            return Err(Failure::invalid_request("the default has no name: use --entity-default"));
+        }
+        let name = part.entity_name.as_deref().unwrap_or(WILDCARD);
+        match part.entity_type.as_str() {
+            USER if user.is_none() => {
+                let principal = Principal::parse(&[USER_PREFIX, name].concat());
+                user = Some(principal.map_err(|error| Failure::invalid_request(error.rule))?);
+            }
+            CLIENT_ID if client_id.is_none() => client_id = Some(name),
+            _ => return Err(Failure::invalid_request(RULE)),
+        }
+    }
+
+    match client_id {
+        Some(id) => Ok(QuotaEntity::Client { user, id: id.into() }),
+        None => user.map(QuotaEntity::User).ok_or_else(|| Failure::invalid_request(RULE)),
     }
 }
 
-fn edit_of(principal: &Principal, op: &AlterClientQuotasRequestOp) -> Result<AccessEdit, Failure> {
-    let Some(kind) = QuotaKind::ALL.into_iter().find(|kind| key_of(*kind) == op.key) else {
-        let keys = QuotaKind::ALL.map(key_of).join(", ");
+fn edit_of(entity: &QuotaEntity, op: &AlterClientQuotasRequestOp) -> Result<AccessEdit, Failure> {
+    let Some((kind, _)) = KEYS.into_iter().find(|(_, key)| *key == op.key) else {
+        let keys = KEYS.map(|(_, key)| key).join(", ");
         return Err(Failure::invalid_request(&format!("this broker has only the quotas {keys}")));
     };
-    let principal = principal.clone();
+    entity.check(kind).map_err(|error| Failure::invalid_request(error.rule))?;
+
+    let entity = entity.clone();
     if op.remove {
-        return Ok(AccessEdit::RemoveQuota { principal, kind });
+        return Ok(AccessEdit::RemoveQuota { entity, kind });
     }
     let value = f64::from_bits(op.value_bits.cast_unsigned());
     if !(1.0..=QUOTA_LIMIT_MAX as f64).contains(&value) || value.fract() != 0.0 {
         return Err(Failure::invalid_request("a quota is a whole number from 1 to 2^40"));
     }
-    Ok(AccessEdit::SetQuota(Quota { principal, kind, limit: value as u64 }))
+    Ok(AccessEdit::SetQuota(Quota { entity, kind, limit: value as u64 }))
 }

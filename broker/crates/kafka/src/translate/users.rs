@@ -11,21 +11,16 @@ use corelog_protocol::scram::{Mechanism, Verifier};
 use super::acls::require_on_cluster;
 use super::changes::{Failure, confirmed_view, error_of, make_changes, repeated};
 use crate::message::{
-    AlterClientQuotasRequest, AlterUserScramCredentialsRequest,
-    AlterUserScramCredentialsRequestUpsertion, AlterUserScramCredentialsResponse,
-    AlterUserScramCredentialsResponseResult, Api, DescribeClientQuotasRequest,
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsRequestUpsertion,
+    AlterUserScramCredentialsResponse, AlterUserScramCredentialsResponseResult, Api,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResponseCredentialInfo, DescribeUserScramCredentialsResponseResult,
 };
 use crate::{Broker, KafkaError};
 
-/// The APIs about passwords and quotas. Only a broker with a cluster key announces them.
-pub(super) const KEYS: [i16; 4] = [
-    AlterClientQuotasRequest::KEY,
-    DescribeClientQuotasRequest::KEY,
-    DescribeUserScramCredentialsRequest::KEY,
-    AlterUserScramCredentialsRequest::KEY,
-];
+/// The APIs about passwords. Only a broker with a cluster key announces them.
+pub(super) const KEYS: [i16; 2] =
+    [DescribeUserScramCredentialsRequest::KEY, AlterUserScramCredentialsRequest::KEY];
 
 /// Estimate of the memory for one user in a response.
 const RESULT_BYTES: usize = 512;

@@ -16,6 +16,7 @@ mod plan;
 mod removal;
 mod rewrite;
 mod source;
+mod thinning;
 
 use corelog_base::io::disk::{DiskOrder, FileId};
 use corelog_base::io::memory::Memory;

@@ -309,6 +309,9 @@ impl Rewrite {
     }
 
     fn read(&mut self, cx: &mut CleanContext<'_, '_>, from: Lsn) {
+        if self.source.is_waiting() {
+            return self.pace.back_off(cx.io.now.monotonic);
+        }
         if let Some(copy) = self.source.copy_at(cx.io.memory, from) {
             self.source.sift(cx, &[copy], &mut self.output);
             return cx.io.memory.release(copy.slot);

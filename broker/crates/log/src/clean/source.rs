@@ -9,13 +9,13 @@ use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Lsn;
 
 use super::CleanContext;
 use super::live_map::LiveMap;
 use super::output::Output;
+use super::thinning::{CostlyBatch, Thinned, Thinner};
 use crate::Body;
 use crate::format::upkeep::UpkeepImage;
 use crate::segment::POINT_EVERY_BYTES;
@@ -40,7 +40,7 @@ pub struct Source {
     committed: UpkeepImage,
     /// Entries of other replicas in place of unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
-    codec: Codec,
+    thinner: Thinner,
     /// Records that are removed by key. The first pass counts them: the second one skips ranges without survivors.
     pub records_compacted: u64,
 }
@@ -63,6 +63,8 @@ enum Fate {
     Kept,
     /// The batch survives with this body, which has fewer records.
     Thinned(Vec<u8>),
+    /// The helper thread must thin the batch first.
+    Undecided,
 }
 
 impl Source {
@@ -74,7 +76,7 @@ impl Source {
             cleanable_end,
             committed,
             copies: BTreeMap::new(),
-            codec: Codec::default(),
+            thinner: Thinner::default(),
             records_compacted: 0,
         }
     }
@@ -96,6 +98,11 @@ impl Source {
         if let Pass::First { live_map, .. } = &mut self.pass {
             *live_map = Some(map);
         }
+    }
+
+    /// Whether the next read must wait for the helper thread.
+    pub fn is_waiting(&mut self) -> bool {
+        self.thinner.is_waiting()
     }
 
     /// Bytes to ask for in the next read.
@@ -126,6 +133,7 @@ impl Source {
         let Some(mut range) = self.unread.pop_front() else { return };
 
         let mut survivors: Option<Range<Lsn>> = None;
+        let mut costly = Vec::new();
         for piece in pieces {
             let Range { start: mut at, end } = piece.range();
             while let Ok(header) = EntryHeader::decode(&cx.io.memory.bytes(piece.slot)[at..end])
@@ -134,14 +142,30 @@ impl Source {
                 let body =
                     Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
                 at += header.entry_bytes();
+
+                // The next read repeats all entries from the first undecided one on.
+                let bytes = cx.io.memory.piece(body);
+                let fate =
+                    if costly.is_empty() { self.fate(cx, &header, bytes) } else { Fate::Undecided };
+                if let Fate::Undecided = fate {
+                    let superseded = cx
+                        .compactor
+                        .superseded(header.partition)
+                        .filter(|_| header.kind == EntryKind::Batch);
+                    costly.extend(
+                        superseded.and_then(|offsets| CostlyBatch::copy(header, bytes, offsets)),
+                    );
+                    continue;
+                }
+
                 assert!(header.lsn <= range.start, "a read of the lane leaves no entry out");
                 range.start = header.next_lsn();
                 if let Pass::First { live_map: Some(live_map), .. } = &mut self.pass {
                     live_map.on_entry(&header);
                 }
 
-                match self.fate(cx, &header, cx.io.memory.piece(body)) {
-                    Fate::Dropped => continue,
+                match fate {
+                    Fate::Dropped | Fate::Undecided => continue,
                     Fate::Kept => output.push(cx.io.memory, &header, Body::Piece(body)),
                     Fate::Thinned(body) => {
                         let body_len = body.len() as u32;
@@ -164,12 +188,17 @@ impl Source {
             let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
             if let Some(next) = next.map(|next| next.min(range.end))
                 && next <= self.cleanable_end
+                && costly.is_empty()
             {
                 range.start = range.start.max(next);
             }
             live_map.take_if(|_| range.is_empty());
         }
         self.unread.push_front(range);
+
+        if !costly.is_empty() {
+            cx.io.disk_queue.push_task(self.thinner.offload(costly));
+        }
     }
 
     fn fate(&mut self, cx: &CleanContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
@@ -191,22 +220,16 @@ impl Source {
 
         let mut kept = Cow::Borrowed(body);
         if let Some(superseded) = cx.compactor.superseded(header.partition) {
-            let mut removed = 0;
-            let thinned = self.codec.retain(body, |record| {
-                let is_superseded =
-                    superseded.contains(offsets.start + u64::from(record.offset_delta));
-                removed += u64::from(is_superseded);
-                !is_superseded
-            });
-            // The scan has skipped a batch that cannot be decoded, so none of its records is superseded.
-            let Some(thinned) = thinned.ok().filter(|thinned| thinned.len() <= BODY_BYTES_HARD)
-            else {
-                return Fate::Kept;
-            };
-            if let Pass::First { .. } = self.pass {
-                self.records_compacted += removed;
+            match self.thinner.thin(header, body, superseded) {
+                None => return Fate::Undecided,
+                Some(Thinned::Unchanged) => {}
+                Some(Thinned::Changed { body, removed }) => {
+                    if let Pass::First { .. } = self.pass {
+                        self.records_compacted += removed;
+                    }
+                    kept = Cow::Owned(body);
+                }
             }
-            kept = thinned;
             if is_planted(Bug::ThinningDropsAttributes)
                 && let Ok(batch) = BatchHeader::decode(&kept)
             {

@@ -16,6 +16,7 @@
 //! state when a strict round has purged them on all replicas. Until then their markers stay, since clients end a range at its
 //! marker. A lane that is *crowded* with ranges begins such rounds early, and also in partitions that are not compacted.
 
+mod digest;
 mod scan;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,16 +11,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
+use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{BATCH_WORK_MAX, SLICE_WORK};
 use corelog_base::offset_set::OffsetSet;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::removed_jobs::RemovedJobs;
-use corelog_protocol::batch::{BatchFlags, BatchHeader, BatchView, Record};
+use corelog_protocol::batch::{BatchFlags, BatchHeader, BatchView, Effort};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 
+use super::digest::Digest;
 use crate::clock::corrected_time;
 use crate::format::upkeep::{CompactionPoint, Tombstones};
 use crate::pace::{Pace, Priority};
@@ -29,6 +32,10 @@ use crate::{Read, ReadId, Thinning};
 
 /// Bytes per read. Each record costs a search in the table of keys, so reads are small to keep steps short.
 const READ_BYTES: u32 = 64 << 10;
+/// Work of that search.
+const RECORD_WORK: u64 = 250;
+/// Work after which a step opens no further batch, and takes no further record.
+const STEP_WORK: u64 = 4 * SLICE_WORK;
 /// Memory of a key in the table besides its own bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
 
@@ -45,6 +52,18 @@ pub struct Scan {
     goal: Goal,
     keys: KeyTable,
     codec: Codec,
+    /// The batch below `next`, while some of its records are still to be taken.
+    unfinished: Option<OpenBatch>,
+}
+
+#[derive(Debug)]
+struct OpenBatch {
+    header: EntryHeader,
+    /// First LSN of its segment.
+    segment: Lsn,
+    digest: Digest,
+    /// Present until the helper thread has made the digest.
+    offloaded: Option<Pending<Digest>>,
 }
 
 #[derive(Debug)]
@@ -166,6 +185,7 @@ impl Scan {
             goal,
             keys,
             codec,
+            unfinished: None,
         }
     }
 
@@ -179,6 +199,11 @@ impl Scan {
         let priority = Priority::by_age(self.began_at, now, &cx.common.config);
         if self.state != ScanState::Ready || !self.pace.admit(now, cx.tail.next_lsn, priority) {
             return;
+        }
+
+        if self.unfinished.is_some() {
+            self.take_records(cx, &mut 0);
+            return self.pace.back_off(now);
         }
 
         let partition = match self.goal {
@@ -242,28 +267,46 @@ impl Scan {
             Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
             _ => self.state = ScanState::Failed,
         }
+
+        // The next read repeats the batches that this step does not reach.
+        let mut work = 0;
         for piece in pieces {
             let mut rest = cx.io.memory.piece(piece);
-            while let Ok(header) = EntryHeader::decode(rest) {
-                self.on_batch(cx, &header, &rest[ENTRY_HEADER_BYTES..][..header.body_len as usize]);
+            while work < STEP_WORK
+                && self.unfinished.is_none()
+                && let Ok(header) = EntryHeader::decode(rest)
+            {
+                let body = &rest[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+                if let Some(segment) = self.on_batch(cx, &header, body) {
+                    match self.open(header, segment, body, &mut work) {
+                        Some(task) => cx.io.disk_queue.push_task(task),
+                        None => self.take_records(cx, &mut work),
+                    }
+                }
                 rest = &rest[header.entry_bytes()..];
             }
             cx.io.memory.release(piece.slot);
         }
     }
 
-    fn on_batch(&mut self, cx: &ReadContext<'_, '_>, header: &EntryHeader, body: &[u8]) {
+    /// Moves behind a batch. If its records matter, returns the first LSN of its segment.
+    fn on_batch(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        header: &EntryHeader,
+        body: &[u8],
+    ) -> Option<Lsn> {
         let base = header.base_offset.0;
         self.next = header.next_offset();
 
         if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
-            let Ok(batch) = BatchView::check_header(body) else { return };
+            let batch = BatchView::check_header(body).ok()?;
             for record in batch.records().map_while(Result::ok) {
                 if let Some(jobs) = RemovedJobs::from_record(record.key, record.value) {
                     jobs.add_to(removed);
                 }
             }
-            return;
+            return None;
         }
 
         // The scan ends at the first batch that is younger than the least lag, unless a purge has to reach further.
@@ -280,7 +323,7 @@ impl Scan {
             self.findings.end = self.findings.end.min(base);
         }
         if base >= self.findings.end {
-            return;
+            return None;
         }
 
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
@@ -299,31 +342,60 @@ impl Scan {
             .aborted_range(header.partition, header.base_offset, body)
             .is_some();
         if BatchFlags::of(body).is_control() {
-            return self.on_marker(header, segment, is_aborted);
+            self.on_marker(header, segment, is_aborted);
+            return None;
         }
         let is_aborted = is_aborted && !is_planted(Bug::AbortedRecordSupersedes);
         // The last batch below a point stays without its records, and has nothing left to remove.
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
-            return self.findings.remove_batch(header, segment);
+            self.findings.remove_batch(header, segment);
+            return None;
         }
 
-        let Ok(plain) = self.codec.unpack(body) else { return };
-        let keys = &mut self.keys;
-        let findings = &mut self.findings;
+        (!matches!(self.goal, Goal::AbortedRecords(_))).then_some(segment)
+    }
 
-        // A compressed record has no size of its own on disk. So each record gets a share of the entry's bytes.
-        let weight = |record: &Record<'_>| {
-            8 + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)
-        };
-        let Ok(batch) = BatchView::check_header(&plain) else { return };
-        let total: usize =
-            batch.records().map_while(Result::ok).map(|record| weight(&record)).sum();
-        for record in batch.records().map_while(Result::ok) {
+    /// Makes a batch the unfinished one. Returns a task if it is too costly for this step.
+    fn open(
+        &mut self,
+        header: EntryHeader,
+        segment: Lsn,
+        body: &[u8],
+        work: &mut u64,
+    ) -> Option<Task> {
+        let mut effort = Effort::up_to(BATCH_WORK_MAX).with_copies();
+        let digest = Digest::of(&mut self.codec, body, &mut effort);
+        *work += effort.spent();
+
+        let offload = effort.is_exhausted().then(|| {
+            let body = body.to_vec();
+            Task::new(move |effort| Digest::of(&mut Codec::default(), &body, effort))
+        });
+        let (task, offloaded) = offload.unzip();
+        self.unfinished = Some(OpenBatch { header, segment, digest, offloaded });
+        task
+    }
+
+    /// Takes records of the unfinished batch, until the `work` of this step is enough.
+    fn take_records(&mut self, cx: &ReadContext<'_, '_>, work: &mut u64) {
+        let Self { unfinished: Some(batch), keys, findings, .. } = self else { return };
+        if let Some(offloaded) = &mut batch.offloaded {
+            let Some(digest) = offloaded.take() else { return };
+            batch.digest = digest;
+            batch.offloaded = None;
+        }
+
+        while *work < STEP_WORK {
+            let Some(record) = batch.digest.next_record(batch.header.entry_bytes()) else {
+                self.unfinished = None;
+                return;
+            };
+            *work += RECORD_WORK + record.key.map_or(0, <[u8]>::len) as u64;
             let version = Version {
-                offset: base + u64::from(record.offset_delta),
-                segment,
-                bytes: (header.entry_bytes() * weight(&record)).div_ceil(total) as u32,
-                is_tombstone: record.value.is_none(),
+                offset: batch.header.base_offset.0 + u64::from(record.offset_delta),
+                segment: batch.segment,
+                bytes: record.stored_bytes,
+                is_tombstone: record.is_tombstone,
                 has_older: false,
             };
 
@@ -333,7 +405,6 @@ impl Scan {
                     findings.record_bytes += u64::from(version.bytes);
                     removed.contains(Offset(version.offset)).then_some(version)
                 }
-                (Goal::AbortedRecords(_), _) => None,
                 (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
                 // A record without a key is from before the topic was compacted. It stays.
                 (_, None) => None,

@@ -2,12 +2,15 @@
 //! of each segment. So this state survives when the segments that it came from are dropped.
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
-//! Version 6 has a length u32 and the lane's transactions in front of the image.
+//! Version 6 has a length u32 and the lane's transactions in front of the image. Version 7 has another length and the
+//! owners behind the transactions.
 
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::checksum::{is_body_intact, seal_body};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use super::owners::OwnersImage;
 use super::producers::ProducersImage;
 use super::transactions::TransactionsImage;
 use super::upkeep::{Tombstones, UpkeepImage};
@@ -16,6 +19,8 @@ use super::{POSITION_MAX, u32_at};
 const VERSION: u32 = 5;
 /// A lane that has had transactions writes this version, which brokers before cluster version 2 cannot read.
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
+/// A lane that knows an owner writes this version. It learns of none before cluster version 3.
+const VERSION_WITH_OWNERS: u32 = 7;
 /// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
@@ -81,7 +86,7 @@ impl CheckpointImage {
     }
 }
 
-/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`] and the transactions.
+/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`], the transactions and the owners.
 pub const fn bytes_bound(partitions: usize, producers: usize, epochs: usize) -> usize {
     CHECKPOINT_FIXED_BYTES
         + CHECKPOINT_PARTITION_BYTES * partitions
@@ -93,17 +98,37 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
     let bytes = rkyv::to_bytes::<rancor::Error>(image).expect("an image in memory serialises");
     let mut body = Vec::with_capacity(8 + bytes.len());
     body.extend_from_slice(&[0; 4]);
-    if image.transactions == TransactionsImage::default() {
-        body.extend_from_slice(&VERSION.to_le_bytes());
-    } else {
-        let transactions = image.transactions.encode();
+
+    let owners = OwnersImage {
+        producers: image.producers.owners.clone(),
+        transactions: image.transactions.owners(),
+    };
+    if owners != OwnersImage::default() && !is_planted(Bug::OwnersMissingInCheckpoint) {
+        body.extend_from_slice(&VERSION_WITH_OWNERS.to_le_bytes());
+        put_section(&mut body, &image.transactions.encode());
+        put_section(&mut body, &owners.encode());
+    } else if image.transactions != TransactionsImage::default() {
         body.extend_from_slice(&VERSION_WITH_TRANSACTIONS.to_le_bytes());
-        body.extend_from_slice(&(transactions.len() as u32).to_le_bytes());
-        body.extend_from_slice(&transactions);
+        put_section(&mut body, &image.transactions.encode());
+    } else {
+        body.extend_from_slice(&VERSION.to_le_bytes());
     }
+
     body.extend_from_slice(&bytes);
     seal_body(&mut body);
     body
+}
+
+fn put_section(body: &mut Vec<u8>, section: &[u8]) {
+    body.extend_from_slice(&(section.len() as u32).to_le_bytes());
+    body.extend_from_slice(section);
+}
+
+fn take_section<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (section, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    *bytes = rest;
+    Some(section)
 }
 
 /// `None` if the body is damaged, or of another version.
@@ -111,20 +136,26 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     if body.len() < 8 || !is_body_intact(body) {
         return None;
     }
-    let mut bytes = AlignedVec::<16>::with_capacity(body.len());
-    let (transactions, rest) = match u32_at(body, 4) {
-        VERSION => (TransactionsImage::default(), &body[8..]),
-        VERSION_WITH_TRANSACTIONS => {
-            let (length, rest) = body[8..].split_first_chunk()?;
-            let (transactions, rest) =
-                rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-            (TransactionsImage::decode(transactions).ok()?, rest)
+    let version = u32_at(body, 4);
+    let mut rest = &body[8..];
+    let transactions = match version {
+        VERSION => TransactionsImage::default(),
+        VERSION_WITH_TRANSACTIONS | VERSION_WITH_OWNERS => {
+            TransactionsImage::decode(take_section(&mut rest)?).ok()?
         }
         _ => return None,
     };
+    let owners = match version {
+        VERSION_WITH_OWNERS => OwnersImage::decode(take_section(&mut rest)?).ok()?,
+        _ => OwnersImage::default(),
+    };
+
+    let mut bytes = AlignedVec::<16>::with_capacity(rest.len());
     bytes.extend_from_slice(rest);
-    let image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
-    let image = CheckpointImage { transactions, ..image };
+    let mut image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
+    image.transactions = transactions.with_owners(&owners.transactions);
+    image.producers.owners = owners.producers;
+
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.is_possible()
         && are_possible(&image.epochs)

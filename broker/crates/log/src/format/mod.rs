@@ -9,6 +9,7 @@ pub mod header_repair;
 pub mod log_start;
 pub mod manifest;
 pub mod name;
+pub mod owners;
 pub mod pages;
 pub mod producers;
 pub mod segment_header;

@@ -13,6 +13,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::POSITION_MAX;
+use super::owners::ProducerOwners;
 
 /// Batches that are remembered per producer and partition. A producer may have as many in flight.
 pub const REMEMBERED: usize = 5;
@@ -23,7 +24,12 @@ pub const FORGOTTEN_RANGES_MAX: usize = 32;
 const PAIR_BYTES_MAX: usize = (8 + 5 + 3) + (4 * 10 + 2 * 5 + 4) + 1;
 const OLDER_BYTES_MAX: usize = 6 * 5 + 4;
 const _: () = assert!(PAIR_BYTES_MAX + (REMEMBERED - 1) * OLDER_BYTES_MAX <= PRODUCER_IMAGE_BYTES);
-const _: () = assert!(PRODUCERS_MAX * PAIR_BYTES_MAX <= PRODUCERS_IMAGE_BYTES_MAX);
+const _: () = assert!(with_overdraft(PRODUCERS_MAX) * PAIR_BYTES_MAX <= PRODUCERS_IMAGE_BYTES_MAX);
+
+/// The most pairs in a table with this bound. It exceeds the bound to spare open transactions, and other accounts' retries.
+pub const fn with_overdraft(count_max: usize) -> usize {
+    count_max + count_max / 8
+}
 
 /// An appended batch, as remembered for its producer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -242,6 +248,9 @@ pub struct ProducersImage {
     time_base: i64,
     /// Packed pairs, the longest idle first.
     pairs: Vec<u8>,
+    /// Stored in a section of its own.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub owners: ProducerOwners,
 }
 
 impl ProducersImage {

@@ -2,18 +2,21 @@
 
 use std::ops::Range;
 
+use corelog_base::account::Account;
 use corelog_base::codec::{
     self, DecodeError, Field, Reader, Writer, fields, read_offset, read_optional, variants,
     write_optional,
 };
 use corelog_base::io::time::Wall;
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, read_owner, write_owner};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
+use super::owners::{OwnerList, PairOwner};
+
 const FORMAT: u8 = 1;
 
-/// Upper bound for one item of a [`TransactionsImage`], in bytes.
+/// Upper bound for one item of a [`TransactionsImage`] with the index of its owner, in bytes.
 pub const ITEM_BYTES: usize = 40;
 
 /// Names a transaction among those of its producer.
@@ -28,10 +31,10 @@ pub enum TransactionNumber {
 }
 
 /// A step of a transaction in a lane. Its batches and markers are entries of their own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionEntry {
     /// The lane takes part from here on. `deadline` is when the coordinator will abort.
-    Join { producer: ProducerEpoch, number: TransactionNumber, deadline: Wall },
+    Join { producer: ProducerEpoch, number: TransactionNumber, deadline: Wall, owner: Account },
     /// The transaction may stage offsets or acceptances in this partition of groups or queues.
     Enlist { producer: ProducerId, state: PartitionId },
     /// The outcome. `decided_end` is the journal offset behind the coordinator's decision, and 0 for an atomic write.
@@ -43,6 +46,8 @@ pub enum TransactionEntry {
     },
     /// All markers and journal records of the transaction lie before this entry.
     Done { producer: ProducerId },
+    /// The pair begins again with the next batch, which need not be transactional. Needs cluster version 3.
+    Owner(PairOwner),
 }
 
 /// A transaction between its `Join` and its `Done`.
@@ -57,24 +62,27 @@ pub struct LaneTransaction {
     pub spans: Vec<(PartitionId, Range<Offset>)>,
     /// The enlisted partitions of groups and queues.
     pub states: Vec<PartitionId>,
+    pub owner: Account,
 }
 
 /// The outcome of the latest atomic write of a producer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AtomicOutcome {
     pub number: u64,
     pub outcome: TransactionOutcome,
     /// Counts the lane's atomic writes. The outcome with the lowest count is forgotten first.
     pub ordinal: u64,
+    pub owner: Account,
 }
 
 /// An aborted range. In this order, the ranges of a producer in a partition are neighbors, sorted by their markers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StoredRange {
     pub partition: PartitionId,
     pub producer: ProducerId,
     pub last: Offset,
     pub first: Offset,
+    pub owner: Account,
 }
 
 /// The transactions of a lane in a checkpoint.
@@ -99,6 +107,24 @@ impl TransactionEntry {
 }
 
 impl TransactionsImage {
+    /// The owners of all items. [`Self::encode`] leaves them out, since a checkpoint has a section for them.
+    pub(super) fn owners(&self) -> OwnerList {
+        let unfinished = self.unfinished.iter().map(|transaction| &transaction.owner);
+        let aborted = self.aborted.iter().map(|range| &range.owner);
+        let outcomes = self.atomic_outcomes.iter().map(|(_, latest)| &latest.owner);
+        OwnerList::of(unfinished.chain(aborted).chain(outcomes))
+    }
+
+    pub(super) fn with_owners(mut self, owners: &OwnerList) -> Self {
+        let unfinished = self.unfinished.iter_mut().map(|transaction| &mut transaction.owner);
+        let aborted = self.aborted.iter_mut().map(|range| &mut range.owner);
+        let outcomes = self.atomic_outcomes.iter_mut().map(|(_, latest)| &mut latest.owner);
+        for (item, owner) in unfinished.chain(aborted).chain(outcomes).enumerate() {
+            owner.clone_from(owners.get(item));
+        }
+        self
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(FORMAT, 0);
         self.write(&mut writer);
@@ -114,20 +140,29 @@ impl TransactionsImage {
     }
 }
 
+fn unknown(_: &mut Reader<'_>) -> Result<Account, DecodeError> {
+    Ok(Account::Unknown)
+}
+
+fn skip(_: &mut Writer, _: &Account) {}
+
 variants!(TransactionNumber {
     0 => Unknown,
     1 => Coordinated(offset),
     2 => Atomic(number),
 });
 variants!(TransactionEntry {
-    1 => Join { producer, number, deadline },
+    1 => Join { producer, number, deadline, owner(read_owner, write_owner) },
     2 => Enlist { producer, state },
     3 => End { producer, number, outcome, decided_end },
     4 => Done { producer },
+    5 => Owner(pair),
 });
 fields!(LaneTransaction {
-    producer, number, deadline, outcome(read_optional, write_optional), spans, states
+    producer, number, deadline, outcome(read_optional, write_optional), spans, states, owner(unknown, skip)
 } if |transaction| transaction.spans.is_sorted_by(|one, next| one.0 < next.0));
-fields!(AtomicOutcome { number, outcome, ordinal } if |latest| latest.ordinal <= super::POSITION_MAX);
-fields!(StoredRange { partition, producer, last(read_offset), first(read_offset) });
+fields!(AtomicOutcome {
+    number, outcome, ordinal, owner(unknown, skip)
+} if |latest| latest.ordinal <= super::POSITION_MAX);
+fields!(StoredRange { partition, producer, last(read_offset), first(read_offset), owner(unknown, skip) });
 fields!(TransactionsImage { unfinished, aborted, decided_ends, atomic_outcomes });

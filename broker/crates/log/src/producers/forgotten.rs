@@ -7,9 +7,14 @@
 //! Ranges only grow, and the time in ids wraps around. So each day begins a new set of ranges, and a set is dropped when
 //! all its producers would have expired anyway.
 
+use corelog_base::account::Account;
+use corelog_base::producer::{is_foreign, is_proved};
 use corelog_protocol::ids::ProducerId;
 
-use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage};
+use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage, ProducersImage};
+
+/// Principals whose evictions cast no doubt on the retries of the others.
+const OWNERS_MAX: usize = 32;
 
 /// Times are those of the table's own clock, in ms.
 #[derive(Debug, Default)]
@@ -18,11 +23,28 @@ pub struct Forgotten {
     sets: Vec<ForgottenImage>,
     /// Upper bound for the time of lost batches, whose producers are unknown.
     lost_time: Option<i64>,
+    /// The only principals that have owned the ids in `sets`. Empty: any sender may have.
+    owners: Vec<Account>,
 }
 
 impl Forgotten {
     /// `time`: that of the producer's last batch.
-    pub fn on_evicted(&mut self, producer: ProducerId, time: i64, idle_ms_max: i64) {
+    pub fn on_evicted(
+        &mut self,
+        producer: ProducerId,
+        owner: &Account,
+        time: i64,
+        idle_ms_max: i64,
+    ) {
+        let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
+        if are_owners_known && !self.owners.contains(owner) {
+            if is_proved(owner) && self.owners.len() < OWNERS_MAX {
+                self.owners.push(owner.clone());
+            } else {
+                self.owners.clear();
+            }
+        }
+
         let is_over = |set: &ForgottenImage| set.first_time.saturating_add(idle_ms_max) < time;
         if self.sets.len() < 2 && self.sets.last().is_none_or(is_over) {
             let ranges = Vec::with_capacity(FORGOTTEN_RANGES_MAX + 1);
@@ -48,14 +70,23 @@ impl Forgotten {
         self.lost_time.take_if(|lost| *lost < time);
         if self.sets.first().is_some_and(|set| set.last_time < time) {
             self.sets.retain(|set| set.last_time >= time);
+            if self.sets.is_empty() {
+                self.owners.clear();
+            }
         }
     }
 
     /// False if it is certain that no batch of this producer was forgotten early.
-    pub fn may_contain(&self, producer: ProducerId) -> bool {
+    pub fn may_contain(&self, producer: ProducerId, sender: &Account) -> bool {
+        let may_be_owner =
+            self.owners.is_empty() || self.owners.iter().any(|owner| !is_foreign(owner, sender));
         let mut ranges = self.sets.iter().flat_map(|set| &set.ranges);
         self.has_lost_batches()
-            || ranges.any(|[first, last]| (*first..=*last).contains(&producer.0))
+            || may_be_owner && ranges.any(|[first, last]| (*first..=*last).contains(&producer.0))
+    }
+
+    pub fn owners(&self) -> &[Account] {
+        &self.owners
     }
 
     /// The sets and the time of lost batches, by a clock that is ahead by `ahead_ms`.
@@ -64,9 +95,13 @@ impl Forgotten {
     }
 
     /// The reverse of [`Self::export`].
-    pub fn import(sets: &[ForgottenImage], lost_time: Option<i64>, ahead_ms: i64) -> Self {
-        let lost_time = lost_time.map(|time| time.saturating_sub(ahead_ms));
-        Self { sets: shifted(sets, ahead_ms.saturating_neg()), lost_time }
+    pub fn import(image: &ProducersImage, ahead_ms: i64) -> Self {
+        let lost_time = image.lost_time.map(|time| time.saturating_sub(ahead_ms));
+        Self {
+            sets: shifted(&image.forgotten, ahead_ms.saturating_neg()),
+            lost_time,
+            owners: image.owners.evicted.clone(),
+        }
     }
 }
 

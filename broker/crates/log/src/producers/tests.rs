@@ -14,7 +14,7 @@ fn batch(producer: u64, epoch: u16, sequence: u32, record_count: u32) -> Produce
 }
 
 fn deduplicate(producers: &Producers, info: &ProducerInfo) -> DedupResult {
-    producers.deduplicate(info, false)
+    producers.deduplicate(info, false, &Account::Unknown)
 }
 
 fn record(producers: &mut Producers, info: &ProducerInfo, lsn: u64, time: i64) {
@@ -110,7 +110,8 @@ fn clock_that_jumps_days_ahead_does_not_expire_recent_producers() {
     record(&mut producers, &batch(3, 0, 1, 1), 4, 5_000);
     let is_remembered = |producers: &Producers| {
         matches!(deduplicate(producers, &batch(2, 0, 0, 1)), DedupResult::Duplicate(_))
-            && producers.deduplicate(&batch(1, 0, 0, 1), true) == DedupResult::Unknown
+            && producers.deduplicate(&batch(1, 0, 0, 1), true, &Account::Unknown)
+                == DedupResult::Unknown
     };
     assert!(is_remembered(&producers));
     let mut loaded = Producers::new(3, 1_000);
@@ -121,7 +122,10 @@ fn clock_that_jumps_days_ahead_does_not_expire_recent_producers() {
         assert!(is_remembered(producers));
         record(producers, &batch(3, 0, 3, 1), 6, 5_501);
         assert_eq!(producers.len(), 1, "time goes on from there");
-        assert_eq!(producers.deduplicate(&batch(1, 0, 0, 1), true), DedupResult::New);
+        assert_eq!(
+            producers.deduplicate(&batch(1, 0, 0, 1), true, &Account::Unknown),
+            DedupResult::New
+        );
     }
 }
 
@@ -129,8 +133,11 @@ fn clock_that_jumps_days_ahead_does_not_expire_recent_producers() {
 fn batch_resent_in_a_later_epoch_is_found_by_its_previous_sequence() {
     let mut producers = Producers::new(2, 1_000);
     let deduplicate_resent = |producers: &Producers, info: &ProducerInfo, epoch, sequence| {
-        producers
-            .deduplicate_resequenced(info, PreviousSequence { epoch, sequence, has_older: false })
+        producers.deduplicate_resequenced(
+            info,
+            PreviousSequence { epoch, sequence, has_older: false },
+            &Account::Unknown,
+        )
     };
     let new = batch(1, 1, 0, 3);
     assert_eq!(
@@ -184,7 +191,9 @@ fn batch_resent_in_a_later_epoch_is_found_by_its_previous_sequence() {
 fn resent_first_batch_is_unknown_once_its_producer_was_evicted() {
     let mut producers = Producers::new(2, 1_000);
     let (first, second) = (batch(1, 0, 0, 1), batch(1, 0, 1, 1));
-    let again = |producers: &Producers, info: &ProducerInfo| producers.deduplicate(info, true);
+    let again = |producers: &Producers, info: &ProducerInfo| {
+        producers.deduplicate(info, true, &Account::Unknown)
+    };
     assert_eq!(again(&producers, &first), DedupResult::New, "nothing was forgotten");
     record(&mut producers, &first, 1, 10);
     assert_eq!(again(&producers, &second), DedupResult::New);
@@ -242,7 +251,10 @@ fn batch_that_may_be_in_an_older_epoch_is_not_judged_by_a_later_one() {
     let mut producers = Producers::new(2, 1_000);
     record(&mut producers, &batch(1, 0, 0, 3), 0, 0);
     let later = PreviousSequence { epoch: 1, sequence: 0, has_older: true };
-    assert_eq!(producers.deduplicate_resequenced(&batch(1, 2, 0, 3), later), DedupResult::Unknown);
+    assert_eq!(
+        producers.deduplicate_resequenced(&batch(1, 2, 0, 3), later, &Account::Unknown),
+        DedupResult::Unknown
+    );
 }
 
 #[test]
@@ -253,13 +265,20 @@ fn every_evicted_id_stays_unknown_and_later_ids_stay_new_despite_wrong_clocks() 
     for number in 1..=5_000 {
         let first = batch(id(number), 0, 0, 1);
         if !number.is_multiple_of(100) {
-            assert_eq!(producers.deduplicate(&first, true), DedupResult::New, "{number}");
+            assert_eq!(
+                producers.deduplicate(&first, true, &Account::Unknown),
+                DedupResult::New,
+                "{number}"
+            );
         }
         record(&mut producers, &first, number, 0);
     }
     producers.load(&producers.image());
     for number in 1..=4_990 {
-        assert_eq!(producers.deduplicate(&batch(id(number), 0, 0, 1), true), DedupResult::Unknown);
+        assert_eq!(
+            producers.deduplicate(&batch(id(number), 0, 0, 1), true, &Account::Unknown),
+            DedupResult::Unknown
+        );
     }
     assert_eq!(producers.counts().evicted, 4_990);
 }
@@ -270,8 +289,14 @@ fn evicted_ids_expire_although_evictions_never_stop() {
     for number in 1..=400 {
         record(&mut producers, &batch(number, 0, 0, 1), number, 10 * number as i64);
     }
-    assert_eq!(producers.deduplicate(&batch(1, 0, 0, 1), true), DedupResult::New);
-    assert_eq!(producers.deduplicate(&batch(301, 0, 0, 1), true), DedupResult::Unknown);
+    assert_eq!(
+        producers.deduplicate(&batch(1, 0, 0, 1), true, &Account::Unknown),
+        DedupResult::New
+    );
+    assert_eq!(
+        producers.deduplicate(&batch(301, 0, 0, 1), true, &Account::Unknown),
+        DedupResult::Unknown
+    );
 }
 
 #[test]
@@ -318,5 +343,27 @@ fn producer_that_begins_in_the_middle_of_its_sequence_is_deduplicated_also_from_
         assert_eq!(deduplicate(table, &batch(1, 3, 498, 2)), DedupResult::DuplicateForgotten);
         assert_eq!(deduplicate(table, &batch(1, 4, 0, 1)), DedupResult::New);
         assert_eq!(deduplicate(table, &batch(1, 2, 0, 1)), DedupResult::Fenced);
+    }
+}
+
+#[test]
+fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_client() {
+    let mut producers = Producers::new(160, 10 * RECENT_MS);
+    let mut write = |id: u64, host: u8, time| {
+        let owner = Account::of_client([10, 0, 0, host].into(), "pod");
+        let announced = PairOwner { partition: P, producer: ProducerId(id), owner: owner.clone() };
+        producers.announced = Some(announced);
+
+        let info = batch(id, 0, 0, 1);
+        let known = KnownBatch::new(&info, Lsn(id), Offset(id), Epoch(1), time);
+        producers.record(&info, known, &Transactions::default());
+        producers.by_age.owners().held_by(&owner)
+    };
+    for id in 0..160 {
+        write(id.into(), id / 2, 0);
+    }
+
+    for count in 1..=10 {
+        assert_eq!(write(200 + count as u64, 255, RECENT_MS + 1), count);
     }
 }

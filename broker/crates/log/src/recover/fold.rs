@@ -248,6 +248,7 @@ impl LogReplay {
         // No reader sees a recovered entry before all are committed.
         self.transactions.on_committed(Lsn(u64::MAX));
 
+        self.producers.on_entry(header, body.unwrap_or_default());
         if header.kind == EntryKind::Batch {
             self.note_producer(header, body);
         }

@@ -1,5 +1,6 @@
 //! The cleaner: space comes back whatever shares a segment, through crashes, catch-up, truncation and corruption.
 
+use corelog_base::account::Account;
 use corelog_base::planted::{self, Bug};
 use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
@@ -199,7 +200,10 @@ fn follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts() {
     for _ in 0..2 {
         assert_eq!(rig.log.epoch_history(), lead.log.epoch_history());
         assert_eq!(rig.log.partition(P), lead.log.partition(P));
-        assert!(matches!(rig.log.deduplicate(&info, true), DedupResult::Duplicate(_)));
+        assert!(matches!(
+            rig.log.deduplicate(&info, true, &Account::Unknown),
+            DedupResult::Duplicate(_)
+        ));
         assert_eq!(rig.read_all(Q, 0), lead.read_all(Q, 0));
         let end = rig.log.next_lsn().0;
         rig = started_at(rig.shut_down(), resume(end, 4, None)).committed();

@@ -1,5 +1,6 @@
 //! The state of producers is a fold over the log, so it is the same after every kind of restart.
 
+use corelog_base::account::Account;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
@@ -24,7 +25,7 @@ pub fn batch(
 /// Appends a batch as a shard does, and waits until it is durable.
 fn produce(rig: &mut Rig, partition: PartitionId, producer: u64, sequence: u32, bytes: usize) {
     let (info, batch) = batch(partition, producer, sequence, bytes);
-    assert_eq!(rig.log.deduplicate(&info, false), DedupResult::New, "{info:?}");
+    assert_eq!(rig.log.deduplicate(&info, false, &Account::Unknown), DedupResult::New, "{info:?}");
     while rig.append_of(info, &batch).is_err() {
         rig.run();
     }
@@ -33,7 +34,7 @@ fn produce(rig: &mut Rig, partition: PartitionId, producer: u64, sequence: u32, 
 
 fn is_known(rig: &Rig, partition: PartitionId, producer: u64, sequence: u32, bytes: usize) -> bool {
     let (info, _) = batch(partition, producer, sequence, bytes);
-    matches!(rig.log.deduplicate(&info, false), DedupResult::Duplicate(_))
+    matches!(rig.log.deduplicate(&info, false, &Account::Unknown), DedupResult::Duplicate(_))
 }
 
 fn again(rig: &Rig, config: LogConfig) -> Rig {
@@ -53,8 +54,14 @@ fn producer_state_after_a_power_cut_matches_the_log() {
     for partition in [P, Q] {
         assert!((2..7).all(|sequence| is_known(&rig, partition, 1, sequence, 100)));
     }
-    assert_eq!(rig.log.deduplicate(&info, false), DedupResult::New, "it was not durable");
-    let DedupResult::Duplicate(known) = rig.log.deduplicate(&batch(Q, 1, 6, 100).0, false) else {
+    assert_eq!(
+        rig.log.deduplicate(&info, false, &Account::Unknown),
+        DedupResult::New,
+        "it was not durable"
+    );
+    let DedupResult::Duplicate(known) =
+        rig.log.deduplicate(&batch(Q, 1, 6, 100).0, false, &Account::Unknown)
+    else {
         panic!()
     };
     assert_eq!(known.base_offset, Offset(6));
@@ -114,9 +121,12 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
         let name = disk.segments()[0].to_owned();
         let at = disk.find(&name, &bytes);
         let intact = Rig::started(config(), disk.clone());
-        assert!(matches!(intact.log.deduplicate(&info, true), DedupResult::Duplicate(_)));
+        assert!(matches!(
+            intact.log.deduplicate(&info, true, &Account::Unknown),
+            DedupResult::Duplicate(_)
+        ));
         assert_eq!(
-            intact.log.deduplicate(&batch(P, 3, 0, 100).0, true),
+            intact.log.deduplicate(&batch(P, 3, 0, 100).0, true, &Account::Unknown),
             DedupResult::New,
             "it never came"
         );
@@ -127,14 +137,18 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
             disk.flip(&name, damaged);
             let mut rig = Rig::started(config(), disk);
             assert_eq!(
-                rig.log.deduplicate(&info, true),
+                rig.log.deduplicate(&info, true, &Account::Unknown),
                 DedupResult::Unknown,
                 "stopped: {is_stopped}"
             );
-            assert_eq!(rig.log.deduplicate(&info, false), DedupResult::New, "a new producer");
+            assert_eq!(
+                rig.log.deduplicate(&info, false, &Account::Unknown),
+                DedupResult::New,
+                "a new producer"
+            );
             produce(&mut rig, P, 4, 0, 100);
             assert_eq!(
-                rig.log.deduplicate(&batch(P, 4, 1, 100).0, true),
+                rig.log.deduplicate(&batch(P, 4, 1, 100).0, true, &Account::Unknown),
                 DedupResult::New,
                 "it is known"
             );
@@ -143,7 +157,11 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
                 rig.pass(day / 2);
                 produce(&mut rig, P, 5, sequence, 100);
             }
-            assert_eq!(rig.log.deduplicate(&info, true), DedupResult::New, "a day later");
+            assert_eq!(
+                rig.log.deduplicate(&info, true, &Account::Unknown),
+                DedupResult::New,
+                "a day later"
+            );
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A follower is rebuilt from a snapshot when its leader has already dropped the entries that it needs.
 
+use corelog_base::account::Account;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 use corelog_testkit::batch_of;
 
@@ -79,8 +80,14 @@ fn follower_rebuilt_from_a_snapshot_equals_its_leader() {
         assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
         assert_eq!(rig.log.epoch_history(), leader.log.epoch_history());
         assert_eq!(rig.log.partition(P), leader.log.partition(P));
-        assert!(matches!(rig.log.deduplicate(&info, true), DedupResult::Duplicate(_)));
-        assert_eq!(rig.log.deduplicate(&info, true), leader.log.deduplicate(&info, true));
+        assert!(matches!(
+            rig.log.deduplicate(&info, true, &Account::Unknown),
+            DedupResult::Duplicate(_)
+        ));
+        assert_eq!(
+            rig.log.deduplicate(&info, true, &Account::Unknown),
+            leader.log.deduplicate(&info, true, &Account::Unknown)
+        );
         let start = leader.log.partition(P).unwrap().log_start.0;
         assert!(start > 20);
         assert_eq!(rig.read_all(P, start), leader.read_all(P, start));

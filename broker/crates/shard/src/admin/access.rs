@@ -1,30 +1,50 @@
-//! Requests about users, roles and rules. Lists and decisions come from the view; a change goes to the controller.
+//! Requests about users, rules and quotas. Lists and decisions come from the view; a change goes to the controller.
 //!
 //! In a cluster, a quorum has confirmed the view before any of them runs.
 
 use corelog_api::refusal::{NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
 use corelog_api::{AdminRequest, Refusal};
+use corelog_base::limits::QUOTA_ENTITIES_VERSION;
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::QuotaEntity;
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
-    AccessQuestion, AccessSubject, AdminCall, UserInfo,
+    AccessEdit, AccessQuestion, AccessSubject, AdminCall, UserInfo,
 };
 
 use crate::Cx;
 
+const QUOTAS_NEED_UPGRADE: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "quotas of client ids and topics need cluster version 3: upgrade all brokers, then run `corelog cluster upgrade`",
+);
+
 /// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
 pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), Refusal> {
-    let needs_key = matches!(
-        request,
-        AdminRequest::Call(AdminCall::AccessChange(_) | AdminCall::AccessDescribe(_))
-    );
+    let needs_key = match request {
+        AdminRequest::Call(AdminCall::AccessChange(change)) => {
+            !AccessEdit::need_no_key(&change.edits)
+        }
+        AdminRequest::Call(AdminCall::AccessDescribe(describe)) => {
+            !matches!(describe.subject, AccessSubject::Quotas | AccessSubject::DiskUses)
+        }
+        _ => false,
+    };
     if needs_key && cx.config.security.is_none() { Err(SECURITY_DISABLED) } else { Ok(()) }
 }
 
 /// Returns the change for the controller. The time of a rotation is that of this broker.
 pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusal> {
     table(cx)?;
+
+    let mut entities = change.edits.iter().filter_map(AccessEdit::quota_entity);
+    if cx.view.state().settings().version < QUOTA_ENTITIES_VERSION
+        && entities.any(|entity| !matches!(entity, QuotaEntity::User(_)))
+    {
+        return Err(QUOTAS_NEED_UPGRADE);
+    }
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 
@@ -53,6 +73,14 @@ pub(crate) fn describe(
             (reply.memberships, reply.more) = page.cut(table.memberships(), std::convert::identity);
         }
         AccessSubject::Rules => (reply.rules, reply.more) = page.cut(table.rules(), Clone::clone),
+        AccessSubject::UserQuotas => {
+            let of_users =
+                table.quotas().filter(|quota| matches!(quota.entity, QuotaEntity::User(_)));
+            (reply.quotas, reply.more) = page.cut(of_users, Clone::clone)
+        }
+        AccessSubject::DiskUses => {
+            (reply.disk_uses, reply.more) = page.cut(cx.disk_quotas.uses().iter(), Clone::clone)
+        }
         AccessSubject::Quotas => {
             (reply.quotas, reply.more) = page.cut(table.quotas(), Clone::clone)
         }
@@ -66,9 +94,11 @@ pub(crate) fn describe(
     Ok(reply)
 }
 
-/// The table of the view, once it has its first admin.
+/// The table of the view. With a key, it must have its first admin.
 fn table<'a>(cx: &'a Cx<'_>) -> Result<&'a AccessTable, Refusal> {
-    Some(cx.view.access()).filter(|table| table.is_initialized()).ok_or(NO_FIRST_ADMIN)
+    let table = cx.view.access();
+    let is_ready = cx.config.security.is_none() || table.is_initialized();
+    is_ready.then_some(table).ok_or(NO_FIRST_ADMIN)
 }
 
 /// The part of a list that one reply has.

@@ -125,13 +125,14 @@ pub(crate) fn creation(
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
-    Ok(Change::TopicCreate {
+    let change = Change::TopicCreate {
         beside: beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?,
         configs: new_topic_configs(&create)?,
         partitions: create.settings.partitions,
         name: create.name.into(),
         creator: subject.principal().cloned(),
-    })
+    };
+    Ok(Rights::new(subject, cx.view.state()).within_share(change))
 }
 
 /// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
@@ -147,7 +148,11 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 }
 
 /// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
-pub(crate) fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
+pub(crate) fn alteration(
+    cx: &Cx<'_>,
+    subject: &Subject,
+    alter: TopicAlter,
+) -> Result<Change, Refusal> {
     let edits = config_edits(&alter)?;
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
@@ -155,14 +160,15 @@ pub(crate) fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refus
     {
         return Err(Refusal::new(ErrorCode::InvalidConfig, rule));
     }
-    Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
+    let change = Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() };
+    Ok(Rights::new(subject, cx.view.state()).within_share(change))
 }
 
 /// Makes a change in a copy of the view, and returns its refusal if there is one.
 pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, check: TopicCheck) -> Result<Reply, Refusal> {
     let change = match check {
         TopicCheck::Create(create) => creation(cx, subject, create)?,
-        TopicCheck::Alter(alter) => alteration(cx, alter)?,
+        TopicCheck::Alter(alter) => alteration(cx, subject, alter)?,
     };
     let mut state = cx.view.state().clone();
     let outcome = match change.command(&state, None) {

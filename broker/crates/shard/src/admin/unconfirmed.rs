@@ -2,12 +2,15 @@
 
 use std::collections::VecDeque;
 
-use corelog_api::{Allowed, Caller, Callers, Request};
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
+use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_replica::ConfirmationTicket;
 
 use crate::cluster::ViewTicket;
 use crate::route::held_bytes;
+use crate::step::loan::{Loan, Places};
 use crate::{Cx, LaneIndex};
 
 /// Requests that may wait on one shard.
@@ -29,11 +32,30 @@ pub(crate) struct UnconfirmedRequest {
     pub request: Allowed,
     pub tickets: Tickets,
     deadline: Monotonic,
+    _room: Room,
+}
+
+/// The place and the memory of a waiting request.
+#[derive(Debug)]
+pub(crate) struct Room {
+    _place: Charge,
+    _loan: Loan,
 }
 
 impl UnconfirmedRequest {
-    pub fn new(now: Monotonic, caller: Caller, request: Allowed, tickets: Tickets) -> Self {
-        Self { caller, request, tickets, deadline: now + WAIT_MAX }
+    pub fn new(
+        now: Monotonic,
+        caller: Caller,
+        request: Allowed,
+        tickets: Tickets,
+        room: Room,
+    ) -> Self {
+        Self { caller, request, tickets, deadline: now + WAIT_MAX, _room: room }
+    }
+
+    /// Gives the room back, so that the handler can take it.
+    pub fn end(self) -> (Caller, Allowed) {
+        (self.caller, self.request)
     }
 
     pub fn is_overdue(&self, now: Monotonic) -> bool {
@@ -54,6 +76,7 @@ pub(crate) struct Unconfirmed {
     /// Requests that no pass has taken up yet.
     newer: VecDeque<UnconfirmedRequest>,
     wants_pass: bool,
+    places: Places<WAITING_MAX>,
 }
 
 impl Unconfirmed {
@@ -65,8 +88,14 @@ impl Unconfirmed {
         self.len() == 0
     }
 
-    pub fn has_room_for(&self, cx: &Cx<'_>, request: &Request) -> bool {
-        self.len() < WAITING_MAX && cx.can_hold(held_bytes(request))
+    /// Takes room for a request of the payer.
+    pub fn take_room(&self, cx: &Cx<'_>, request: &Request) -> Result<Room, Refusal> {
+        let bytes = held_bytes(request);
+        if !cx.can_hold(bytes) {
+            return Err(OVERLOADED);
+        }
+        let loan = cx.loan(Use::Requests, bytes);
+        Ok(Room { _place: self.places.take(&loan)?, _loan: loan })
     }
 
     pub fn push(&mut self, cx: &mut Cx<'_>, waiting: UnconfirmedRequest) {

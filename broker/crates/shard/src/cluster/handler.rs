@@ -58,14 +58,14 @@ pub(crate) enum Progress {
 impl ControllerHandler<'_> {
     /// Handles a request to change the metadata.
     pub fn on_change(&mut self, cx: &mut Cx<'_>, caller: Caller, change: Change) {
-        let subject = match change {
+        let subject = match change.without_account() {
             Change::TopicCreate { .. } => Subject::TopicCreation,
             Change::TopicAlter { .. } => Subject::TopicAlteration,
             Change::GroupAlter { .. } => Subject::GroupAlteration,
             Change::Access { .. } => Subject::Access,
             _ => Subject::Other,
         };
-        let local = self.begin_local(caller, subject);
+        let Some(local) = self.begin_local(cx, caller, subject) else { return };
         // While this broker stops, some shards may have stopped already. They would never confirm the new version.
         let refusal = match self.lifecycle.is_transferring() {
             true => Some(STOPPING),
@@ -91,7 +91,7 @@ impl ControllerHandler<'_> {
             () if metadata.is_failed() => Some(METADATA_LOST),
             () if is_early && !is_registration => Some(RECOVERING),
             () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
-            () if requests.is_queue_full() => Some(OVERLOADED),
+            () if requests.is_queue_full(metadata.state().brokers().count()) => Some(OVERLOADED),
             () => None,
         }
     }
@@ -163,7 +163,10 @@ impl ControllerHandler<'_> {
 
     /// Handles a request for the cluster status: asks the leader, or answers directly.
     pub fn on_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller, lanes_after: LaneId) {
-        let local = self.begin_local(caller, Subject::ClusterStatus { lanes_after });
+        let Some(local) = self.begin_local(cx, caller, Subject::ClusterStatus { lanes_after })
+        else {
+            return;
+        };
         let own = self.controller.replication_status();
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
@@ -271,9 +274,19 @@ impl ControllerHandler<'_> {
         }
     }
 
-    fn begin_local(&mut self, caller: Caller, subject: Subject) -> LocalRequest {
+    /// `None`: the client's account has too many open requests, and this one is refused.
+    fn begin_local(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: Subject,
+    ) -> Option<LocalRequest> {
+        if let Err(refusal) = self.controller.requests.take_place(cx, caller) {
+            self.connections.refuse(cx, caller, refusal);
+            return None;
+        }
         self.controller.requests.caller_count += usize::from(caller != Caller::Broker);
-        LocalRequest { caller, subject }
+        Some(LocalRequest { caller, subject })
     }
 
     pub(super) fn answer_client(
@@ -283,6 +296,7 @@ impl ControllerHandler<'_> {
         result: Result<Reply, Refusal>,
     ) {
         self.controller.requests.caller_count -= usize::from(local.caller != Caller::Broker);
+        self.controller.requests.free_place(local.caller);
         self.connections.reply(cx, local.caller, result);
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use corelog_api::refusal::NO_FIRST_ADMIN;
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::account::{Charge, Use};
 use corelog_base::limits::CHANGES_QUEUED_MAX;
 use corelog_controller::access::AccessError;
 use corelog_controller::state::Outcome;
@@ -19,12 +20,16 @@ use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
 use crate::lanes::Lanes;
+use crate::step::loan::Places;
 
 const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
     the policy compact has a retention (use compact,delete)";
 
 const QUORUM_TOO_SMALL: &str = "min.insync.replicas is above the quorum: a record is acknowledged when a majority of \
     its replicas has it, which is 1 of 1, 2 of 3, or 3 of 5";
+
+const SHARE_USED_UP: &str = "the account has its share of the cluster's topics, partitions or configs: delete some of \
+    its topics, or create further ones from another account";
 
 /// Timeout of a forwarded change, in ticks of the group: 10 s.
 const CHANGE_TICKS_MAX: u32 = 200;
@@ -149,6 +154,7 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         }
         Outcome::QuorumTooSmall => (ErrorCode::InvalidConfig, QUORUM_TOO_SMALL),
         Outcome::KeysWouldMove(conflict) => (ErrorCode::KeysWouldMove, reason_of(conflict)),
+        Outcome::ShareUsedUp => (ErrorCode::LimitReached, SHARE_USED_UP),
         Outcome::LimitReached => {
             (ErrorCode::LimitReached, "the limit of topics, partitions or configs is reached")
         }
@@ -179,6 +185,10 @@ fn refusal_of_access_error(error: AccessError) -> Refusal {
         AccessError::PartitionQuota => (
             ErrorCode::LimitReached,
             "the topic's creator would exceed its quota of partitions: delete a topic, or see `corelog quota list`",
+        ),
+        AccessError::TooManyDiskQuotas => (
+            ErrorCode::LimitReached,
+            "a cluster has at most 1,024 quotas on disk space: use prefixes",
         ),
         AccessError::Full => (
             ErrorCode::LimitReached,
@@ -221,6 +231,9 @@ pub(super) struct Requests {
     applied_versions: Vec<u64>,
     /// Number of local requests that have no reply yet, wherever they wait. The broker's own do not count.
     pub caller_count: usize,
+    places: Places<CHANGES_QUEUED_MAX>,
+    /// The places of the open requests. A client may use one correlation id twice.
+    taken_places: BTreeMap<Caller, Vec<Charge>>,
 }
 
 impl Requests {
@@ -231,6 +244,8 @@ impl Requests {
             forwarded: ForwardedRequests::new(life),
             replies: Vec::new(),
             caller_count: 0,
+            places: Places::default(),
+            taken_places: BTreeMap::new(),
             awaiting_views: VecDeque::new(),
             rollouts: Rollouts::default(),
             applied_versions: vec![0; usize::from(shards)],
@@ -244,8 +259,26 @@ impl Requests {
             && self.rollouts.is_empty()
     }
 
-    pub fn is_queue_full(&self) -> bool {
-        self.queue.len() >= CHANGES_QUEUED_MAX
+    /// Takes a place for a request of the payer, until [`Self::free_place`]. The broker's own changes need none.
+    pub fn take_place(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
+        if caller != Caller::Broker {
+            let place = self.places.take(&cx.loan(Use::Requests, 0))?;
+            self.taken_places.entry(caller).or_default().push(place);
+        }
+        Ok(())
+    }
+
+    pub fn free_place(&mut self, caller: Caller) {
+        let Some(places) = self.taken_places.get_mut(&caller) else { return };
+        places.pop();
+        if places.is_empty() {
+            self.taken_places.remove(&caller);
+        }
+    }
+
+    /// Each broker shares its places among its clients. The queue has room for all of them, and for the brokers' own changes.
+    pub fn is_queue_full(&self, broker_count: usize) -> bool {
+        self.queue.len() >= (broker_count.max(1) + 1) * CHANGES_QUEUED_MAX
     }
 
     /// A change was committed. Clients get the answer when every shard has this version.
@@ -320,8 +353,9 @@ impl ForwardedRequests {
         Self { open: BTreeMap::new(), next_token: life }
     }
 
+    /// Clients can fill only half of the table.
     pub fn is_full(&self) -> bool {
-        self.open.len() >= CHANGES_QUEUED_MAX
+        self.open.len() >= 2 * CHANGES_QUEUED_MAX
     }
 
     pub fn add(&mut self, leader: BrokerId, local: LocalRequest, kind: RequestKind) -> u64 {

@@ -1,8 +1,9 @@
 //! Requests to delete the records of a partition below an offset. The leader's log moves the log start; a request waits
 //! here until that is committed.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, UNKNOWN_PARTITION};
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, Offset};
@@ -14,11 +15,12 @@ use crate::lanes::lane::LaneState;
 use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::route::unknown_partition;
+use crate::step::loan::Places;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
 /// Requests that may wait on one shard. Each step looks at all of them.
-const WAITING_MAX: usize = 64;
+pub(crate) type DeletionPlaces = Places<128>;
 const WAIT_MS_MAX: u32 = 60_000;
 
 /// A request whose log start is not committed yet.
@@ -30,6 +32,7 @@ pub(crate) struct Deletion {
     /// The log forgets the request when this epoch ends.
     epoch: Epoch,
     deadline: Monotonic,
+    _place: Charge,
 }
 
 /// Handles requests to delete records.
@@ -39,6 +42,7 @@ pub(crate) struct DeletionHandler<'a> {
     pub partitions: &'a Partitions,
     pub groups: &'a Groups,
     pub waiting: &'a mut Vec<Deletion>,
+    pub places: &'a DeletionPlaces,
 }
 
 impl DeletionHandler<'_> {
@@ -47,6 +51,11 @@ impl DeletionHandler<'_> {
             Ok(lane) => lane,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
+        let place = match self.places.take(&cx.loan(Use::Requests, 0)) {
+            Ok(place) => place,
+            Err(refusal) => return self.connections.refuse(cx, caller, refusal),
+        };
+
         let log = self.lanes[lane].log_mut();
         log.delete_before(request.partition, request.before);
         log.on_wake(&mut cx.io());
@@ -55,7 +64,14 @@ impl DeletionHandler<'_> {
             ms => ms.min(WAIT_MS_MAX),
         };
         let deadline = cx.now.monotonic + Nanos::from_millis(u64::from(wait_ms));
-        self.waiting.push(Deletion { caller, request, lane, epoch: log.epoch(), deadline });
+        self.waiting.push(Deletion {
+            caller,
+            request,
+            lane,
+            epoch: log.epoch(),
+            deadline,
+            _place: place,
+        });
     }
 
     /// Returns the index of the partition's lane, if its log can take the request.
@@ -76,7 +92,7 @@ impl DeletionHandler<'_> {
             let message = "the offset is beyond the end of the partition; nothing was deleted";
             return Err(Refusal::new(ErrorCode::OffsetOutOfRange, message));
         }
-        if self.waiting.len() < WAITING_MAX { Ok(at) } else { Err(OVERLOADED) }
+        Ok(at)
     }
 
     /// Answers the requests that have an outcome.

@@ -4,6 +4,7 @@ pub mod acks;
 pub mod assignment;
 pub mod delete_records;
 pub mod fetch;
+mod forwarded;
 pub mod offsets;
 pub mod produce;
 mod timestamp_search;

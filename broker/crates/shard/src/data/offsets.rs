@@ -1,12 +1,12 @@
 //! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp. A search may read
 //! the disk, so the queries of a request run one after the other.
 
-use std::collections::VecDeque;
-
 use corelog_api::{Caller, Reply};
+use corelog_base::account::Use;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
-use corelog_base::limits::FETCHES_MAX;
+use corelog_base::io::task::{Pending, Task};
+use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{Lookup, Read, ReadId, TimestampFilter};
 use corelog_protocol::ErrorCode;
@@ -14,18 +14,20 @@ use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
-use super::timestamp_search::{READ_BYTES, SearchStep, TimestampSearch};
+use super::timestamp_search::{CostlyBatch, READ_BYTES, SearchStep, TimestampSearch};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
 use crate::route::{refused_offsets, unknown_partition};
+use crate::step::loan::Loan;
+use crate::step::offload::TaskOwner;
+use crate::step::turns::Turns;
+use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Bytes that the searches of all requests look at between two turns. The last batch may exceed them.
-const BYTES_PER_TURN: usize = 128 << 10;
-/// Each call of the log counts as this many bytes. It walks the list of the lane's segments, which may be thousands.
-const CALL_BYTES: usize = 4 << 10;
+/// Work of one request in its turn. The last batch may exceed it.
+const TURN_WORK: u64 = SLICE_WORK / 4;
 
 #[derive(Debug)]
 struct OffsetsJob {
@@ -34,7 +36,7 @@ struct OffsetsJob {
     answers: Vec<OffsetsAnswer>,
     /// The search of the first unanswered query, once it has begun.
     searching: Option<Searching>,
-    held_bytes: usize,
+    loan: Loan,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,8 @@ enum Search {
         time: i64,
     },
     Timestamp(TimestampSearch),
+    /// The search by timestamp is on the helper thread.
+    Offloaded(Pending<TimestampSearch>),
     /// The answer is complete.
     Done,
 }
@@ -62,6 +66,7 @@ enum Progress {
     /// The log has too many reads in flight.
     Busy,
     Corrupt,
+    Costly(CostlyBatch),
 }
 
 /// Offsets requests in flight on this shard.
@@ -69,11 +74,9 @@ enum Progress {
 pub(crate) struct OffsetsJobs {
     jobs: Jobs<OffsetsJob>,
     /// Requests that continue at the end of this step, or in the next turn.
-    ready: VecDeque<JobId>,
+    ready: Turns<JobId>,
     /// Requests whose search has met a corrupt record in this lane, until [`Self::end_at_corruption`].
     damaged: Vec<(JobId, LaneIndex)>,
-    /// Bytes that the searches have looked at since the last turn, at most [`BYTES_PER_TURN`].
-    spent_bytes: usize,
     codec: Codec,
 }
 
@@ -85,11 +88,6 @@ impl OffsetsJobs {
     #[inline]
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
-    }
-
-    #[inline]
-    pub fn on_turn(&mut self) {
-        self.spent_bytes = 0;
     }
 
     /// Repeats the call of the log that a request was waiting for.
@@ -120,10 +118,20 @@ impl OffsetsJobs {
 
     /// A read from the disk is complete. Releases its pieces.
     pub fn on_read(&mut self, cx: &mut Cx<'_>, id: JobId, read: Read, pieces: Vec<Piece>) {
-        let searching = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut());
-        if let Some(Searching { search: Search::Timestamp(search), .. }) = searching {
-            search.on_read(cx.memory, &mut self.codec, read, &pieces);
-            self.ready.push_back(id);
+        if let Some(OffsetsJob { loan, searching: Some(searching), .. }) = self.jobs.get_mut(id)
+            && let Search::Timestamp(search) = &mut searching.search
+        {
+            let work_before = cx.work.total();
+            let costly = search.on_read(cx, &mut self.codec, read, &pieces);
+            let work = cx.work.total() - work_before;
+            cx.work.charge_account(cx.now.monotonic, loan.account(), work);
+
+            if let Some(batch) = costly {
+                searching.offload(cx, loan, id, batch);
+            }
+            if !matches!(searching.search, Search::Offloaded(_)) {
+                self.ready.push_back(id);
+            }
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
@@ -139,7 +147,7 @@ pub(crate) struct OffsetsHandler<'a> {
 
 impl OffsetsHandler<'_> {
     pub(crate) fn start(&mut self, cx: &mut Cx<'_>, caller: Caller, queries: Vec<OffsetsQuery>) {
-        if self.offsets.jobs.len() >= FETCHES_MAX || !cx.can_hold(0) {
+        if !cx.can_hold(0) {
             let refused =
                 queries.iter().map(|query| refused_offsets(query.partition, ErrorCode::Overloaded));
             return self.connections.reply(cx, caller, Ok(Reply::Offsets(refused.collect())));
@@ -148,28 +156,34 @@ impl OffsetsHandler<'_> {
             256 + queries.len() * (size_of::<OffsetsQuery>() + size_of::<OffsetsAnswer>());
         cx.hold(held_bytes);
         let answers = Vec::with_capacity(queries.len());
-        let job = OffsetsJob { caller, queries, answers, searching: None, held_bytes };
+        let job = OffsetsJob {
+            caller,
+            queries,
+            answers,
+            searching: None,
+            loan: cx.loan(Use::Requests, held_bytes),
+        };
         let id = self.offsets.jobs.insert(job);
         // Searches wait for `run_ready`, which limits the work of all requests together.
         self.run(cx, id, 0);
     }
 
-    /// Continues the requests that are ready, as far as this turn allows. A limit per step would let each event of
-    /// another client open a further batch.
+    /// Continues the requests that are ready, as far as this round allows.
     pub(crate) fn run_ready(&mut self, cx: &mut Cx<'_>) {
-        let mut bytes_left = BYTES_PER_TURN - self.offsets.spent_bytes;
-        while bytes_left > 0
-            && let Some(id) = self.offsets.ready.pop_front()
+        while let OffsetsJobs { jobs, ready, .. } = &mut *self.offsets
+            && let Some((turn, id)) =
+                ready.begin(cx, |id| jobs.get(*id).map(|job| job.loan.account().clone()))
         {
-            bytes_left = self.run(cx, id, bytes_left);
+            self.run(cx, id, TURN_WORK);
+            self.offsets.ready.end(cx, turn);
         }
-        self.offsets.spent_bytes = BYTES_PER_TURN - bytes_left;
     }
 
-    /// Continues with the first unanswered query. Returns what remains of `bytes_left`.
-    fn run(&mut self, cx: &mut Cx<'_>, id: JobId, mut bytes_left: usize) -> usize {
+    /// Continues with the first unanswered query. Searches stop after this much work.
+    fn run(&mut self, cx: &mut Cx<'_>, id: JobId, work: u64) {
+        let stop_at = cx.work.total() + work;
         let OffsetsJobs { jobs, ready, damaged, codec, .. } = &mut *self.offsets;
-        let Some(job) = jobs.get_mut(id) else { return bytes_left };
+        let Some(job) = jobs.get_mut(id) else { return };
         while let Some(&query) = job.queries.get(job.answers.len()) {
             let begun = job.searching.take();
             let lane = readable_lane(cx, self.lanes, self.partitions, query.partition);
@@ -196,12 +210,17 @@ impl OffsetsHandler<'_> {
 
             // The work of one step is bounded, so that a long search does not hold up other requests.
             let searching = job.searching.insert(searching);
-            if bytes_left == 0 {
-                ready.push_back(id);
-                return 0;
+            if cx.work.total() >= stop_at {
+                return ready.push_back(id);
             }
-            match searching.call_log(cx, lane, codec, &mut bytes_left) {
+            match searching.call_log(cx, lane, codec) {
                 Progress::Continues => continue,
+                Progress::Costly(batch) => {
+                    searching.offload(cx, &job.loan, id, batch);
+                    if !matches!(searching.search, Search::Offloaded(_)) {
+                        continue;
+                    }
+                }
                 Progress::Waits(read) => lane.await_read(read, ReadOwner::Offsets(id)),
                 Progress::Busy => lane.postpone_read(ReadOwner::Offsets(id)),
                 Progress::Corrupt => {
@@ -210,14 +229,13 @@ impl OffsetsHandler<'_> {
                     );
                 }
             }
-            return bytes_left;
+            return;
         }
 
         if let Some(job) = jobs.remove(id) {
-            cx.release(job.held_bytes);
+            cx.release(job.loan.bytes());
             self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
         }
-        bytes_left
     }
 }
 
@@ -268,7 +286,7 @@ impl Searching {
     fn final_answer(&self) -> Option<OffsetsAnswer> {
         match &self.search {
             Search::Done => Some(self.answer),
-            Search::AppendTime { .. } => None,
+            Search::AppendTime { .. } | Search::Offloaded(_) => None,
             Search::Timestamp(search) => match search.step() {
                 SearchStep::Skip | SearchStep::Read | SearchStep::Corrupt(_) => None,
                 SearchStep::Done(Err(code)) => {
@@ -283,19 +301,35 @@ impl Searching {
         }
     }
 
-    /// Does the next step of the search, and subtracts its work from `bytes_left`.
-    fn call_log(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: &mut Lane,
-        codec: &mut Codec,
-        bytes_left: &mut usize,
-    ) -> Progress {
-        *bytes_left = bytes_left.saturating_sub(CALL_BYTES);
+    /// Lets the helper thread search a batch. Ends the search if its account has no room for the copy.
+    fn offload(&mut self, cx: &mut Cx<'_>, loan: &Loan, id: JobId, batch: CostlyBatch) {
+        let bytes = batch.body.len();
+        match std::mem::replace(&mut self.search, Search::Done) {
+            Search::Timestamp(mut search) if bytes < cx.room_for(loan) => {
+                let (task, pending) = Task::new(move |effort| {
+                    search.search_batch(&mut Codec::default(), &batch.entry, &batch.body, effort);
+                    search
+                });
+                cx.offload(loan.account(), TaskOwner::Offsets(id), bytes, task);
+                self.search = Search::Offloaded(pending);
+            }
+            _ => self.answer.error = Some(ErrorCode::Overloaded),
+        }
+    }
+
+    /// Does the next step of the search.
+    fn call_log(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, codec: &mut Codec) -> Progress {
+        cx.work.add(cost::LOOKUP);
         let log = lane.log_mut();
         let partition = self.answer.partition;
         let lookup = match &mut self.search {
             Search::Done => return Progress::Continues,
+            Search::Offloaded(pending) => {
+                let search =
+                    pending.take().expect("only the end of its task makes the request ready");
+                self.search = Search::Timestamp(search);
+                return Progress::Continues;
+            }
             Search::AppendTime { start, time } => {
                 log.offset_at_time(&mut cx.io(), partition, *start, *time)
             }
@@ -309,13 +343,12 @@ impl Searching {
                 let start = search.filter().offsets.start;
                 let mut pieces = Vec::new();
                 let read = log.read(&mut cx.io(), (partition, 0), start, READ_BYTES, &mut pieces);
-                *bytes_left =
-                    bytes_left.saturating_sub(search.on_read(cx.memory, codec, read, &pieces));
+                let costly = search.on_read(cx, codec, read, &pieces);
                 pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
                 return match read {
                     Read::Waiting(read) => Progress::Waits(read),
                     Read::Busy => Progress::Busy,
-                    _ => Progress::Continues,
+                    _ => costly.map_or(Progress::Continues, Progress::Costly),
                 };
             }
         };

@@ -9,17 +9,19 @@
 //!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
 
 use corelog_api::refusal::{
-    INTERNAL_TOPIC, KEY_REQUIRED, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION, UPGRADE_REQUIRED,
+    INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION, UPGRADE_REQUIRED,
 };
 use corelog_api::{
     Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Reply, Request, Subject,
 };
+use corelog_base::account::Account;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS, SESSION_QUANTUM_BYTES};
+use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_log::{AppendError, Body, DedupResult, Log, NewEntry, ProducerInfo, TransactionNumber};
+use corelog_protocol::access::ResourceKind;
 use corelog_protocol::batch::{BatchError, set_max_timestamp};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::produce::Produce;
@@ -27,23 +29,27 @@ use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
 
 use super::fetch::Fetches;
-use super::transactions::{LANE_FULL, Participants, open_transaction};
+use super::transactions::{Participants, open_transaction, require_room};
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
 use crate::lanes::batch::{CheckedBatch, NewBatch, deadline_of};
-use crate::lanes::inspection::{BATCH_TOO_LARGE, Inspector, storable_bytes_max};
+use crate::lanes::inspection::{BATCH_TOO_LARGE, Inspected, Inspector, storable_bytes_max};
 use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::stage_clock::saturating_ns;
 use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
+use crate::step::admission::Line;
+use crate::step::loan::QUIET_BYTES;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
 
 /// Why a batch was not appended.
 pub(super) enum NotAppended {
     Wait,
+    /// The caller lets the helper thread inspect the batch, and tries again afterwards.
+    Costly,
     /// The batch is new, and its transaction is not open in the lane.
     NeedsJoin,
     Refused(Refusal),
@@ -107,9 +113,10 @@ impl ProduceHandler<'_> {
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, caller, refusal),
             Err(NotAppended::NeedsJoin) => unreachable!("`on_transactional` has queued it"),
+            Err(NotAppended::Costly) => return Flow::Wait(Wait::Inspection),
             Err(NotAppended::Wait) => {
                 // The frame stays in the session's buffer until the log has space.
-                cx.counters.lane_busy += 1;
+                cx.counters.lane_busy += u64::from(self.lanes[lane].is_busy());
                 return Flow::Wait(Wait::Lane(lane));
             }
         }
@@ -129,18 +136,29 @@ impl ProduceHandler<'_> {
         let Arrival { caller, lane, produce, is_query, dialect } = arrival;
 
         // Admission comes first: a batch that waits is dispatched again, and should not be checked each time.
-        self.admit_received(cx, lane, &produce, batch, received_at)?;
+        self.admit_received(cx, caller, lane, &produce, batch, received_at)?;
+        let is_bulk = self.connections.is_bulk(cx, caller, batch.len);
+        self.admit_to_window(cx, lane, caller, &produce, batch, is_bulk)?;
+
         let bytes = cx.memory.piece(batch);
         let checked = CheckedBatch::of_request(dialect, is_query, produce.partition, bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
         let socket_ns = saturating_ns(received_at - first_byte_at);
-        let new = NewBatch { caller, produce, dialect, checked, batch, socket_ns, received_at };
-        if checked.is_transactional {
-            self.on_transactional(cx, lane, new)
+        let sender =
+            checked.producer.map(|_| self.connections.sender_of(caller)).unwrap_or_default();
+        let new =
+            NewBatch { caller, sender, produce, dialect, checked, batch, socket_ns, received_at };
+        let outcome = if checked.is_transactional {
+            self.on_transactional(cx, lane, new.clone())
         } else {
             self.append_batch(cx, lane, &new)
+        };
+
+        if matches!(outcome, Err(NotAppended::Costly)) {
+            self.inspector.offload(cx, lane, &self.connections.subject_of(caller).account(), &new);
         }
+        outcome
     }
 
     /// Takes the copy of a batch from another shard. It has no receive buffer to wait in, so it joins a queue.
@@ -155,17 +173,29 @@ impl ProduceHandler<'_> {
         let checked = CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
-        // One copy waits in the queue, and the commit takes another one.
-        self.require_memory(cx, &produce, bytes.len() as u32, 2)?;
+        // One copy waits in the queue, and the commit takes another one. The sender has checked the account's share.
+        let line = if bytes.len() <= QUIET_BYTES { Line::SmallAccount } else { Line::Admitted };
+        if 2 * bytes.len() > cx.room_below(line) {
+            return Err(self.memory_refusal(cx, &produce, bytes.len() as u32).into());
+        }
         let batch = cx.memory.move_in(bytes);
 
         let received_at = cx.now.monotonic;
-        let new = NewBatch { caller, produce, dialect, checked, batch, socket_ns: 0, received_at };
+        let new = NewBatch {
+            caller,
+            sender: sender.account(),
+            produce,
+            dialect,
+            checked,
+            batch,
+            socket_ns: 0,
+            received_at,
+        };
         if checked.is_transactional {
             let sender = sender.clone();
             self.participants.push_batch(cx, self.connections, self.lanes, lane, new, sender);
         } else {
-            self.queue_forwarded(cx, lane, new);
+            self.queue_forwarded(cx, lane, &sender.account(), new);
         }
         Ok(())
     }
@@ -178,10 +208,9 @@ impl ProduceHandler<'_> {
         lane: LaneIndex,
         new: NewBatch,
     ) -> Result<(), NotAppended> {
-        let is_queued = new
-            .checked
-            .producer
-            .is_some_and(|batch| self.participants.has_writes_of(lane, batch.producer));
+        let is_queued = new.checked.producer.is_some_and(|batch| {
+            self.participants.has_writes_of(lane, batch.producer, &new.sender)
+        });
         let outcome = if is_queued {
             Err(NotAppended::NeedsJoin)
         } else {
@@ -214,7 +243,7 @@ impl ProduceHandler<'_> {
         self.append_batch(
             cx,
             lane,
-            &NewBatch { produce: Produce { durability, ..new.produce }, ..*new },
+            &NewBatch { produce: Produce { durability, ..new.produce }, ..new.clone() },
         )
     }
 
@@ -223,6 +252,7 @@ impl ProduceHandler<'_> {
     fn admit_received(
         &mut self,
         cx: &mut Cx<'_>,
+        caller: Caller,
         lane: LaneIndex,
         produce: &Produce,
         batch: Piece,
@@ -232,88 +262,69 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(NOT_LEADER));
         }
         let is_busy = self.lanes[lane].is_busy();
-        if is_busy && cx.now.monotonic > deadline_of(produce, received_at) {
+        let may_wait = is_busy || !self.lanes[lane].has_room_for_bulk();
+        if may_wait && cx.now.monotonic > deadline_of(produce, received_at) {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
         }
-        // A commit holds a copy of the batch until it is durable, and the tail cache holds it a while longer. A batch that
-        // waits needs a buffer of its session besides.
-        let copies = if is_busy { 2 } else { 1 };
-        self.require_memory(cx, produce, batch.len, copies).map_err(NotAppended::Refused)?;
+        // The log bounds its commits. So the account matters only if the batch has to wait, or if memory is short.
+        let is_ample = !may_wait && cx.can_hold(batch.len as usize);
+        if !is_ample && !self.connections.has_room_for_batch(cx, caller, batch, is_busy) {
+            return Err(self.memory_refusal(cx, produce, batch.len).into());
+        }
         if is_busy {
             return Err(NotAppended::Wait);
         }
         Ok(())
     }
 
-    #[inline(always)]
-    fn require_memory(
-        &mut self,
-        cx: &Cx<'_>,
-        produce: &Produce,
-        bytes: u32,
-        copies: usize,
-    ) -> Result<(), Refusal> {
-        if cx.can_hold(copies * bytes as usize) {
-            return Ok(());
-        }
+    #[cold]
+    fn memory_refusal(&mut self, cx: &Cx<'_>, produce: &Produce, bytes: u32) -> Refusal {
         // A retry would fail again.
         if bytes as usize > storable_bytes_max(cx.config) {
-            return Err(BATCH_TOO_LARGE);
+            return BATCH_TOO_LARGE;
         }
         self.recorder.on_memory_refusal(cx, Some(produce.partition), bytes);
-        Err(OVERLOADED)
+        OVERLOADED
     }
 
-    /// Takes a batch that another shard forwarded. It is appended now, or when the log has space, in order of arrival.
-    #[inline(never)]
-    fn queue_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, new: NewBatch) {
-        self.lanes[lane].waiting_mut().push_forwarded(new);
-        let mut bytes_left = SESSION_QUANTUM_BYTES as i64;
-        while bytes_left > 0
-            && !self.lanes[lane].is_busy()
-            && !self.inspector.needs_turn()
-            && self.lanes[lane].waiting().oldest_forwarded().is_some()
-        {
-            bytes_left -= self.append_next_forwarded(cx, lane);
+    /// Makes the batch of a bulk producer wait, if it would lengthen the flush that a quiet producer is about to need.
+    #[inline(always)]
+    pub(super) fn admit_to_window(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        caller: Caller,
+        produce: &Produce,
+        batch: Piece,
+        is_bulk: bool,
+    ) -> Result<(), NotAppended> {
+        let now = cx.now.monotonic;
+        let quiet = self.lanes.quiet_producers();
+        if !is_bulk {
+            if produce.durability.is_durable() {
+                quiet.on_quiet_batch(now, caller);
+            }
+            return Ok(());
         }
-    }
 
-    /// Appends the oldest forwarded batch. Returns the bytes touched.
-    pub fn append_next_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> i64 {
-        let Some(forwarded) = self.lanes[lane].waiting().oldest_forwarded() else { return 0 };
-        let inflated_before = self.inspector.inflated_bytes();
-        let outcome = self.append_batch(cx, lane, &forwarded);
-        let inflated = self.inspector.inflated_bytes() - inflated_before;
-        match outcome {
-            Ok(()) | Err(NotAppended::Answered) => {}
-            Err(NotAppended::Wait) => return inflated,
-            Err(NotAppended::NeedsJoin) => {
-                unreachable!("transactional batches have a queue of their own")
-            }
-            Err(NotAppended::Refused(refusal)) => {
-                self.connections.refuse(cx, forwarded.caller, refusal)
-            }
+        if quiet.on_bulk_batch(now, caller) && !self.lanes[lane].enter_bulk_window(batch.len) {
+            cx.counters.bulk_waits += 1;
+            return Err(NotAppended::Wait);
         }
-        self.lanes[lane].waiting_mut().remove_oldest_forwarded();
-        cx.memory.release(forwarded.batch.slot);
-        i64::from(forwarded.batch.len) + inflated
+        Ok(())
     }
 
     /// Appends a checked batch, or finds that it is stored already. Either way `acks` takes over its caller.
-    fn append_batch(
+    pub(super) fn append_batch(
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
-        let NewBatch {
-            produce,
-            dialect,
-            checked: CheckedBatch { record_count, producer, is_query, is_transactional },
-            batch,
-            ..
-        } = *new;
+        let NewBatch { produce, dialect, checked, batch, .. } = *new;
+        let CheckedBatch { record_count, producer, is_query, is_transactional } = checked;
+
         if cx.now.monotonic > new.deadline() {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
@@ -337,7 +348,8 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
         }
         let mut is_producer_unknown = false;
-        let open = producer.and_then(|producer| open_number(self.lanes[lane].log(), &producer));
+        let open = producer
+            .and_then(|producer| open_number(self.lanes[lane].log(), &producer, &new.sender));
         // An atomic write is recognized by its number, and its batches have no sequences.
         let is_atomic = is_transactional
             && new.caller == Caller::Broker
@@ -353,6 +365,8 @@ impl ProduceHandler<'_> {
                 DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
+                // `check_transaction` decides whether the sender has taken the id over.
+                DedupResult::Foreign if is_transactional => {}
                 // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
                 _ if is_query => {}
                 refused => {
@@ -365,12 +379,26 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(BATCH_MISSING));
         }
         if let Some(producer) = producer.as_ref().filter(|_| is_transactional || open.is_some()) {
-            check_transaction(self.lanes[lane].log(), producer, is_transactional, is_atomic)?;
+            check_transaction(cx, self.lanes[lane].log(), producer, new, is_atomic)?;
         }
         if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
             return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
         }
+        if let Some(refusal) = cx.disk_quota_refusal(produce.partition) {
+            cx.counters.quota_disk_refusals += 1;
+            return Err(NotAppended::Refused(refusal));
+        }
         let has_waiters = found.is_some_and(|found| found.has_consumers());
+        let is_plain = dialect == Dialect::Native
+            && !produce.check_delays
+            && found.is_some_and(|found| found.rules().allows_plain_append(batch.len));
+
+        // Only these batches can bring a new pair of producer and partition.
+        if let Some(producer) = &producer
+            && (producer.sequence == 0 || is_producer_unknown || is_atomic)
+        {
+            self.announce_owner(cx, lane, producer, &new.sender)?;
+        }
 
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),
@@ -382,15 +410,29 @@ impl ProduceHandler<'_> {
             producer,
             awaited: produce.durability.is_durable() || has_waiters,
         };
-        if dialect == Dialect::Native
-            && !produce.check_delays
-            && found.is_some_and(|found| found.rules().allows_plain_append(batch.len))
-        {
+        if is_plain {
             return self.append_entry(cx, lane, new, entry);
         }
         self.inspect_and_append(cx, lane, new, entry)?;
         cx.counters.batches_unknown_producer += u64::from(is_producer_unknown);
         Ok(())
+    }
+
+    #[inline(never)]
+    fn announce_owner(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        batch: &ProducerInfo,
+        sender: &Account,
+    ) -> Result<(), NotAppended> {
+        // A log that knows an owner proves the cluster version, also to a broker whose view is behind.
+        let log = self.lanes[lane].log_mut();
+        if !cx.view.has_producer_owners() && !log.is_foreign_producer(batch, sender) {
+            return Ok(());
+        }
+        let announced = log.announce_owner(&mut cx.io(), batch, sender);
+        announced.map_err(|error| self.on_append_error(lane, error))
     }
 
     /// Applies the rules of the topic and of the dialect to a new batch, and appends it.
@@ -402,7 +444,7 @@ impl ProduceHandler<'_> {
         new: &NewBatch,
         entry: NewEntry<'_>,
     ) -> Result<(), NotAppended> {
-        let NewBatch { dialect, batch, .. } = *new;
+        let batch = new.batch;
         let rules = *self.partitions.get(entry.partition).ok_or(UNKNOWN_PARTITION)?.rules();
         if !rules.allows_size(batch.len) {
             cx.counters.batches_invalid += 1;
@@ -412,16 +454,18 @@ impl ProduceHandler<'_> {
         let room =
             self.lanes[lane].log_mut().check_room_for_batch(&mut cx.io(), batch.len as usize);
         room.map_err(|error| self.on_append_error(lane, error))?;
-        cx.counters.batches_inspected += 1;
-        let inspected = self.inspector.inspect(cx.memory.piece(batch), rules, new, cx.now.wall);
+
+        let inspected = self.inspector.inspect(cx, lane, rules, new);
+        cx.counters.batches_inspected += u64::from(!matches!(inspected, Ok(Inspected::Costly)));
         cx.counters.batches_invalid += u64::from(inspected.is_err());
-        let corrected_max = match inspected {
-            Err(refusal) if refusal == KEY_REQUIRED && dialect != Dialect::Native => {
-                let indexes = self.inspector.records_without_keys(cx.memory.piece(batch));
+        let corrected_max = match inspected? {
+            Inspected::Valid { corrected_max } => corrected_max,
+            Inspected::Costly => return Err(NotAppended::Costly),
+            Inspected::KeysMissing(indexes) => {
+                cx.counters.batches_invalid += 1;
                 self.connections.reply(cx, new.caller, Ok(Reply::KeysMissing(indexes)));
                 return Err(NotAppended::Answered);
             }
-            inspected => inspected?,
         };
 
         // The producer's entry must be the one that followers and recovery derive from the stored batch.
@@ -472,24 +516,17 @@ impl ProduceHandler<'_> {
         self.acknowledge(cx, lane, new, &appended);
         Ok(())
     }
-
-    /// Refuses the forwarded batches of a busy lane whose deadline has passed.
-    pub fn expire_forwarded(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
-        for expired in self.lanes[lane].waiting_mut().take_expired_forwarded(cx.now.monotonic) {
-            cx.counters.requests_expired += 1;
-            cx.memory.release(expired.batch.slot);
-            self.connections.refuse(cx, expired.caller, EXPIRED);
-        }
-    }
 }
 
 #[inline(always)]
 fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
     match (new.dialect, new.produce.former) {
-        (Dialect::Native, None) => log.deduplicate(producer, new.produce.sent_before),
-        (Dialect::Native, Some(previous)) => log.deduplicate_resequenced(producer, previous),
+        (Dialect::Native, None) => log.deduplicate(producer, new.produce.sent_before, &new.sender),
+        (Dialect::Native, Some(previous)) => {
+            log.deduplicate_resequenced(producer, previous, &new.sender)
+        }
         // A Kafka client does not say whether it has sent the batch before.
-        (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true),
+        (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true, &new.sender),
     }
 }
 
@@ -501,33 +538,48 @@ fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
     !follows_unconfirmed && !has_overtaken
 }
 
-/// The number of the producer's open transaction in the lane.
+/// The number of the producer's open transaction in the lane. That of another principal counts only in its own partitions.
 #[inline(always)]
-fn open_number(log: &Log, producer: &ProducerInfo) -> Option<TransactionNumber> {
-    let unfinished = log.transactions().get(producer.producer)?;
-    unfinished.outcome.is_none().then_some(unfinished.number)
+fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
+    let unfinished = log.transactions().get(batch.producer)?;
+    let counts = !is_foreign(&unfinished.owner, sender)
+        || unfinished.first_offset(batch.partition).is_some();
+    (counts && unfinished.outcome.is_none()).then_some(unfinished.number)
 }
 
 /// Checks a new batch against the transaction that its producer has in the lane.
 #[inline(never)]
 fn check_transaction(
+    cx: &Cx<'_>,
     log: &Log,
     batch: &ProducerInfo,
-    is_transactional: bool,
+    new: &NewBatch,
     is_atomic: bool,
 ) -> Result<(), NotAppended> {
-    if !is_transactional {
+    if !new.checked.is_transactional {
         return Err(OUTSIDE_TRANSACTION.into());
     }
-    let open =
-        open_transaction(log, ProducerEpoch { id: batch.producer, epoch: batch.epoch }, is_atomic);
-    if open.is_none() && !is_planted(Bug::AppendBeforeJoin) {
-        return Err(NotAppended::NeedsJoin);
+    let producer = ProducerEpoch { id: batch.producer, epoch: batch.epoch };
+    let Some(open) = open_transaction(log, producer, &new.sender, is_atomic) else {
+        return if is_planted(Bug::AppendBeforeJoin) {
+            Ok(())
+        } else {
+            Err(NotAppended::NeedsJoin)
+        };
+    };
+
+    // Only a coordinator can give an id to another principal, whose sequences then begin again.
+    if log.is_foreign_producer(batch, &new.sender) {
+        if is_atomic {
+            return Err(sequence_refusal(DedupResult::Foreign).into());
+        }
+        if batch.sequence != 0 {
+            return Err(sequence_refusal(DedupResult::Gap).into());
+        }
     }
-    if !log.has_room_for_transaction_items(1)
-        && open.is_none_or(|open| open.first_offset(batch.partition).is_none())
-    {
-        return Err(LANE_FULL.into());
+
+    if open.first_offset(batch.partition).is_none() {
+        require_room(cx, log, &open.owner, batch.partition, 1)?;
     }
     Ok(())
 }
@@ -550,11 +602,9 @@ pub(crate) fn copy_for_forwarding(
     if piece.len as usize > storable_bytes_max(cx.config) {
         return Err(BATCH_TOO_LARGE);
     }
-    let checked =
-        CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
-            .map_err(|error| batch_refusal(cx, dialect, error))?;
-    let sender = checked.is_transactional.then(sender).unwrap_or_default();
-    allowed.set_batch_copy(cx.memory.piece(piece).to_vec(), sender);
+    CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
+        .map_err(|error| batch_refusal(cx, dialect, error))?;
+    allowed.set_batch_copy(cx.memory.piece(piece).to_vec(), sender());
     Ok(())
 }
 
@@ -570,7 +620,7 @@ pub(super) fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError
     }
 }
 
-const EXPIRED: Refusal =
+pub(super) const EXPIRED: Refusal =
     Refusal::new(ErrorCode::Expired, "the deadline passed before the batch was appended");
 
 const OUTSIDE_TRANSACTION: Refusal = Refusal::new(
@@ -612,6 +662,10 @@ fn sequence_refusal(result: DedupResult) -> Refusal {
         DedupResult::Mismatch => refusal(
             ErrorCode::DuplicateMismatch,
             "this sequence was already used for other records; nothing was appended",
+        ),
+        DedupResult::Foreign => Refusal::denied(
+            ResourceKind::Topic,
+            "this producer id belongs to another user: create a new producer",
         ),
         DedupResult::Fenced => refusal(
             ErrorCode::ProducerFenced,

@@ -4,13 +4,17 @@
 //! cannot match, then a read brings the next batches. Only a batch whose header promises a match is unpacked. Its match
 //! may lie below the log start, so the search may take several rounds. `offsets.rs` runs the steps.
 
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::memory::Piece;
+use corelog_base::limits::SLICE_WORK;
 use corelog_log::{Lookup, Read, TimestampFilter};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchHeader, Compression};
-use corelog_protocol::compression::{Codec, UNPACKED_BYTES_MAX};
+use corelog_protocol::batch::{BatchHeader, BatchView, Effort};
+use corelog_protocol::compression::{Codec, PackFault};
 use corelog_protocol::entry::{Entries, EntryHeader};
 use corelog_protocol::ids::Offset;
+
+use crate::Cx;
+use crate::step::work::cost;
 
 /// Bytes of one read: the distance between two points of the log's index.
 pub(super) const READ_BYTES: u32 = 64 << 10;
@@ -30,6 +34,12 @@ pub(super) struct FoundRecord {
     pub offset: Offset,
     /// `None`: the record is unreadable, and may match.
     pub timestamp: Option<i64>,
+}
+
+/// A batch that the search cannot open within a step. It goes on with [`TimestampSearch::search_batch`] on the helper thread.
+pub(super) struct CostlyBatch {
+    pub entry: EntryHeader,
+    pub body: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -73,17 +83,17 @@ impl TimestampSearch {
         };
     }
 
-    /// Takes the answer to a read, like [`Self::on_skipped`]. Returns the bytes that it has looked at.
+    /// Takes the answer to a read, like [`Self::on_skipped`].
     pub fn on_read(
         &mut self,
-        memory: &dyn Memory,
+        cx: &mut Cx<'_>,
         codec: &mut Codec,
         read: Read,
         pieces: &[Piece],
-    ) -> usize {
+    ) -> Option<CostlyBatch> {
         let start = self.filter.offsets.start;
         self.step = match read {
-            Read::Ready { .. } => return self.search_entries(memory, codec, pieces),
+            Read::Ready { .. } => return self.search_entries(cx, codec, pieces),
             Read::Waiting(_) | Read::Busy => self.step,
             Read::AtEnd => SearchStep::Done(Ok(self.best)),
             // Records were deleted during the search.
@@ -98,7 +108,7 @@ impl TimestampSearch {
                 SearchStep::Done(Err(ErrorCode::StorageUnavailable))
             }
         };
-        0
+        None
     }
 
     /// Ends a search that has met a corrupt record. `is_retriable`: a repair or another leader will soon serve the record.
@@ -111,51 +121,64 @@ impl TimestampSearch {
         }
     }
 
-    /// Stops early after much decompression. The next round reads the remaining batches again.
+    /// Stops after a slice. The next round reads the remaining batches again.
     fn search_entries(
         &mut self,
-        memory: &dyn Memory,
+        cx: &mut Cx<'_>,
         codec: &mut Codec,
         pieces: &[Piece],
-    ) -> usize {
+    ) -> Option<CostlyBatch> {
         self.step = SearchStep::Skip;
-        let mut bytes = 0;
-        for entry in pieces.iter().flat_map(|piece| Entries::new(memory.piece(*piece))) {
-            let Ok((header, body)) = entry else {
+        let stop_at = cx.work.total() + SLICE_WORK;
+        for entry in pieces.iter().flat_map(|piece| Entries::new(cx.memory.piece(*piece))) {
+            let Ok((entry, body)) = entry else {
                 self.step = self.unreadable_at(self.filter.offsets.start);
                 break;
             };
-            bytes += body.len() + self.search_batch(codec, &header, body);
-            self.advance_to(header.next_offset());
-            if self.step() != SearchStep::Skip || bytes > 2 * READ_BYTES as usize {
+
+            let mut effort = cx.batch_effort();
+            self.search_batch(codec, &entry, body, &mut effort);
+            cx.work.add(cost::copy(body.len() as u64) + effort.spent());
+            if effort.is_exhausted() {
+                return Some(CostlyBatch { entry, body: body.to_vec() });
+            }
+            if self.step() != SearchStep::Skip || cx.work.total() >= stop_at {
                 break;
             }
         }
-        bytes
+        None
     }
 
-    /// Returns the bytes that it has decompressed.
-    fn search_batch(&mut self, codec: &mut Codec, entry: &EntryHeader, body: &[u8]) -> usize {
+    /// Searches a batch, and moves behind it. Changes nothing if that exhausts the effort.
+    pub fn search_batch(
+        &mut self,
+        codec: &mut Codec,
+        entry: &EntryHeader,
+        body: &[u8],
+        effort: &mut Effort,
+    ) {
         let first = entry.base_offset.max(self.filter.offsets.start);
-        let header = BatchHeader::decode(body);
         let is_older = |header: BatchHeader| header.max_timestamp < self.filter.timestamp_min;
-        if first >= self.filter.offsets.end || header.is_ok_and(is_older) {
-            return 0;
+        if first >= self.filter.offsets.end || BatchHeader::decode(body).is_ok_and(is_older) {
+            return self.advance_to(entry.next_offset());
         }
-        let is_plain = header.is_ok_and(|header| header.compression == Compression::None);
-        let unpacked = if is_plain { Ok(None) } else { codec.unpack(body).map(Some) };
-        let searched = unpacked.and_then(|unpacked| {
-            codec.visit(unpacked.as_deref().unwrap_or(body), |record| {
-                let offset = Offset(entry.base_offset.0 + u64::from(record.offset_delta));
+
+        let searched = codec.open(body, effort).and_then(|plain| {
+            let batch = BatchView::check_header(&plain).map_err(PackFault::Records)?;
+            for record in batch.records().map_while(Result::ok) {
+                let offset = entry.base_offset.advance(record.offset_delta.into());
                 self.on_record(offset, record.timestamp);
-            })?;
-            Ok(unpacked.map_or(0, |unpacked| unpacked.len()))
+            }
+            Ok(())
         });
-        searched.unwrap_or_else(|_| {
+        if effort.is_exhausted() {
+            return;
+        }
+
+        if searched.is_err() {
             self.step = self.unreadable_at(first);
-            // The fault may have shown only in the last byte.
-            UNPACKED_BYTES_MAX
-        })
+        }
+        self.advance_to(entry.next_offset());
     }
 
     fn on_record(&mut self, offset: Offset, timestamp: i64) {

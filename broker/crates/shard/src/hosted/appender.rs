@@ -35,10 +35,12 @@ struct Failure {
 impl Appender {
     /// Why the journal must not grow now, if so.
     pub fn refusal(&self, journal: &Journal<impl JournalRecord>) -> Option<Refusal> {
-        match self.failure {
-            Some(failure) => Some(failure.refusal),
-            None => (journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED),
-        }
+        self.failure().or((journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED))
+    }
+
+    /// The refusal of the last append, during the pause that follows it.
+    pub fn failure(&self) -> Option<Refusal> {
+        self.failure.map(|failure| failure.refusal)
     }
 
     /// Whether [`Self::append`] may be called.

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 
 use corelog_api::{Caller, Callers, Refusal};
+use corelog_base::account::Use;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Offset;
 
 use crate::Cx;
+use crate::step::loan::Loan;
 use crate::wire::Connections;
 
 /// Maximum time that a reply waits for its commit.
@@ -26,7 +28,7 @@ pub struct HeldReply<T> {
     /// End of the journal when the reply was made.
     journal_end: Offset,
     deadline: Monotonic,
-    bytes: usize,
+    loan: Loan,
 }
 
 /// A caller that waits for a reply.
@@ -55,8 +57,9 @@ impl<T> HeldReplies<T> {
     ) {
         let bytes = size_of::<HeldReply<T>>() + heap_bytes;
         cx.hold(bytes);
+        let loan = cx.loan(Use::Replies, bytes);
         let deadline = cx.now.monotonic + COMMIT_WAIT_MAX;
-        self.queue.push_back(HeldReply { recipient, result, journal_end, deadline, bytes });
+        self.queue.push_back(HeldReply { recipient, result, journal_end, deadline, loan });
     }
 
     pub fn oldest(&self) -> Option<&HeldReply<T>> {
@@ -65,7 +68,7 @@ impl<T> HeldReplies<T> {
 
     /// Removes the oldest reply.
     pub fn pop(&mut self, cx: &mut Cx<'_>) -> Option<HeldReply<T>> {
-        self.queue.pop_front().inspect(|held| cx.release(held.bytes))
+        self.queue.pop_front().inspect(|held| cx.release(held.loan.bytes()))
     }
 
     /// Removes the replies to these callers.
@@ -76,7 +79,7 @@ impl<T> HeldReplies<T> {
         }
         let taken: VecDeque<_>;
         (taken, self.queue) = self.queue.drain(..).partition(is_taken);
-        taken.iter().for_each(|held| cx.release(held.bytes));
+        taken.iter().for_each(|held| cx.release(held.loan.bytes()));
         taken
     }
 }

@@ -37,7 +37,7 @@ pub trait StateMachine: Default {
     const REPLY_BEFORE_COMMIT: Bug;
 
     /// Applies a committed record of the object with this name.
-    fn replay(&mut self, name: &str, record: Self::Record);
+    fn replay(&mut self, cx: &Cx<'_>, name: &str, record: Self::Record);
 
     /// Upper estimate of the size of a snapshot.
     fn snapshot_bytes(&self) -> usize;
@@ -308,6 +308,11 @@ impl<M: StateMachine> Host<M> {
     /// When the replay has to continue. Everything else follows a commit, or can wait for a periodic run.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         self.replay.as_ref()?.reader.next_deadline(now)
+    }
+
+    /// Bytes replayed or appended since the last snapshot. Its growth measures the work of a step.
+    pub fn processed_bytes(&self) -> usize {
+        self.replay.as_ref().map_or(self.bytes_since_snapshot, Replay::applied_bytes)
     }
 
     /// Heap bytes of the large records that are not appended.

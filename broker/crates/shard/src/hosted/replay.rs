@@ -51,7 +51,7 @@ impl Replay {
     ) -> Option<Replayed> {
         for _ in 0..READS_PER_STEP {
             if let Some(found) = self.reader.take() {
-                self.on_found(machine, found);
+                self.on_found(cx, machine, found);
             }
             let bounds = lane.log().partition(self.partition)?;
             if self.has_failed || !self.reader.is_free(cx.now.monotonic) {
@@ -71,11 +71,15 @@ impl Replay {
         None
     }
 
-    fn on_found<M: StateMachine>(&mut self, machine: &mut M, found: Found) {
+    pub fn applied_bytes(&self) -> usize {
+        self.so_far.bytes
+    }
+
+    fn on_found<M: StateMachine>(&mut self, cx: &Cx<'_>, machine: &mut M, found: Found) {
         let (state, partition) = (M::NAME, self.partition.0);
         match found {
             Found::Entries { bytes, .. } => {
-                self.has_failed = self.apply(machine, &bytes).is_err();
+                self.has_failed = self.apply(cx, machine, &bytes).is_err();
                 if self.has_failed {
                     tracing::error!(
                         state,
@@ -99,6 +103,7 @@ impl Replay {
 
     fn apply<M: StateMachine>(
         &mut self,
+        cx: &Cx<'_>,
         machine: &mut M,
         entries: &[u8],
     ) -> Result<(), DecodeError> {
@@ -110,7 +115,7 @@ impl Replay {
             let skipped = self.so_far.end.0.saturating_sub(header.base_offset.0) as usize;
             for decoded in decode_batch(&batch).skip(skipped) {
                 let (name, record) = decoded?;
-                machine.replay(name, record);
+                machine.replay(cx, name, record);
             }
             self.so_far.end = header.next_offset();
         }

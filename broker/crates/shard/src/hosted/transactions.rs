@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog_api::refusal::{CANCELED, NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::transaction::{CommitMessage, Coordination};
 use corelog_api::{Caller, Callers, Refusal, Reply, Rights, Subject};
+use corelog_base::account::{Charge, Use};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::Bug;
@@ -57,7 +58,7 @@ impl StateMachine for Coordinator {
     const NAME: &'static str = "transactions";
     const REPLY_BEFORE_COMMIT: Bug = Bug::EndAnsweredBeforeCommit;
 
-    fn replay(&mut self, name: &str, record: Record) {
+    fn replay(&mut self, _: &Cx<'_>, name: &str, record: Record) {
         self.apply_committed(name, record);
     }
 
@@ -106,6 +107,8 @@ struct Parked {
     caller: Caller,
     request: Coordination,
     until: Monotonic,
+    /// The bytes of the request, in the account of its sender.
+    charge: Charge,
 }
 
 impl Coordinators {
@@ -186,12 +189,19 @@ pub(crate) struct CoordinatorsHandler<'a> {
 }
 
 impl CoordinatorsHandler<'_> {
-    pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Coordination) {
+    pub fn on_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        sender: &Subject,
+        request: Coordination,
+    ) {
+        let charge = cx.ledgers.borrowed.charge(&sender.account(), Use::Requests);
         match self.admit(cx, transaction_home(&request.id)) {
             Ok(partition) => self.execute(
                 cx,
                 partition,
-                Parked { caller, request, until: cx.now.monotonic + PARKED_MAX },
+                Parked { caller, request, until: cx.now.monotonic + PARKED_MAX, charge },
             ),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
@@ -251,18 +261,20 @@ impl CoordinatorsHandler<'_> {
     }
 
     /// Answers a request, holds its answer, or parks it.
-    fn execute(&mut self, cx: &mut Cx<'_>, partition: PartitionId, parked: Parked) {
+    fn execute(&mut self, cx: &mut Cx<'_>, partition: PartitionId, mut parked: Parked) {
         let caller = parked.caller;
         let result = self.change(cx, partition, |coordinator, context| {
-            coordinator.handle(context, &parked.request)
+            coordinator.handle(context, &parked.request, parked.charge.account())
         });
         let home = self.coordinators.homes.get_mut(&partition);
         let (Some(result), Some(home)) = (result, home) else {
             return self.connections.refuse(cx, caller, NOT_LEADER);
         };
 
+        let has_room = parked.charge.amount() + parked.charge.room() >= PARKED_BYTES;
         let result = match result {
-            Ok(Answer::Later) if cx.now.monotonic < parked.until => {
+            Ok(Answer::Later) if cx.now.monotonic < parked.until && has_room => {
+                parked.charge.set(PARKED_BYTES);
                 return home.parked.push_back(parked);
             }
             Ok(Answer::Later) => return self.connections.refuse(cx, caller, STILL_ENDING),
@@ -295,7 +307,7 @@ impl CoordinatorsHandler<'_> {
         partition: PartitionId,
         change: impl FnOnce(&mut Coordinator, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let Coordinators { homes, counts, held_bytes, .. } = &mut *self.coordinators;
+        let Coordinators { homes, counts, .. } = &mut *self.coordinators;
         let host = &mut homes.get_mut(&partition)?.host;
         let committed_end = host.committed_end(&self.lanes[host.leadership().lane]);
         let Serving { machine, journal, .. } = host.serving()?;
@@ -307,7 +319,9 @@ impl CoordinatorsHandler<'_> {
             random: cx.random,
             counts,
             epoch_max: cx.config.transactions.epoch_max,
-            has_room: *held_bytes < cx.config.memory_bytes / 8,
+            idle_ms_max: cx.config.groups.transactional_id_retention_ms.cast_signed(),
+            stored: &cx.ledgers.stored,
+            stores_owners: cx.view.has_producer_owners(),
         };
         Some(change(machine, &mut context))
     }
@@ -429,7 +443,7 @@ impl Home {
         if self.host.continue_replay(cx, lane).is_some()
             && let Some(serving) = self.host.serving()
         {
-            serving.machine.start(cx.now);
+            serving.machine.start(cx.now, &cx.ledgers.stored);
             self.seen_end = None;
         }
     }

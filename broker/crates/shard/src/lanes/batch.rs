@@ -4,6 +4,7 @@
 //! The records of a Kafka client are checked later, in `inspection`.
 
 use corelog_api::{Caller, Dialect};
+use corelog_base::account::Account;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
@@ -104,9 +105,11 @@ fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
 }
 
 /// A batch for a lane of this shard, about to be appended or waiting for space.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct NewBatch {
     pub caller: Caller,
+    /// May be unknown for a batch without a producer id.
+    pub sender: Account,
     pub produce: Produce,
     pub dialect: Dialect,
     pub checked: CheckedBatch,

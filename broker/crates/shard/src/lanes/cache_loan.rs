@@ -4,7 +4,7 @@
 //! Each lane has a small cache of its own. Commits beyond it are *surplus*, and this file decides when they leave:
 //!
 //! - when they are old,
-//! - when the shard needs the memory, oldest first, whichever lane has them,
+//! - when the shard needs the memory or the caches are at their limit, oldest first, whichever lane has them,
 //! - at once, while the shard writes more in a second than it can lend. A large cache would not reach a second back,
 //!   and a small one makes such writes faster (decision 5).
 
@@ -40,7 +40,7 @@ impl CacheLoan {
             self.list_bytes = lanes.iter().map(|lane| lane.log().cache_list_bytes()).sum();
         }
 
-        while cx.used_bytes() + self.list_bytes > used_bytes_max(cx.config) {
+        while self.is_too_large(cx, lanes) {
             let with_surplus = lanes
                 .iter_mut()
                 .filter_map(|lane| Some((lane.log().oldest_cache_surplus()?, lane)));
@@ -50,6 +50,19 @@ impl CacheLoan {
             };
             lane.log_mut().evict_cache_surplus(cx.memory, written_at);
         }
+    }
+
+    #[inline]
+    fn is_too_large(&self, cx: &Cx<'_>, lanes: &[Lane]) -> bool {
+        let used_bytes = cx.used_bytes() + self.list_bytes;
+        let cached_bytes_max = cached_bytes_max(cx.config);
+        // The caches are part of the used bytes, so most steps need no look at the lanes.
+        if used_bytes <= cached_bytes_max {
+            return false;
+        }
+
+        let cached_bytes: usize = lanes.iter().map(|lane| lane.log().cached_bytes()).sum();
+        used_bytes > used_bytes_max(cx.config) || cached_bytes > cached_bytes_max
     }
 
     fn expire(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
@@ -74,7 +87,7 @@ impl CacheLoan {
         self.measured_at = cx.now.monotonic;
         self.written_bytes = written_bytes;
 
-        let holds_a_second = bytes_per_second < used_bytes_max(cx.config) as u64;
+        let holds_a_second = bytes_per_second < cached_bytes_max(cx.config) as u64;
         for lane in lanes.iter_mut().filter(|lane| lane.id() != LaneId::METADATA) {
             lane.log_mut().keep_cache_surplus(cx.config.lends_idle_memory && holds_a_second);
         }
@@ -89,4 +102,10 @@ impl CacheLoan {
 fn used_bytes_max(config: &ShardConfig) -> usize {
     let admitted = admitted_bytes(config.memory_bytes);
     (admitted / 2).min(admitted.saturating_sub(4 * config.frame_bytes_max))
+}
+
+/// Limit of all tail caches together. Without it, a burst of writes would touch gigabytes of a large budget.
+#[inline]
+fn cached_bytes_max(config: &ShardConfig) -> usize {
+    used_bytes_max(config).min(config.working_bytes() / 8 * 3)
 }

@@ -2,26 +2,32 @@
 //!
 //! The shard that leads the partition inspects a batch just before the append. So a retry, or a batch that is forwarded or
 //! has to wait, is not decompressed for nothing. An ordinary batch of a native client needs no inspection.
+//!
+//! A batch that is too costly for a step waits where it is, while the helper thread opens a copy. It then comes here again.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use corelog_api::refusal::KEY_REQUIRED;
 use corelog_api::{Dialect, Refusal};
-use corelog_base::io::time::Wall;
-use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_base::account::{Account, Tenant};
+use corelog_base::io::task::{Pending, Task};
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_base::limits::{BODY_BYTES_HARD, SLICE_WORK};
 use corelog_controller::{ConfigKey, TimestampType, Topic};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchView, Compression, Delays};
+use corelog_protocol::batch::{BatchView, Compression, Delays, Effort, RecordSummary};
 use corelog_protocol::compression::{Codec, PackFault};
 
 use super::batch::NewBatch;
-use crate::ShardConfig;
+use crate::step::offload::TaskOwner;
+use crate::{Cx, LaneIndex, ShardConfig};
 
 /// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
-/// See [`Inspector::needs_turn`]. It takes a few milliseconds.
-const INFLATED_BYTES_PER_TURN: i64 = 4 << 20;
+/// A result is dropped after one or two of these intervals if its batch has not come again, as after a disconnect.
+const SWEEP_EVERY: Nanos = Nanos::from_secs(5);
 
 /// A refusal names at most this many records of a batch.
 const NAMED_RECORDS_MAX: usize = 1_000;
@@ -113,50 +119,66 @@ pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 8).max(config.frame_bytes_max).min(BODY_BYTES_HARD)
 }
 
-/// Checks the records of batches, and counts the work.
+/// Checks the records of batches.
 #[derive(Default)]
-pub struct Inspector {
+pub(crate) struct Inspector {
     codec: Codec,
-    /// Bytes decompressed so far. Sessions and steps are charged for them as for received bytes.
-    inflated_bytes: i64,
-    /// The value of `inflated_bytes` at the shard's last turn.
-    inflated_bytes_at_turn: i64,
+    offloaded: BTreeMap<BatchKey, Offloaded>,
+    sweep_at: Monotonic,
+    /// Work for the queued writes of transactions in this round. These wait by producer, and so take no other turns.
+    queued_work: BTreeMap<Tenant, u64>,
+}
+
+/// Recognizes a batch when it comes again.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BatchKey {
+    owner: TaskOwner,
+    bytes: u32,
+    checksum: Option<[u8; 4]>,
+}
+
+struct Offloaded {
+    /// The result is `None` if the task had no copy, and has only kept the place of its batch.
+    contents: Pending<Option<Result<Contents, PackFault>>>,
+    /// The result was there at the last sweep already.
+    is_stale: bool,
+}
+
+/// The facts about a batch that only its records tell.
+struct Contents {
+    summary: RecordSummary,
+    /// Indexes of the first records without a key, if the caller has asked for them.
+    without_keys: Vec<u32>,
+}
+
+/// The result of an inspection that has not refused its batch.
+pub(crate) enum Inspected {
+    /// `corrected_max` is the maximum timestamp of the records, if the header of a Kafka client has another one.
+    Valid { corrected_max: Option<i64> },
+    /// The topic needs keys, and these records of a Kafka client have none.
+    KeysMissing(Vec<u32>),
+    /// The batch must wait, after a call of [`Inspector::offload`].
+    Costly,
 }
 
 impl Inspector {
-    #[inline]
-    pub fn inflated_bytes(&self) -> i64 {
-        self.inflated_bytes
-    }
-
-    pub fn on_turn(&mut self) {
-        self.inflated_bytes_at_turn = self.inflated_bytes;
-    }
-
-    /// Whether so much was decompressed since the last turn that forwarded batches must wait for the next. No session
-    /// pays for those, and the driver reads no socket while messages of another shard keep coming.
-    #[inline]
-    pub fn needs_turn(&self) -> bool {
-        self.inflated_bytes - self.inflated_bytes_at_turn > INFLATED_BYTES_PER_TURN
-    }
-
     /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect demand.
-    /// Returns the maximum timestamp of the records, if the header of a Kafka client has another one.
     ///
     /// # Errors
     /// The first rule that the records violate.
     pub fn inspect(
         &mut self,
-        batch: &[u8],
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
         rules: BatchRules,
-        &NewBatch { dialect, produce, .. }: &NewBatch,
-        now: Wall,
-    ) -> Result<Option<i64>, Refusal> {
-        let batch = BatchView::check_header(batch).map_err(|_| INVALID_RECORDS)?;
-        let header = batch.header();
+        new: &NewBatch,
+    ) -> Result<Inspected, Refusal> {
+        let batch = BatchView::check_header(cx.memory.piece(new.batch));
+        let header = *batch.map_err(|_| INVALID_RECORDS)?.header();
+        let is_native = new.dialect == Dialect::Native;
 
-        let must_open = match dialect {
-            Dialect::Native => produce.check_delays,
+        let must_open = match new.dialect {
+            Dialect::Native => new.produce.check_delays,
             // A maximum below the base is wrong, and only the records have the right one.
             Dialect::Kafka { check_compressed, .. } => {
                 check_compressed
@@ -165,38 +187,143 @@ impl Inspector {
             }
         };
         if !must_open && !rules.requires_keys {
-            return Ok(None);
+            return Ok(Inspected::Valid { corrected_max: None });
         }
 
-        let mut unpacked_bytes = 0;
-        let summary = self.codec.summarize(&batch, &mut unpacked_bytes);
-        // The work counts against the connection's share even if the batch turns out to be invalid.
-        self.inflated_bytes += unpacked_bytes as i64;
-        let summary = summary.map_err(|fault| match fault {
+        let Some(contents) = self.open(cx, lane, new, rules.requires_keys && !is_native) else {
+            return Ok(Inspected::Costly);
+        };
+        let Contents { summary, without_keys } = contents.map_err(|fault| match fault {
             PackFault::TooLarge => UNPACKS_TOO_LARGE,
             PackFault::Garbage => NOT_UNPACKED,
             PackFault::Records(_) => INVALID_RECORDS,
         })?;
 
         if rules.requires_keys && !summary.has_keys {
-            return Err(KEY_REQUIRED);
+            return if is_native {
+                Err(KEY_REQUIRED)
+            } else {
+                Ok(Inspected::KeysMissing(without_keys))
+            };
         }
-        rules.check_delays(summary.delays, now)?;
+        rules.check_delays(summary.delays, cx.now.wall)?;
 
         // A native batch keeps its checksum, by which its retry is recognized.
-        let needs_patch =
-            dialect != Dialect::Native && summary.max_timestamp != header.max_timestamp;
-        Ok(needs_patch.then_some(summary.max_timestamp))
+        let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;
+        Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }
 
-    /// Returns the indexes of the first records without a key, in a batch that [`Self::inspect`] has refused for them.
+    /// `None` if the batch is too costly for this step, and the helper thread has no result yet.
+    fn open(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+        names_records: bool,
+    ) -> Option<Result<Contents, PackFault>> {
+        if !self.offloaded.is_empty()
+            && let key = BatchKey::of(cx, lane, new)
+            && let Some(offloaded) = self.offloaded.get_mut(&key)
+        {
+            let contents = offloaded.contents.take()?;
+            self.offloaded.remove(&key);
+            return contents;
+        }
+
+        let mut effort = cx.batch_effort();
+        let contents =
+            Contents::of(&mut self.codec, cx.memory.piece(new.batch), names_records, &mut effort);
+        cx.work.add(effort.spent());
+        (!effort.is_exhausted()).then_some(contents)
+    }
+
+    /// Gives a copy of a costly batch to the helper thread, unless that has one. Without room for the copy, the batch
+    /// comes again after the earlier tasks of its account.
     #[cold]
-    pub fn records_without_keys(&mut self, batch: &[u8]) -> Vec<u32> {
-        let plain = self.codec.unpack(batch).unwrap_or_default();
-        self.inflated_bytes += plain.len() as i64;
-        let Ok(view) = BatchView::check_header(&plain) else { return Vec::new() };
-        let records = (0..).zip(view.records().map_while(Result::ok));
-        let without_keys = records.filter(|(_, record)| record.key.is_none());
-        without_keys.map(|(index, _)| index).take(NAMED_RECORDS_MAX).collect()
+    pub fn offload(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, account: &Account, new: &NewBatch) {
+        let key = BatchKey::of(cx, lane, new);
+        if self.offloaded.contains_key(&key) {
+            return;
+        }
+        self.sweep(cx.now.monotonic);
+
+        let topic = cx.view.state().topic_of(new.produce.partition);
+        let names_records = topic.is_some_and(|topic| topic.settings.cleanup.policy.compacts());
+        let has_room = cx.may_offload(account, new.batch.len as usize);
+        let copy = has_room.then(|| cx.memory.piece(new.batch).to_vec());
+        let input_bytes = copy.as_ref().map_or(0, Vec::len);
+
+        let (task, contents) = Task::new(move |effort| {
+            copy.map(|batch| Contents::of(&mut Codec::default(), &batch, names_records, effort))
+        });
+        cx.offload(account, key.owner, input_bytes, task);
+        self.offloaded.insert(key, Offloaded { contents, is_stale: false });
+    }
+
+    fn sweep(&mut self, now: Monotonic) {
+        if now < self.sweep_at {
+            return;
+        }
+        self.sweep_at = now + SWEEP_EVERY;
+        self.offloaded.retain(|_, offloaded| !offloaded.is_stale);
+        for offloaded in self.offloaded.values_mut() {
+            offloaded.is_stale = !offloaded.contents.is_waiting();
+        }
+    }
+
+    /// Whether the queued writes of an account have had their slice of this round.
+    pub fn needs_turn(&self, account: &Account) -> bool {
+        self.queued_work.get(&account.tenant()).is_some_and(|work| *work >= SLICE_WORK)
+    }
+
+    pub fn charge_queued_write(&mut self, cx: &mut Cx<'_>, account: &Account, work: u64) {
+        if work > 0 {
+            *self.queued_work.entry(account.tenant()).or_default() += work;
+            cx.work.charge_account(cx.now.monotonic, account, work);
+        }
+    }
+
+    #[inline]
+    pub fn wants_turn(&self) -> bool {
+        !self.queued_work.is_empty()
+    }
+
+    pub fn on_turn(&mut self) {
+        self.queued_work.clear();
+    }
+}
+
+impl BatchKey {
+    fn of(cx: &Cx<'_>, lane: LaneIndex, new: &NewBatch) -> Self {
+        let owner = TaskOwner::Batch {
+            lane,
+            partition: new.produce.partition,
+            caller: new.caller,
+            producer: new.checked.producer.map(|info| info.producer),
+        };
+        let checksum = cx.memory.piece(new.batch).first_chunk().copied();
+        Self { owner, bytes: new.batch.len, checksum }
+    }
+}
+
+impl Contents {
+    fn of(
+        codec: &mut Codec,
+        batch: &[u8],
+        names_records: bool,
+        effort: &mut Effort,
+    ) -> Result<Self, PackFault> {
+        let view = BatchView::check_header(batch).map_err(PackFault::Records)?;
+        let summary = codec.summarize(&view, effort)?;
+        if summary.has_keys || !names_records {
+            return Ok(Self { summary, without_keys: Vec::new() });
+        }
+
+        let plain = codec.open(batch, effort)?;
+        let view = BatchView::check_header(&plain).map_err(PackFault::Records)?;
+        let keyless = view.records().map_while(Result::ok).filter(|record| record.key.is_none());
+        let without_keys =
+            keyless.map(|record| record.offset_delta).take(NAMED_RECORDS_MAX).collect();
+        Ok(Self { summary, without_keys })
     }
 }

@@ -5,22 +5,25 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use corelog_base::account::Account;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, Log, LostFile, ReadId};
+use corelog_log::{Appended, Log, LogEvent, LostFile, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::{Leader, Meter, Replica, Traffic};
 
+use super::bulk::BulkWindow;
 use super::disk_move::RunningMove;
 use super::lost_ranges::LostRanges;
 use super::pending::{PendingAck, PendingAcks};
+use super::polled_log::PolledLog;
 use super::replication::ReplicaContext;
 use super::stage_clock::StageClock;
-use super::waiting::WaitingBatches;
+use super::waiting::{Awaited, Source, WaitingBatches};
 use crate::Cx;
 use crate::lanes::leaderless::Leaderless;
 
@@ -58,7 +61,7 @@ pub enum ReadOwner {
 /// The fields are open only to this folder, whose files have the lane's methods.
 pub struct Lane {
     pub(super) id: LaneId,
-    pub(super) log: Log,
+    pub(super) log: PolledLog,
     pub(super) state: LaneState,
     /// Recovery is complete: the log may be read, even if its directory fails later.
     pub(super) is_recovered: bool,
@@ -67,6 +70,7 @@ pub struct Lane {
     is_busy: bool,
     pending: PendingAcks,
     waiting: WaitingBatches,
+    bulk: BulkWindow,
     pub(super) times: StageClock,
     /// Reads from the disk that are in flight, with the jobs that wait for them.
     pub(super) reads: BTreeMap<ReadId, ReadOwner>,
@@ -88,13 +92,14 @@ impl Lane {
     pub fn new(id: LaneId, log: Log) -> Self {
         Self {
             id,
-            log,
+            log: PolledLog::new(log),
             state: LaneState::Recovering,
             is_recovered: false,
             pending: PendingAcks::default(),
             times: StageClock::default(),
             is_busy: false,
             waiting: WaitingBatches::default(),
+            bulk: BulkWindow::default(),
             reads: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
             traffic: Traffic::default(),
@@ -124,6 +129,16 @@ impl Lane {
     #[inline]
     pub fn log_mut(&mut self) -> &mut Log {
         &mut self.log
+    }
+
+    #[inline]
+    pub fn log_deadline(&self) -> Option<Monotonic> {
+        self.log.next_deadline()
+    }
+
+    #[inline]
+    pub fn poll_log_event(&mut self) -> Option<LogEvent> {
+        self.log.poll_event()
     }
 
     #[inline]
@@ -453,8 +468,36 @@ impl Lane {
 
     /// Whether a waiting batch could be appended now.
     pub fn can_serve_waiting(&self) -> bool {
-        let is_wanted = !self.waiting.is_empty();
-        is_wanted && !self.is_busy
+        self.can_serve(Awaited::Space) || self.can_serve(Awaited::Window)
+    }
+
+    #[inline]
+    pub fn can_serve(&self, awaited: Awaited) -> bool {
+        self.waiting.has(awaited)
+            && !self.is_busy
+            && (awaited == Awaited::Space || self.has_room_for_bulk())
+    }
+
+    /// Queues the source of a batch that the lane has just told to wait.
+    pub fn queue_up(&mut self, account: &Account, source: Source) {
+        let awaited = if self.is_busy { Awaited::Space } else { Awaited::Window };
+        self.waiting.push(awaited, account, source);
+    }
+
+    /// Also true if the lane would refuse the batch, since no flush may come then.
+    pub fn has_room_for_bulk(&self) -> bool {
+        self.bulk.has_room(&self.log) || self.state != LaneState::Serving || self.is_led_elsewhere()
+    }
+
+    /// Counts a batch in the window for bulk data. Returns false if it must wait for a flush instead.
+    pub fn enter_bulk_window(&mut self, bytes: u32) -> bool {
+        let has_room = self.has_room_for_bulk();
+        if has_room {
+            self.bulk.add(&self.log, bytes);
+        } else {
+            self.log.flush_now();
+        }
+        has_room
     }
 }
 

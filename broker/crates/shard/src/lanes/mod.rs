@@ -1,6 +1,7 @@
 //! The lanes with a replica on this shard.
 
 pub mod batch;
+mod bulk;
 mod cache_loan;
 pub mod disk_move;
 pub mod inspection;
@@ -12,6 +13,7 @@ mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
 pub mod pending;
+mod polled_log;
 pub mod replication;
 pub mod stage_clock;
 pub mod waiting;
@@ -22,6 +24,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
+use self::bulk::QuietProducers;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
@@ -29,6 +32,7 @@ use crate::{Cx, LaneIndex, ShardConfig};
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
+    quiet_producers: QuietProducers,
     /// The position of a lane is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s, so lanes are never taken out.
     /// On shard 0 the first is the metadata lane.
     list: Vec<Lane>,
@@ -43,6 +47,11 @@ pub(crate) struct Lanes {
 }
 
 impl Lanes {
+    #[inline]
+    pub fn quiet_producers(&mut self) -> &mut QuietProducers {
+        &mut self.quiet_producers
+    }
+
     pub fn len(&self) -> usize {
         self.list.len()
     }

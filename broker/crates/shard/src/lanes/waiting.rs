@@ -1,78 +1,172 @@
-//! The batches that wait for space in a lane's log.
+//! The batches that wait for a lane's log. Accounts take turns by their work.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use corelog_base::account::{Account, FairQueue};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::PartitionId;
 
 use super::batch::NewBatch;
+use crate::step::loan::Loan;
 
-/// Batches that wait for space in a lane's log.
+/// Batches that wait for a lane's log.
 #[derive(Debug, Default)]
 pub struct WaitingBatches {
-    /// Connections with a batch for this lane that wait for space, oldest first.
-    conns: VecDeque<Conn>,
-    /// Batches from other shards that wait for space.
-    forwarded: VecDeque<NewBatch>,
-    /// Whether the last batch that got space came from another shard. Local and forwarded batches take turns.
-    last_was_forwarded: bool,
+    /// By [`Awaited`].
+    queues: [FairQueue<Source>; 2],
+    /// Each backlog is in one of the queues, unless it waits for an inspection.
+    forwarded: BTreeMap<(PartitionId, Account), Backlog>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// A turn in which the log is not busy.
+    Space,
+    /// Room in the lane's window for bulk data, too.
+    Window,
+}
+
+/// The place of batches that must keep their order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Source {
+    /// The receive buffer of this connection.
+    Connection(Conn),
+    /// The backlog of the account for this partition.
+    Forwarded(PartitionId),
+}
+
+/// The batches of one account and partition that other shards have forwarded, oldest first.
+#[derive(Debug, Default)]
+struct Backlog {
+    batches: VecDeque<(NewBatch, Loan)>,
+    awaits_inspection: bool,
 }
 
 impl WaitingBatches {
     pub fn len(&self) -> usize {
-        self.conns.len() + self.forwarded.len()
+        let forwarded: usize = self.forwarded.values().map(|backlog| backlog.batches.len()).sum();
+        self.connections().count() + forwarded
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.conns.is_empty() && self.forwarded.is_empty()
+        self.queues.iter().all(FairQueue::is_empty) && self.forwarded.is_empty()
     }
 
-    /// A connection has a batch for this lane in its own buffer.
-    pub fn push_connection(&mut self, conn: Conn) {
-        self.conns.push_back(conn);
+    #[inline]
+    pub fn has(&self, awaited: Awaited) -> bool {
+        !self.queues[awaited as usize].is_empty()
     }
 
-    /// The connections that wait, first in line first.
+    pub fn push(&mut self, awaited: Awaited, account: &Account, source: Source) {
+        self.queues[awaited as usize].push(account, source);
+    }
+
+    pub fn pop(&mut self, awaited: Awaited) -> Option<(Account, Source)> {
+        self.queues[awaited as usize].pop()
+    }
+
+    pub fn spend(&mut self, awaited: Awaited, account: &Account, work: u64) {
+        self.queues[awaited as usize].spend(account, work);
+    }
+
+    /// A source was served without progress. If it has queued up again, it stays the first of its account.
+    pub fn keep_first(&mut self, awaited: Awaited, account: &Account, source: Source) {
+        self.queues[awaited as usize].promote_last_if(account, |last| *last == source);
+    }
+
+    /// The connections that wait. Those of one account are in their order.
     pub fn connections(&self) -> impl Iterator<Item = Conn> {
-        self.conns.iter().copied()
+        self.queues.iter().flat_map(FairQueue::items).filter_map(|source| match source {
+            Source::Connection(conn) => Some(*conn),
+            Source::Forwarded(_) => None,
+        })
     }
 
-    pub fn take_connections(&mut self) -> VecDeque<Conn> {
-        std::mem::take(&mut self.conns)
+    pub fn take_connections(&mut self) -> Vec<Conn> {
+        let mut conns = Vec::new();
+        for queue in &mut self.queues {
+            let mut old = std::mem::take(queue);
+            while let Some((account, source)) = old.pop() {
+                match source {
+                    Source::Connection(conn) => conns.push(conn),
+                    Source::Forwarded(_) => queue.push(&account, source),
+                }
+            }
+        }
+        conns
     }
 
-    pub fn push_forwarded(&mut self, batch: NewBatch) {
-        self.forwarded.push_back(batch);
+    /// Whether a new forwarded batch would overtake an earlier one.
+    #[inline]
+    pub fn has_backlog(&self, account: &Account, partition: PartitionId) -> bool {
+        !self.forwarded.is_empty() && self.forwarded.contains_key(&(partition, account.clone()))
     }
 
-    pub fn oldest_forwarded(&self) -> Option<NewBatch> {
-        self.forwarded.front().copied()
+    pub fn push_forwarded(&mut self, batch: NewBatch, loan: Loan) {
+        let account = loan.account();
+        let partition = batch.produce.partition;
+        if !self.has_backlog(account, partition) {
+            self.push(Awaited::Space, account, Source::Forwarded(partition));
+        }
+        self.forwarded
+            .entry((partition, account.clone()))
+            .or_default()
+            .batches
+            .push_back((batch, loan));
     }
 
-    pub fn remove_oldest_forwarded(&mut self) {
-        self.forwarded.pop_front();
+    /// `None` if all batches of the backlog have expired.
+    pub fn oldest_forwarded(&self, account: &Account, partition: PartitionId) -> Option<NewBatch> {
+        self.forwarded
+            .get(&(partition, account.clone()))?
+            .batches
+            .front()
+            .map(|(batch, _)| batch.clone())
+    }
+
+    /// Ends the turn of a backlog, and queues it again for its next batch.
+    pub fn remove_oldest_forwarded(&mut self, account: &Account, partition: PartitionId) {
+        let key = (partition, account.clone());
+        let Some(backlog) = self.forwarded.get_mut(&key) else { return };
+
+        backlog.batches.pop_front();
+        if backlog.batches.is_empty() {
+            self.forwarded.remove(&key);
+        } else {
+            self.push(Awaited::Space, account, Source::Forwarded(partition));
+        }
+    }
+
+    /// Ends the turn of a backlog. It gets no other until [`Self::on_inspected`].
+    pub fn await_inspection(&mut self, account: &Account, partition: PartitionId) {
+        if let Some(backlog) = self.forwarded.get_mut(&(partition, account.clone())) {
+            backlog.awaits_inspection = true;
+        }
+    }
+
+    pub fn on_inspected(&mut self, account: &Account, partition: PartitionId) {
+        if let Some(backlog) = self.forwarded.get_mut(&(partition, account.clone()))
+            && std::mem::take(&mut backlog.awaits_inspection)
+        {
+            self.push(Awaited::Space, account, Source::Forwarded(partition));
+        }
     }
 
     /// Removes the forwarded batches whose deadline has passed.
-    pub fn take_expired_forwarded(&mut self, now: Monotonic) -> VecDeque<NewBatch> {
-        let (expired, kept) = self.forwarded.drain(..).partition(|batch| now > batch.deadline());
-        self.forwarded = kept;
-        expired
-    }
-
-    /// Takes the connection that is next. `None` if a forwarded batch is next. The two kinds alternate: otherwise a busy
-    /// client at the wrong shard would block all local ones.
-    pub fn next_connection(&mut self) -> Option<Conn> {
-        let is_turn_of_forwarded = self.conns.is_empty() || !self.last_was_forwarded;
-        self.last_was_forwarded = is_turn_of_forwarded && !self.forwarded.is_empty();
-        if self.last_was_forwarded { None } else { self.conns.pop_front() }
-    }
-
-    /// A connection was served without progress, and has queued up again: it stays first.
-    pub fn keep_first(&mut self, conn: Conn) {
-        if self.conns.back() == Some(&conn) {
-            self.conns.rotate_right(1);
+    pub fn take_expired_forwarded(&mut self, now: Monotonic) -> Vec<NewBatch> {
+        let mut expired = Vec::new();
+        for Backlog { batches, .. } in self.forwarded.values_mut() {
+            expired.extend(
+                batches
+                    .iter()
+                    .map(|(batch, _)| batch)
+                    .filter(|batch| now > batch.deadline())
+                    .cloned(),
+            );
+            batches.retain(|(batch, _)| now <= batch.deadline());
         }
+        expired
     }
 }

@@ -1,6 +1,6 @@
 //! Passes each admin request to its handler. `dispatch` has applied the request's declaration by now.
 
-use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Subject};
+use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subject};
 use corelog_controller::Change;
 use corelog_protocol::message::{AdminAnswer, AdminCall};
 
@@ -54,9 +54,12 @@ impl Parts {
             AdminRequest::TopicCheck(check) => Next::Reply(topics::check(cx, subject, check)?),
             AdminRequest::GroupAlter(GroupAlter { group, edits, check_only }) => {
                 check_group_configs(cx.view.state(), &group, &edits)?;
+                let change = Change::GroupAlter { group: group.into(), edits };
                 match check_only {
                     true => Next::Reply(Reply::GroupAltered),
-                    false => Next::Change(Change::GroupAlter { group: group.into(), edits }),
+                    false => {
+                        Next::Change(Rights::new(subject, cx.view.state()).within_share(change))
+                    }
                 }
             }
             AdminRequest::Relay(request) => {
@@ -85,7 +88,7 @@ impl Parts {
     ) -> Result<Next, Refusal> {
         Ok(match call {
             AdminCall::TopicCreate(create) => Next::Change(topics::creation(cx, subject, create)?),
-            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(cx, alter)?),
+            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(cx, subject, alter)?),
             AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),

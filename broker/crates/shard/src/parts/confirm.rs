@@ -12,7 +12,7 @@
 //!
 //! That costs one round trip and no flush. Without a confirmation the request is refused with a retriable error.
 
-use corelog_api::refusal::{CANCELED, NOT_LEADER, OVERLOADED, STOPPING};
+use corelog_api::refusal::{CANCELED, NOT_LEADER, STOPPING};
 use corelog_api::transaction::TransactionRequest;
 use corelog_api::{Allowed, Caller, Callers, Refusal, Request};
 use corelog_base::planted::{Bug, is_planted};
@@ -47,14 +47,15 @@ impl Parts {
         if !needs_view && self.lanes_to_confirm(&request).is_empty() {
             return self.execute(cx, caller, request);
         }
-        if !self.unconfirmed.has_room_for(cx, &request) {
-            return self.connections.refuse(cx, caller, OVERLOADED);
-        }
+        let room = match self.unconfirmed.take_room(cx, &request) {
+            Ok(room) => room,
+            Err(refusal) => return self.connections.refuse(cx, caller, refusal),
+        };
         let tickets = match self.controller.as_mut().filter(|_| needs_view) {
             Some(controller) => Tickets::View(controller.confirm_view()),
             None => Tickets::Lanes(Vec::new()),
         };
-        let mut waiting = UnconfirmedRequest::new(cx.now.monotonic, caller, request, tickets);
+        let mut waiting = UnconfirmedRequest::new(cx.now.monotonic, caller, request, tickets, room);
         if let Tickets::Lanes(tickets) = &mut waiting.tickets
             && self.confirm_lanes(cx, &waiting.request, tickets)
         {
@@ -69,10 +70,19 @@ impl Parts {
     /// Executes the waiting requests that are confirmed by now, and refuses those that cannot be.
     #[inline(never)]
     pub(super) fn run_confirmed(&mut self, cx: &mut Cx<'_>) {
+        let stop_at = cx.work.total().saturating_add(cx.work.slice(cx.now.monotonic));
         for _ in 0..REQUESTS_PER_STEP {
+            if cx.work.total() >= stop_at {
+                break;
+            }
             let Some(mut waiting) = self.unconfirmed.pop(cx) else { break };
             match self.is_confirmed(cx, &mut waiting) {
-                Ok(true) => self.execute(cx, waiting.caller, waiting.request),
+                Ok(true) => {
+                    let (caller, request) = waiting.end();
+                    self.connections.name_payer(cx, caller, &request, request.subject());
+                    self.execute(cx, caller, request);
+                    cx.set_payer(None);
+                }
                 Ok(false) => self.unconfirmed.put_back(cx, waiting),
                 Err(refusal) => self.connections.refuse(cx, waiting.caller, refusal),
             }

@@ -14,7 +14,7 @@
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
     AdminRequest, AdminRoute, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Request,
-    Ticket,
+    Subject, Ticket,
 };
 use corelog_base::io::connection::Conn;
 use corelog_protocol::access::Operation;
@@ -25,7 +25,9 @@ use super::Parts;
 use super::denial::refusal_of;
 use crate::Cx;
 use crate::admin::{access, freshness, space};
+use crate::data::fetch::Fetches;
 use crate::route::{Merged, Part, partition_owner};
+use crate::step::work::cost;
 use crate::wire::Flow;
 
 /// Where a client's request runs.
@@ -46,7 +48,9 @@ impl Parts {
         match self.connections.check(cx, caller, request) {
             Ok(request) => self.dispatch_allowed(cx, caller, request, within_limit),
             Err(denied) => {
+                self.connections.name_payer(cx, caller, &denied.request, &Subject::Unauthenticated);
                 self.on_denied(cx, caller, *denied, within_limit);
+                cx.set_payer(None);
                 Flow::Done
             }
         }
@@ -60,6 +64,11 @@ impl Parts {
         request: Allowed,
         within_limit: Result<(), Refusal>,
     ) -> Flow {
+        // A batch needs a payer only if it is forwarded. Its handler asks the connection when memory is short.
+        if !matches!(*request, Request::Produce(_)) {
+            self.connections.name_payer(cx, caller, &request, request.subject());
+        }
+
         let route = match request.validate() {
             Ok(()) => match self.admit(cx, caller, &request, within_limit) {
                 Ok(()) => self.route(cx, caller, &request),
@@ -68,11 +77,13 @@ impl Parts {
             Err(Invalid::Refused(refusal)) => Err(refusal),
             Err(Invalid::Malformed(reason)) => {
                 self.connections.refuse_malformed(cx, caller, reason);
+                cx.set_payer(None);
                 return Flow::Done;
             }
         };
-        if let Some(description) = request.describe_change(cx.view) {
-            self.connections.begin_change(cx, caller, description);
+        let changes = request.describe_change(cx.view);
+        if !changes.is_empty() {
+            self.connections.begin_change(cx, caller, changes);
         }
         match route {
             Ok(Route::Here) if matches!(*request, Request::Produce(_)) => {
@@ -83,6 +94,7 @@ impl Parts {
             Ok(Route::Split) => self.fan_out(cx, caller, request.into_parts().0),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
+        cx.set_payer(None);
         Flow::Done
     }
 
@@ -104,12 +116,14 @@ impl Parts {
                 return self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason));
             }
         };
+        self.connections.name_payer(cx, caller, &request, request.subject());
         let admitted = self.admit(cx, caller, &request, within_limit);
         match admitted.and_then(|()| self.route_to_owner(cx, relay.request.partition())) {
             Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
             Ok(Route::Here | Route::Split) => self.execute_when_confirmed(cx, caller, request),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
         }
+        cx.set_payer(None);
     }
 
     /// Checks whether this shard takes the request in its present state.
@@ -149,7 +163,7 @@ impl Parts {
         within_limit?;
         if let Request::Fetch(fetch, _) = request {
             cx.counters.fetches += u64::from(caller.is_client());
-            self.fetches.admit(cx, fetch)?;
+            Fetches::admit(cx, fetch)?;
         }
         Ok(())
     }
@@ -222,7 +236,11 @@ impl Parts {
         let (request, subject) = request.into_parts();
         match request {
             Request::Produce(_) => unreachable!("`dispatch` executes it"),
-            Request::Fetch(fetch, dialect) => self.fetches.start(cx, caller, fetch, dialect),
+            Request::Fetch(fetch, dialect) => {
+                if let Err(refusal) = self.fetches.start(cx, caller, fetch, dialect) {
+                    self.connections.refuse(cx, caller, refusal);
+                }
+            }
             Request::Watch(watch) => self.watches().on_request(cx, caller, watch),
             Request::Offsets(queries) => self.offsets().start(cx, caller, queries),
             Request::DeleteRecords(deletion) => self.deletions().start(cx, caller, deletion),
@@ -234,12 +252,20 @@ impl Parts {
             Request::Transaction(request) => {
                 self.execute_transaction(cx, caller, subject, *request)
             }
-            Request::Admin(request) => self.execute_admin(cx, caller, &subject, *request),
+            Request::Admin(request) => {
+                if request.is_report() {
+                    cx.work.add(cost::REPORT);
+                }
+                self.execute_admin(cx, caller, &subject, *request)
+            }
         }
     }
 
     #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
+        if matches!(*request, Request::Produce(_)) {
+            self.connections.name_payer(cx, caller, &request, request.subject());
+        }
         match crate::data::produce::copy_for_forwarding(cx, &mut request, || {
             self.connections.subject_of(caller)
         }) {
@@ -312,6 +338,18 @@ impl Parts {
         self.forwards.finish_fetch(cx, caller);
         self.fetches.force_complete_for(Callers::One(caller));
         self.unconfirmed.finish_fetch(caller);
+    }
+
+    /// Takes memory back from its largest holders while it is short. Their long polls are answered early.
+    pub(super) fn recall_memory(&mut self, cx: &mut Cx<'_>) {
+        for conn in self.connections.recall(cx) {
+            let callers = Callers::OfConnection(conn);
+            self.watches().recall(cx, conn);
+            self.fetches.force_complete_for(callers);
+            for part in self.fan_outs.open_parts(callers) {
+                self.finish_fetch(cx, part);
+            }
+        }
     }
 
     /// A connection is closed: releases what its fetches hold. Batches stay in the log, and changes of the

@@ -5,7 +5,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{LANE_WAKE_MS_MIN, PARTITIONS_PER_REQUEST_MAX};
+use corelog_base::limits::LANE_WAKE_MS_MIN;
 use corelog_log::{LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
 
@@ -15,11 +15,8 @@ use crate::data::fetch::DamagedRead;
 use crate::lanes::lane::{LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
 use crate::step::timers::Tick;
+use crate::step::work::cost;
 use crate::{Cx, LaneIndex};
-
-/// Limits for one step: fetches run, and partitions read by them. The rest continues in the next turn.
-const FETCHES_PER_STEP: usize = 256;
-const PARTITIONS_PER_STEP: usize = 8 * PARTITIONS_PER_REQUEST_MAX;
 
 impl Parts {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
@@ -79,7 +76,8 @@ impl Parts {
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
         self.lanes.trim_caches(cx);
-        self.recorder.on_step_end(cx, &self.lanes);
+        self.connections.grant_freed_memory(cx);
+        self.recorder.on_step_end(cx, &self.lanes, self.connections.is_memory_awaited());
         self.order_turn(cx);
         self.order_wake(cx);
     }
@@ -100,7 +98,7 @@ impl Parts {
     fn handle_log_events(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut has_events = false;
         for lane in self.lanes.indexes() {
-            while let Some(event) = self.lanes[lane].log_mut().poll_event() {
+            while let Some(event) = self.lanes[lane].poll_log_event() {
                 has_events = true;
                 self.on_log_event(cx, lane, event);
             }
@@ -231,18 +229,14 @@ impl Parts {
     /// Runs queued fetches. Returns whether there were any.
     fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut ran = false;
-        let mut left = PARTITIONS_PER_STEP;
-        for _ in 0..FETCHES_PER_STEP {
-            if left == 0 {
-                break;
-            }
-            let Some(id) = self.fetches.pop_ready() else { break };
+        while let Some((turn, id)) = self.fetches.begin_turn(cx) {
             ran = true;
-            left = left.saturating_sub(self.fetches.partitions_of(id));
+            cx.work.add(cost::REQUEST + self.fetches.partitions_of(id) as u64 * cost::PARTITION);
             while let Some(damaged) = self.fetches().run_fetch(cx, id) {
                 self.on_damaged_read(cx, damaged);
             }
             self.merge_parts(cx);
+            self.fetches.end_turn(cx, turn);
         }
         ran
     }
@@ -331,6 +325,7 @@ impl Parts {
                 || self.offsets.has_ready()
                 || self.unconfirmed.has_work()
                 || self.queues.is_due(now)
+                || self.inspector.wants_turn()
                 || self.groups.wants_turn()
                 || has_paced_work
                 || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
@@ -380,7 +375,7 @@ impl Parts {
         for lane in self.lanes.iter() {
             // A log with a past deadline waits for the disk. Waking it at once would change nothing.
             let soon = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
-            include(lane.log().next_deadline().map(|due| if due <= now { soon } else { due }));
+            include(lane.log_deadline().map(|due| if due <= now { soon } else { due }));
             include(Some(lane.pending().deadline_min()));
         }
         self.timers.order_wake(cx, earliest);

@@ -16,7 +16,7 @@ use crate::data::transactions;
 use crate::step::effect::Effects;
 use crate::{Cx, LaneIndex, Shard};
 
-/// Partitions and groups that one slice looks at. The groups of one home are not split.
+/// Partitions and groups that one slice looks at.
 const SLICE_ITEMS: usize = 2_048;
 /// Problems that one shard reports: of groups, and again of queues.
 const FAULTS_MAX: usize = 8;
@@ -25,6 +25,8 @@ const FAULTS_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct PartialInventory {
     next: Stage,
+    /// The last group that was collected of the current home.
+    last_group: String,
     inventory: Inventory,
     live_bytes: BTreeMap<LaneId, u64>,
     queue_faults: Vec<Fault>,
@@ -82,7 +84,7 @@ impl Parts {
                 Stage::Partitions { lane, position } => {
                     self.collect_partitions(lane, position, room)
                 }
-                Stage::Groups { home } => self.collect_groups(cx, home, groups_max),
+                Stage::Groups { home } => self.collect_groups(cx, home, room, groups_max),
                 Stage::Queues { from } => self.collect_queues(cx, from, room),
                 Stage::Complete => return true,
             };
@@ -118,16 +120,18 @@ impl Parts {
         count
     }
 
-    fn collect_groups(&mut self, cx: &Cx<'_>, home: u32, groups_max: usize) -> usize {
-        self.inventory.next = match home + 1 {
-            GROUP_HOMES => Stage::Queues { from: PartitionId(0) },
-            home => Stage::Groups { home },
-        };
+    fn collect_groups(&mut self, cx: &Cx<'_>, home: u32, room: usize, groups_max: usize) -> usize {
+        let after = std::mem::take(&mut self.inventory.last_group);
+        let report = self.groups.report(cx, home, &after, room);
+        let count = report.summaries.len();
+        match report.summaries.last() {
+            Some(last) if count == room => self.inventory.last_group.clone_from(&last.name),
+            _ if home + 1 < GROUP_HOMES => self.inventory.next = Stage::Groups { home: home + 1 },
+            _ => self.inventory.next = Stage::Queues { from: PartitionId(0) },
+        }
 
         let Inventory { groups, consumer_faults, .. } = &mut self.inventory.inventory;
-        let summaries = self.groups.summaries(cx, home);
-        let count = summaries.len();
-        groups.extend(summaries);
+        groups.extend(report.summaries);
         groups.sort_by_key(|group| match group.state {
             GroupState::Stuck => 0,
             GroupState::Stable | GroupState::Rebalancing => 1,
@@ -135,7 +139,8 @@ impl Parts {
         });
         groups.truncate(groups_max);
 
-        consumer_faults.extend(self.groups.faults(cx, home, FAULTS_MAX - consumer_faults.len()));
+        consumer_faults.extend(report.faults);
+        consumer_faults.truncate(FAULTS_MAX);
         count
     }
 

@@ -4,10 +4,8 @@ use corelog_api::{Caller, Request};
 
 use super::Parts;
 use crate::Cx;
+use crate::step::work::cost;
 use crate::wire::{Flow, KafkaBatch, Unparsed};
-
-/// Upper limit of the polls in one `run_exchanges`, with which `finish_step` begins.
-const POLLS_PER_STEP: usize = 64;
 
 impl Parts {
     /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number consumed.
@@ -16,7 +14,6 @@ impl Parts {
         while let Some(KafkaBatch { caller, request, bytes }) =
             self.connections.next_kafka_batch(cx, &mut unparsed)
         {
-            let inflated_before = self.inspector.inflated_bytes();
             let flow = match unparsed.is_metered() {
                 true => self.dispatch_metered(cx, caller, request),
                 false => self.dispatch_kafka(cx, caller, request),
@@ -24,26 +21,22 @@ impl Parts {
             if self.waits(&mut unparsed, flow) {
                 break;
             }
-            let inflated = self.inspector.inflated_bytes() - inflated_before;
-            self.connections.consume_kafka_batch(&mut unparsed, bytes, inflated);
+            self.connections.consume_kafka_batch(&mut unparsed, bytes);
         }
-        let conn = unparsed.conn();
-        let used = self.connections.end_parse(cx, unparsed);
-        self.connections.limit_large_holders(cx, conn);
-        used
+        self.connections.end_parse(cx, unparsed)
     }
 
     /// Polls exchanges, and dispatches their calls.
     #[inline(never)]
     pub(super) fn run_exchanges(&mut self, cx: &mut Cx<'_>) {
-        for _ in 0..POLLS_PER_STEP {
-            if self.connections.runnable_exchange_count() == 0 {
-                break;
+        while let Some((turn, conn)) = self.connections.begin_exchange_turn(cx) {
+            if self.connections.poll_exchange(cx, conn).is_some() {
+                while let Some((caller, request)) = self.connections.take_call(conn) {
+                    cx.work.add(cost::REQUEST);
+                    self.dispatch_kafka(cx, caller, request);
+                }
             }
-            let Some(conn) = self.connections.poll_exchange(cx) else { continue };
-            while let Some((caller, request)) = self.connections.take_call(conn) {
-                self.dispatch_kafka(cx, caller, request);
-            }
+            self.connections.end_exchange_turn(cx, turn);
         }
     }
 
@@ -51,10 +44,13 @@ impl Parts {
     /// turn, since the handlers have finished this step.
     #[inline(never)]
     pub(super) fn answer_exchanges(&mut self, cx: &mut Cx<'_>) {
-        for _ in 0..self.connections.runnable_exchange_count() {
-            if let Some(conn) = self.connections.poll_exchange(cx) {
-                self.connections.make_runnable(conn);
-            }
+        let mut with_calls = Vec::new();
+        while let Some((turn, conn)) = self.connections.begin_exchange_turn(cx) {
+            with_calls.extend(self.connections.poll_exchange(cx, conn));
+            self.connections.end_exchange_turn(cx, turn);
+        }
+        for conn in with_calls {
+            self.connections.make_runnable(conn);
         }
     }
 

@@ -196,6 +196,7 @@ impl Parts {
         }
         let is_answered = self.forwards.is_empty()
             && self.fetches.is_empty()
+            && self.connections.runnable_exchange_count() == 0
             && self.unconfirmed.is_empty()
             && self.lanes.iter().all(|lane| lane.waiting().is_empty())
             && self.controller.as_ref().is_none_or(|controller| controller.is_idle());

@@ -48,7 +48,7 @@ use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
 use crate::cluster::{Controller, ControllerHandler};
 use crate::data::assignment::Assignment;
-use crate::data::delete_records::{Deletion, DeletionHandler};
+use crate::data::delete_records::{Deletion, DeletionHandler, DeletionPlaces};
 use crate::data::fetch::{FetchHandler, Fetches};
 use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
 use crate::data::produce::ProduceHandler;
@@ -84,6 +84,7 @@ pub(crate) struct Parts {
     watches: Watches,
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
+    deletion_places: DeletionPlaces,
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
@@ -161,6 +162,7 @@ impl Parts {
             partitions: &self.partitions,
             groups: &self.groups,
             waiting: &mut self.deletions,
+            places: &self.deletion_places,
         }
     }
 
@@ -243,6 +245,7 @@ impl Parts {
             Event::Sent { conn } => self.connections.on_sent(conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
             Event::Verified { conn, verdict } => self.connections.on_verified(cx, conn, verdict),
+            Event::Offloaded => self.on_offloaded(cx),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
@@ -250,6 +253,7 @@ impl Parts {
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
             Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, reply),
+            Event::DiskQuotasMeasured { quotas } => *cx.disk_quotas = quotas,
             Event::SpaceMeasured { directories } => {
                 self.space.on_measured(cx, &self.lanes, directories);
                 self.report_usage(cx);
@@ -280,11 +284,11 @@ impl Parts {
     fn on_turn(&mut self, cx: &mut Cx<'_>) {
         cx.counters.turns += 1;
         self.timers.on_turn();
+        cx.work.begin_round();
         // The queues go first, so that waiting producers cannot keep a busy log from their journal.
         self.run_queues(cx);
         self.resume_waiting(cx);
         self.inspector.on_turn();
-        self.offsets.on_turn();
         if self.connections.has_paced_work(cx) {
             self.connections.run_paced_work(cx);
         }
@@ -323,6 +327,7 @@ impl Parts {
                 self.expire_waiting(cx, lane);
             }
             self.connections.on_tick(cx);
+            self.recall_memory(cx);
         }
     }
 

@@ -1,17 +1,19 @@
-//! Copies facts out of a shard, between two steps, for the health evaluation and for metrics. No decision of the shard
-//! depends on an observation.
+//! Copies facts out of a shard, between two steps, for the health evaluation and for metrics. Only the quotas on disk
+//! space depend on an observation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corelog_base::account::Account;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
-use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::SlowRequests;
+use corelog_replica::Traffic;
 
 use super::Parts;
 use crate::lanes::lane::{Lane, LaneState};
@@ -47,6 +49,7 @@ impl Shard {
                 connections_refused: cx.counters.connections_refused,
                 repairs: cx.counters.repairs,
             },
+            resources: cx.resource_uses(),
             slowest: parts.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
             ..Observation::default()
         };
@@ -64,8 +67,13 @@ impl Shard {
                 directory: cx.config.metadata_directory.0,
             });
         }
+        if cx.view.access().disk_quotas().next().is_some() {
+            observation.grown_partitions = parts.grown_partitions(&observation.traffic);
+        }
         if let Depth::Inventory { groups_max } = depth {
-            observation.inventory = Some(parts.take_inventory(cx, groups_max));
+            let mut inventory = parts.take_inventory(cx, groups_max);
+            inventory.accounts = cx.account_uses("", BTreeSet::new());
+            observation.inventory = Some(inventory);
         }
         observation
     }
@@ -84,6 +92,16 @@ impl Shard {
 }
 
 impl Parts {
+    /// Live bytes of the partitions that have got records.
+    fn grown_partitions(&self, traffic: &[(PartitionId, Traffic)]) -> Vec<(PartitionId, u64)> {
+        let size_of = |partition| {
+            let lane = self.partitions.get(partition)?.lane();
+            Some((partition, self.lanes[lane].log().partition_bytes(partition)?.live))
+        };
+        let grown = traffic.iter().filter(|(_, traffic)| traffic.bytes_in > 0);
+        grown.filter_map(|(partition, _)| size_of(*partition)).collect()
+    }
+
     fn cluster_facts(&mut self, cx: &Cx<'_>) -> Option<ClusterFacts> {
         let (controller, state) = (self.controller.as_ref()?, cx.view.state());
         let is_forming = state.lanes().is_empty();
@@ -138,7 +156,12 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     let last_eviction = lane.log().producer_counts().last_eviction;
     let has_evicted = last_eviction.is_some_and(|time| wall.0.abs_diff(time) < EVICTION_REPORT_MS);
     if has_evicted && lane.read_error().is_none() {
-        into.faults.push(Fault::ProducersEvicted { lane: id });
+        into.faults.push(match lane.log().last_evicted_owner() {
+            Account::Unknown => Fault::ProducersEvicted { lane: id },
+            owner => {
+                Fault::ProducersOfAccountEvicted { lane: id, account: owner.to_string().into() }
+            }
+        });
     }
     if id != LaneId::METADATA && lane.read_role(true, now).is_ok() {
         into.served.push(id);

@@ -4,19 +4,14 @@
 use corelog_api::{Caller, Callers, Request};
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
-use corelog_base::limits::RECEIVE_BYTES;
 use corelog_coordinator::group::ConnectionId;
 
 use super::Parts;
+use crate::lanes::waiting::{Awaited, Source};
+use crate::step::offload::TaskOwner;
+use crate::step::work::cost;
 use crate::wire::{Closed, Flow, Input, NextFrame, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
-
-/// The result of a connection's share of a step.
-struct Resumed {
-    /// Bytes that were consumed or decompressed.
-    touched_bytes: i64,
-    has_consumed: bool,
-}
 
 impl Parts {
     pub(super) fn on_opened(
@@ -53,7 +48,9 @@ impl Parts {
 
     pub(super) fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) {
         if let Some(unparsed) = self.connections.on_received(cx, conn, piece) {
+            let work_before = cx.work.total();
             self.handle_frames(cx, unparsed);
+            self.connections.charge_work(cx, conn, cx.work.total() - work_before);
         }
     }
 
@@ -72,7 +69,6 @@ impl Parts {
                 }
                 NextFrame::Stop => break,
             };
-            let inflated_before = self.inspector.inflated_bytes();
             match self.connections.decode(cx, conn, &frame) {
                 Input::Request(caller, request) => {
                     let flow = match unparsed.is_metered() {
@@ -86,8 +82,7 @@ impl Parts {
                 Input::Link(input) => self.on_link_input(cx, input),
                 Input::Handled => self.connections.on_frame_handled(&mut unparsed),
             }
-            let inflated = self.inspector.inflated_bytes() - inflated_before;
-            self.connections.consume(cx, &mut unparsed, &frame, inflated);
+            self.connections.consume(cx, &mut unparsed, &frame);
         }
         self.connections.end_parse(cx, unparsed)
     }
@@ -116,58 +111,93 @@ impl Parts {
     pub(super) fn waits(&mut self, unparsed: &mut Unparsed, flow: Flow) -> bool {
         let Flow::Wait(wait) = flow else { return false };
         if let Wait::Lane(lane) = wait {
-            self.lanes[lane].waiting_mut().push_connection(unparsed.conn());
+            let conn = unparsed.conn();
+            self.lanes[lane]
+                .queue_up(&self.connections.paying_account(conn), Source::Connection(conn));
         }
         unparsed.wait(wait);
         true
     }
 
-    /// Continues sessions and forwarded batches that wait for their turn or for space in a lane. In order, each with a
-    /// bounded share, until the step has touched enough bytes.
+    /// Gives one slice to the batches that wait for a lane, and one to the sessions that wait for their turn.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
-        let mut bytes_left = RECEIVE_BYTES as i64;
-        for lane in self.lanes.indexes() {
-            while bytes_left > 0 && self.lanes[lane].can_serve_waiting() {
-                let Some(conn) = self.lanes[lane].waiting_mut().next_connection() else {
-                    bytes_left -= self.produce().append_next_forwarded(cx, lane);
-                    continue;
-                };
-                let resumed = self.resume(cx, conn, Wait::Lane(lane));
-                bytes_left -= resumed.touched_bytes;
-                if !resumed.has_consumed {
-                    // The log had no space after all.
-                    self.lanes[lane].waiting_mut().keep_first(conn);
-                }
+        let stop_at = cx.work.total().saturating_add(cx.work.slice(cx.now.monotonic));
+
+        // Each round begins at another queue, since the first one may use up the slice.
+        let lane_count = self.lanes.len() as u64;
+        for position in cx.work.round()..cx.work.round() + 2 * lane_count {
+            let lane = LaneIndex((position / 2 % lane_count) as u16);
+            let awaited = if position.is_multiple_of(2) { Awaited::Space } else { Awaited::Window };
+            while cx.work.total() < stop_at && self.lanes[lane].can_serve(awaited) {
+                self.serve_waiting(cx, lane, awaited);
             }
         }
-        for _ in 0..self.connections.ready_count() {
-            if bytes_left <= 0 {
-                break;
-            }
-            let Some(conn) = self.connections.pop_ready() else { break };
-            bytes_left -= self.resume(cx, conn, Wait::Turn).touched_bytes;
+
+        while let Some((turn, conn)) = self.connections.begin_turn(cx) {
+            self.resume(cx, conn, Wait::Turn);
+            self.connections.end_turn(cx, turn);
         }
     }
 
-    /// Continues a session with its share of bytes, if it still waits for `wait`.
-    fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> Resumed {
-        if !self.connections.is_waiting(conn, wait) {
-            return Resumed { touched_bytes: 0, has_consumed: false };
+    fn serve_waiting(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, awaited: Awaited) {
+        let Some((account, source)) = self.lanes[lane].waiting_mut().pop(awaited) else { return };
+
+        let work_before = cx.work.total();
+        cx.work.add(cost::FRAME);
+        let has_progressed = match source {
+            Source::Connection(conn) => self.resume(cx, conn, Wait::Lane(lane)),
+            Source::Forwarded(partition) => {
+                self.produce().append_next_forwarded(cx, lane, &account, partition)
+            }
+        };
+
+        let work = cx.work.total() - work_before;
+        cx.work.charge_account(cx.now.monotonic, &account, work);
+        let waiting = self.lanes[lane].waiting_mut();
+        waiting.spend(awaited, &account, work);
+        if !has_progressed {
+            // The log had no space after all.
+            waiting.keep_first(awaited, &account, source);
         }
-        let inflated_before = self.inspector.inflated_bytes();
-        let consumed =
-            self.connections.resume(conn).map_or(0, |unparsed| self.handle_frames(cx, unparsed));
-        let inflated = self.inspector.inflated_bytes() - inflated_before;
-        // Counts at least 1 byte, so that a long list of sessions without progress ends the step, too.
-        Resumed { touched_bytes: consumed.max(1) as i64 + inflated, has_consumed: consumed > 0 }
+    }
+
+    /// Gives a session its turn, if it still waits for `wait`. Returns whether it has consumed any bytes.
+    fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> bool {
+        // A long list of sessions without progress must end the slice, too.
+        cx.work.add(cost::FRAME);
+        if !self.connections.is_waiting(conn, wait) {
+            return false;
+        }
+        self.connections
+            .resume(cx, conn)
+            .is_some_and(|unparsed| self.handle_frames(cx, unparsed) > 0)
+    }
+
+    /// Continues the work that has waited for the helper thread.
+    pub(super) fn on_offloaded(&mut self, cx: &mut Cx<'_>) {
+        let Some((account, owner)) = cx.finish_offload() else { return };
+        match owner {
+            TaskOwner::Offsets(id) => self.offsets.retry(id),
+            TaskOwner::Queues(partition) => self.queues.wake(partition, cx.now.monotonic),
+            // The batch waits in one of three places.
+            TaskOwner::Batch { lane, partition, caller, producer } => {
+                self.lanes[lane].waiting_mut().on_inspected(&account, partition);
+                if let Some(conn) = caller.conn() {
+                    self.connections.on_inspected(conn);
+                }
+                if let Some(producer) = producer {
+                    self.participants.on_inspected(lane, producer);
+                }
+            }
+        }
     }
 
     /// Refuses batches whose deadline passed while they waited for space.
     pub(super) fn expire_waiting(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
-        if !self.lanes[lane].is_busy() {
+        if !self.lanes[lane].is_busy() && self.lanes[lane].has_room_for_bulk() {
             return;
         }
-        // The lane is still busy: each connection waits again at the end of the queue, unless its deadline has passed.
+        // The lane still has no room: each connection waits again at the end of the queue, unless its deadline has passed.
         for conn in self.lanes[lane].waiting_mut().take_connections() {
             self.resume(cx, conn, Wait::Lane(lane));
         }

@@ -1,6 +1,7 @@
 //! Access to a shard for tests in the simulator, besides events: a look at its queues, and a few states that events reach
 //! only by rare timing. The driver uses none of this.
 
+use corelog_base::account::{Account, Ledger};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::memory::{Memory, Piece};
@@ -101,6 +102,16 @@ impl Shard {
     /// Heap bytes that count against the memory budget.
     pub fn held_bytes(&self) -> usize {
         self.common.held_bytes()
+    }
+
+    /// The memory that each account has borrowed.
+    pub fn borrowed(&self) -> &Ledger {
+        &self.common.ledgers().borrowed
+    }
+
+    /// The account that pays for the memory of a connection.
+    pub fn borrower(&self, conn: Conn) -> Option<&Account> {
+        self.parts.connections.borrower(conn)
     }
 
     /// As [`Self::is_idle`], for a shard whose groups have members or offsets. These outlive all connections.

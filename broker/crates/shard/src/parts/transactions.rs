@@ -87,7 +87,7 @@ impl Parts {
     ) {
         match request {
             TransactionRequest::Coordinate(request) => {
-                self.coordinators().on_request(cx, caller, request)
+                self.coordinators().on_request(cx, caller, &subject, request)
             }
             TransactionRequest::List(list) => {
                 self.coordinators().on_list(cx, caller, &subject, &list)

@@ -175,6 +175,12 @@ impl FanOuts {
         Merged::FinishParts(fan_out.open_callers(id))
     }
 
+    /// The callers of the parts for which these callers wait.
+    pub fn open_parts(&self, callers: Callers) -> Vec<Caller> {
+        let ids = self.by_caller.jobs_of(callers).into_iter();
+        ids.filter_map(|id| Some(self.jobs.get(id)?.open_callers(id))).flatten().collect()
+    }
+
     /// Drops the fan-outs of a closed connection. Returns the callers of their open parts.
     pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let mut parts = Vec::new();

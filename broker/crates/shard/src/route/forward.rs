@@ -9,8 +9,10 @@ use corelog_api::{
     AdminRequest, Allowed, Batch, Caller, Callers, Payload, ProduceRequest, Refusal, Reply,
     Request, RequestClass, Token,
 };
+use corelog_base::account::{Charge, Use};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::{JobId, Jobs};
+use corelog_base::io::memory::slot_bytes;
 use corelog_base::limits::FORWARDS_MAX;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::ShardId;
@@ -19,6 +21,7 @@ use corelog_protocol::message::{GroupRequest, QueueRequest};
 use super::CallerIndex;
 use super::fan_out::REPORT_BYTES;
 use crate::Cx;
+use crate::step::loan::{Loan, Places};
 use crate::step::message::ShardMessage;
 use crate::wire::Connections;
 
@@ -27,17 +30,19 @@ const REQUEST_BYTES: usize = 512;
 
 const TOO_MANY_FORWARDS: Refusal = Refusal::retry_soon(
     ErrorCode::Overloaded,
-    "too many requests wait for other shards: connect to the shard that has the partition",
+    "too many requests of this account wait for other shards: connect to the shard that has the partition",
 );
 const REPLY_DROPPED: Refusal = Refusal::retry_soon(
     ErrorCode::OutcomeUnknown,
-    "the shard's memory budget has no room for the reply: the request may have taken effect",
+    "the client's share of the memory has no room for the reply: the request may have taken effect",
 );
 
 /// The requests to other shards that are not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Forwards {
     jobs: Jobs<Forward>,
+    places: Places<FORWARDS_MAX>,
+    long_poll_places: Places<FORWARDS_MAX>,
     /// The requests that may wait on the other shard, and have not been told to finish.
     waiting: CallerIndex,
     /// The shards to which each open connection has sent heartbeats of a group's member. They must learn when it closes.
@@ -49,7 +54,8 @@ struct Forward {
     caller: Caller,
     shard: ShardId,
     /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
-    held_bytes: usize,
+    loan: Loan,
+    _place: Charge,
     /// The request changes nothing.
     is_read_only: bool,
 }
@@ -75,6 +81,7 @@ impl Forwards {
         let needs_room = matches!(
             request,
             Request::Produce(_)
+                | Request::Offsets(_)
                 | Request::Group(_)
                 | Request::KafkaGroup(_)
                 | Request::Queue(_)
@@ -84,12 +91,15 @@ impl Forwards {
         let may_wait_long = matches!(request, Request::Fetch(..))
             || request.class() == RequestClass::Watch
             || matches!(request, Request::KafkaGroup(request) if request.may_be_parked());
-        if self.jobs.len() >= if may_wait_long { FORWARDS_MAX / 2 } else { FORWARDS_MAX } {
-            return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
-        }
         if needs_room && !cx.can_hold(held_bytes) {
             return connections.refuse(cx, caller, OVERLOADED);
         }
+        let loan = cx.loan(Use::Requests, held_bytes);
+        let places = if may_wait_long { &self.long_poll_places } else { &self.places };
+        let Ok(place) = places.take(&loan) else {
+            return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
+        };
+
         cx.hold(held_bytes);
         cx.counters.requests_forwarded += u64::from(!matches!(request, Request::Admin(_)));
         let is_read_only = match request {
@@ -101,7 +111,7 @@ impl Forwards {
             }
             _ => false,
         };
-        let id = self.jobs.insert(Forward { caller, shard, held_bytes, is_read_only });
+        let id = self.jobs.insert(Forward { caller, shard, loan, _place: place, is_read_only });
         if matches!(
             request,
             Request::Fetch(..)
@@ -163,14 +173,15 @@ impl Forwards {
         mut result: Result<Reply, Refusal>,
     ) {
         let id = token.job;
-        let Some(forward) = self.jobs.remove(id) else { return };
+        let Some(mut forward) = self.jobs.remove(id) else { return };
         self.waiting.remove(forward.caller, id);
-        cx.release(forward.held_bytes);
+        cx.release(forward.loan.bytes());
+        forward.loan.set(0);
         let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
         if bytes > 0 {
             cx.send_to_shard(from, ShardMessage::ReplyTaken { bytes });
             // Many replies can arrive at once, for a client that reads none of them.
-            if !cx.can_hold(bytes) || connections.has_used_its_share(cx, token.conn) {
+            if bytes > connections.room_for_replies(cx, token.conn, &forward.loan) {
                 result = result.and_then(|reply| without_contents(reply, forward.is_read_only));
             }
         }
@@ -198,7 +209,10 @@ fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> 
 /// Estimate of the heap bytes that a request needs while it waits, or while another shard has it.
 pub(crate) fn held_bytes(request: &Request) -> usize {
     match request {
-        Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => bytes.len(),
+        // The other shard keeps the batch in a slot of its pool.
+        Request::Produce(ProduceRequest { batch: Batch::Forwarded(bytes), .. }) => {
+            slot_bytes(bytes.len())
+        }
         Request::Produce(_) => unreachable!("a batch is copied before it is forwarded"),
         Request::Fetch(fetch, _) => REQUEST_BYTES + fetch.partitions.len() * 96,
         Request::Watch(watch) => REQUEST_BYTES + size_of_val(&watch.partitions[..]),

@@ -7,13 +7,15 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::refusal::{NOT_LEADER, OVERLOADED};
+use corelog_api::refusal::NOT_LEADER;
 use corelog_api::{Caller, LeaderRequest, Refusal, Relay, Reply, Subject};
+use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::BrokerId;
 
 use crate::Cx;
+use crate::step::loan::Places;
 use crate::wire::Connections;
 
 const OPEN_MAX: usize = 4_096;
@@ -33,6 +35,7 @@ pub(crate) struct Relays {
     open: BTreeMap<u64, OpenRelay>,
     /// Replies come on the connection of their request, so those for an earlier process never arrive.
     last_token: u64,
+    places: Places<OPEN_MAX>,
 }
 
 #[derive(Debug)]
@@ -40,6 +43,7 @@ struct OpenRelay {
     caller: Caller,
     leader: BrokerId,
     deadline: Monotonic,
+    _place: Charge,
 }
 
 impl Relays {
@@ -52,9 +56,7 @@ impl Relays {
         subject: Subject,
         request: LeaderRequest,
     ) -> Result<(), Refusal> {
-        if self.open.len() >= OPEN_MAX {
-            return Err(OVERLOADED);
-        }
+        let place = self.places.take(&cx.loan(Use::Requests, 0))?;
         let location = cx.view.locate(request.partition(), cx.config.shards);
         let leader = location.and_then(|location| location.broker).ok_or(UNREACHABLE)?;
         self.last_token += 1;
@@ -63,7 +65,7 @@ impl Relays {
             return Err(UNREACHABLE);
         }
         let deadline = cx.now.monotonic + TIMEOUT;
-        self.open.insert(self.last_token, OpenRelay { caller, leader, deadline });
+        self.open.insert(self.last_token, OpenRelay { caller, leader, deadline, _place: place });
         Ok(())
     }
 

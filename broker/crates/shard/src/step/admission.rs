@@ -1,21 +1,58 @@
-//! Memory budget of a shard. It counts everything that a client can make the shard hold: buffers of the pool
-//! (incomplete frames, commits, unread replies and the entries in them), and heap bytes of waiting requests. A request
-//! that would exceed the budget is refused at once, with a time to retry.
+//! Memory budget of a shard, and each account's room in it (I12, I24).
+//!
+//! The budget counts the buffers of the pool, and the heap bytes of waiting requests and stored state. An account may
+//! borrow its *share*: three quarters of what all other uses leave below the first line. So the largest holder runs out
+//! of room first. Above that line, the less a client holds, the further it may fill the budget:
 //!
 //! ```text
-//! 0 ────────────── admitted ──────────────┤ 3/4 ├─ replies, commits, recovery: never refused ─┤
+//! 64ths  0 ─ shares ─ 42 ─ quiet ─ 43 ─ modest ─ 47 ─ heartbeats, ─ 48 ─ small ─ 52 ─ admins ─ 56 ─ replication, ─ 64
+//!                        connections   accounts       own work         accounts                     commits, replies
 //! ```
+//!
+//! While `dispatch` handles a request, its client is the *payer*, and `Cx::can_hold` answers for that client.
 
+use corelog_base::account::{Account, Use, share};
+use corelog_base::io::memory::slot_bytes;
+use corelog_base::limits::{RECEIVE_BYTES, SLOT_BYTES_MIN};
 use corelog_base::planted::{Bug, is_planted};
 
 use super::context::Cx;
+use super::loan::{Loan, Priority, QUIET_BYTES};
 
+/// The lines of the picture above. Of two lines for accounts, the higher one needs a tenant that holds as little.
+/// So a client with many client ids cannot use up the reserve of other addresses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Line {
+    Shares = 42,
+    QuietConnection = 43,
+    ModestAccount = 45,
+    ModestTenant = 47,
+    Admitted = 48,
+    SmallAccount = 50,
+    SmallTenant = 52,
+    Admin = 56,
+}
+
+/// The budget as a whole.
 impl Cx<'_> {
-    /// Whether the budget admits this many more bytes for a client.
+    /// Whether the payer has room for this many more bytes. Without a payer: whether the broker's own work has.
     #[inline]
     pub fn can_hold(&self, bytes: usize) -> bool {
-        self.used_bytes().saturating_add(bytes) <= admitted_bytes(self.config.memory_bytes)
-            || is_planted(Bug::BudgetIgnored)
+        bytes < self.room()
+    }
+
+    #[inline]
+    pub fn room(&self) -> usize {
+        match &self.payer {
+            Some(payer) => self.room_for(payer),
+            None => self.room_below(Line::Admitted),
+        }
+    }
+
+    #[inline]
+    pub fn room_below(&self, line: Line) -> usize {
+        let used_bytes = if is_planted(Bug::BudgetIgnored) { 0 } else { self.used_bytes() };
+        (self.config.memory_bytes / 64 * line as usize).saturating_sub(used_bytes)
     }
 
     /// Counts heap bytes of a request against the budget, until [`Self::release`].
@@ -35,14 +72,141 @@ impl Cx<'_> {
         self.memory.used_bytes() + *self.held_bytes
     }
 
-    /// Number of bytes that the budget still admits for clients.
-    #[inline]
-    pub fn room(&self) -> usize {
-        admitted_bytes(self.config.memory_bytes).saturating_sub(self.used_bytes())
+    /// Whether even an account without any loan would get only a small share.
+    pub fn is_memory_short(&self) -> bool {
+        self.room_below(Line::Shares) < self.config.memory_bytes / 16
     }
 }
 
-/// Part of the budget that clients can fill, in bytes.
+/// The accounts.
+impl Cx<'_> {
+    #[inline]
+    pub fn set_payer(&mut self, payer: Option<Loan>) {
+        self.payer = payer;
+    }
+
+    /// Names the payer as the holder of these bytes. Without a payer, the broker holds them.
+    pub fn loan(&self, purpose: Use, bytes: usize) -> Loan {
+        let mut loan = match &self.payer {
+            Some(payer) => payer.sibling(purpose),
+            None => Loan::of_account(&self.ledgers.borrowed, &Account::Reserve, purpose),
+        };
+        loan.set(bytes);
+        loan
+    }
+
+    /// Bytes that the holder of a loan may add: by its share, or from a reserve.
+    #[inline(never)]
+    pub fn room_for(&self, loan: &Loan) -> usize {
+        if is_planted(Bug::BudgetIgnored) {
+            return self.config.memory_bytes;
+        }
+        if is_planted(Bug::AccountsShareOneBound) {
+            return self.share_of(self.ledgers.borrowed.held()).room();
+        }
+
+        let share = self.share_of(loan.charge().held_by_account());
+        let by_priority = match loan.priority() {
+            Priority::Ordinary => 0,
+            Priority::Heartbeat => self.room_below(Line::Admitted).min(QUIET_BYTES),
+            Priority::GrantedBatch => self.room_below(Line::SmallTenant),
+            Priority::Admin => self.room_below(Line::Admin),
+        };
+        let by_account = self.room_as_modest(loan).max(self.room_as_small(loan));
+        share.room().max(by_priority).max(by_account).max(self.room_as_light(loan, &share))
+    }
+
+    /// Bytes that the holder may add to its watches. They stay for long, and so leave a part of the share to requests.
+    pub fn room_for_watches(&self, loan: &Loan) -> usize {
+        self.lasting_room(loan, self.config.memory_bytes / 16)
+    }
+
+    /// The same for fetch sessions. A session without watches saves little, so sessions run out of room first.
+    pub fn room_for_sessions(&self, loan: &Loan) -> usize {
+        self.lasting_room(loan, self.config.memory_bytes / 8)
+    }
+
+    fn lasting_room(&self, loan: &Loan, spared_bytes: usize) -> usize {
+        let share = self.share_of(loan.charge().held_by_account());
+        let as_small = self.room_as_small(loan).min(self.room_below(Line::Shares));
+        share.room().saturating_sub(spared_bytes).max(as_small)
+    }
+
+    /// Whether this connection holds much of an account that has nearly used up its share.
+    pub fn is_large_holder(&self, loan: &Loan) -> bool {
+        let held = loan.charge().held_by_account();
+        let is_short = self.share_of(held).room() < self.config.memory_bytes / 16;
+        is_short && held > self.modest_bytes() && !loan.is_quiet()
+    }
+
+    /// An account with at most so many bytes is *small*, and such a connection is *light*: 384 KiB of 256 MiB.
+    pub fn small_bytes(&self) -> usize {
+        share::small(self.ledgers.borrowed.capacity()).max(RECEIVE_BYTES)
+    }
+
+    /// An account with at most so many bytes is *modest*: 6 MiB of 256 MiB.
+    pub fn modest_bytes(&self) -> usize {
+        self.ledgers.borrowed.capacity() / 32
+    }
+
+    /// The most memory that a request can wait for. The buffer of the largest batch fits.
+    pub fn request_bytes_max(&self) -> usize {
+        let batch_bytes = (self.config.memory_bytes / 8).max(self.config.frame_bytes_max);
+        slot_bytes(batch_bytes + SLOT_BYTES_MIN) + SLOT_BYTES_MIN
+    }
+
+    fn share_of(&self, held_by_account: usize) -> Share {
+        // Replies to several connections can lie in the same buffer, so loans may add up to more than is used.
+        let used_bytes = self.used_bytes();
+        let held = held_by_account.min(used_bytes);
+        let ceiling = share::ceiling(self.ledgers.borrowed.capacity(), used_bytes - held);
+        Share { held, ceiling }
+    }
+
+    /// A careless application and its victim often have one account, by their host and a default client id. So the
+    /// heavy connections of an account run out of room before its light ones, and those before its quiet ones.
+    fn room_as_light(&self, loan: &Loan, share: &Share) -> usize {
+        let held = loan.connection_bytes();
+        let light_ceiling = share.ceiling + share.ceiling / 8;
+        let light_room = light_ceiling.saturating_sub(share.held);
+        let as_light = self.small_bytes().saturating_sub(held).min(light_room);
+
+        let quiet_room = (light_ceiling + 2 * self.modest_bytes()).saturating_sub(share.held);
+        let as_quiet = QUIET_BYTES.saturating_sub(held).min(quiet_room);
+        as_light.max(as_quiet.min(self.room_below(Line::QuietConnection)))
+    }
+
+    /// A modest account may add one request of any size, so that large holders cannot starve it.
+    fn room_as_modest(&self, loan: &Loan) -> usize {
+        if loan.charge().held_by_account() > self.modest_bytes() {
+            return 0;
+        }
+        let is_tenant_modest = loan.charge().held_by_tenant() <= self.modest_bytes();
+        let line = if is_tenant_modest { Line::ModestTenant } else { Line::ModestAccount };
+        self.room_below(line).min(self.request_bytes_max())
+    }
+
+    fn room_as_small(&self, loan: &Loan) -> usize {
+        let is_tenant_small = loan.charge().held_by_tenant() <= self.small_bytes();
+        let line = if is_tenant_small { Line::SmallTenant } else { Line::SmallAccount };
+        let left = self.small_bytes().saturating_sub(loan.charge().held_by_account());
+        self.room_below(line).min(left)
+    }
+}
+
+/// The bytes that an account holds, and those that it may hold.
+struct Share {
+    held: usize,
+    ceiling: usize,
+}
+
+impl Share {
+    fn room(&self) -> usize {
+        self.ceiling.saturating_sub(self.held)
+    }
+}
+
+/// Part of the budget that clients can fill without a reserve, in bytes.
 pub const fn admitted_bytes(memory_bytes: usize) -> usize {
     memory_bytes - memory_bytes / 4
 }

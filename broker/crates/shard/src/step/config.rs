@@ -46,6 +46,8 @@ pub struct ShardConfig {
     /// Batching while the disk is busy: with n commits of a lane in flight, the next one starts after n times this many
     /// bytes.
     pub gather_bytes: usize,
+    /// Work up to which a batch is opened within a step. Only tests lower it, so that ordinary batches are offloaded.
+    pub batch_work_max: u64,
     /// Commits of one lane that are being written or flushed: 1 to `COMMITS_IN_FLIGHT_MAX`.
     pub commits_in_flight_max: usize,
     /// Rate at which the shard reads sealed segments to verify their checksums. 0: never.
@@ -141,6 +143,7 @@ impl ShardConfig {
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
             has_small_metadata: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
+            batch_work_max: limits::BATCH_WORK_MAX,
             commits_in_flight_max: limits::COMMITS_IN_FLIGHT_MAX,
             scrub_bytes_per_second: 0,
             free_bytes_min: 0,
@@ -189,6 +192,15 @@ impl ShardConfig {
     /// without this broker, and so a cluster of three. The configuration may list fewer brokers than the cluster has.
     pub fn may_copy_metadata(&self) -> bool {
         self.cluster_brokers.len() >= 3 || self.is_clustered() && self.accepts_lost_files
+    }
+
+    /// The part of the budget from which caches, work tables and the limits of one connection take their sizes.
+    ///
+    /// It is the same for all default budgets from 256 MiB to 4 GiB. A larger tail cache makes writes slower (decision 5),
+    /// and a larger table takes a longer step to drop.
+    #[inline]
+    pub(crate) fn working_bytes(&self) -> usize {
+        limits::SHARD_MEMORY_BYTES_DEFAULT.clamp(self.memory_bytes / 16, self.memory_bytes)
     }
 
     /// Checks all limits. The error describes the first violation for the operator.

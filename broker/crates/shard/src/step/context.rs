@@ -6,32 +6,45 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
 use corelog_controller::view::View;
+use corelog_health::disk_quotas::DiskQuotas;
 use corelog_log::{Io, OpIds};
 use corelog_protocol::ids::ShardId;
 
 use super::config::ShardConfig;
 use super::counters::ShardCounters;
 use super::effect::{Effect, Effects};
+use super::ledgers::Ledgers;
+use super::loan::Loan;
 use super::message::ShardMessage;
+use super::offload::Offloads;
+use super::work::Work;
 
 /// The state that all parts of a shard have in common. A step lends it out as a [`Cx`].
 pub(crate) struct Common {
     config: ShardConfig,
     view: Arc<View>,
+    disk_quotas: Arc<DiskQuotas>,
     counters: ShardCounters,
     held_bytes: usize,
+    ledgers: Ledgers,
     ops: OpIds,
+    work: Work,
+    offloads: Offloads,
     random: Random,
 }
 
 impl Common {
     pub fn new(config: ShardConfig, random: Random) -> Self {
         Self {
+            ledgers: Ledgers::new(&config),
             config,
             view: Arc::default(),
+            disk_quotas: Arc::default(),
             counters: ShardCounters::default(),
             held_bytes: 0,
             ops: OpIds::default(),
+            work: Work::default(),
+            offloads: Offloads::default(),
             random,
         }
     }
@@ -43,8 +56,34 @@ impl Common {
         memory: &'a mut dyn Memory,
         effects: &'a mut Effects,
     ) -> Cx<'a> {
-        let Self { config, view, counters, held_bytes, ops, random } = self;
-        Cx { now, memory, effects, config, view, counters, held_bytes, ops, random }
+        let Self {
+            config,
+            view,
+            disk_quotas,
+            counters,
+            held_bytes,
+            ledgers,
+            ops,
+            work,
+            offloads,
+            random,
+        } = self;
+        Cx {
+            now,
+            memory,
+            effects,
+            config,
+            view,
+            disk_quotas,
+            counters,
+            held_bytes,
+            ledgers,
+            payer: None,
+            ops,
+            work,
+            offloads,
+            random,
+        }
     }
 
     pub fn config(&self) -> &ShardConfig {
@@ -55,8 +94,16 @@ impl Common {
         &self.view
     }
 
+    pub fn work(&self) -> &Work {
+        &self.work
+    }
+
     pub fn counters(&self) -> &ShardCounters {
         &self.counters
+    }
+
+    pub fn ledgers(&self) -> &Ledgers {
+        &self.ledgers
     }
 
     pub fn held_bytes(&self) -> usize {
@@ -72,12 +119,19 @@ pub(crate) struct Cx<'a> {
     pub config: &'a mut ShardConfig,
     /// The metadata that is in force on this shard.
     pub view: &'a mut Arc<View>,
+    /// The use of the quotas on disk space, as last measured.
+    pub disk_quotas: &'a mut Arc<DiskQuotas>,
     pub counters: &'a mut ShardCounters,
     /// Heap bytes held on behalf of clients: fetch state, and batches on their way to another shard. Part of the memory
     /// budget, see `admission`.
     pub(super) held_bytes: &'a mut usize,
+    pub ledgers: &'a Ledgers,
+    /// The client whose request is being dispatched.
+    pub(super) payer: Option<Loan>,
     /// Issues the numbers of disk orders.
     pub ops: &'a mut OpIds,
+    pub work: &'a mut Work,
+    pub(super) offloads: &'a mut Offloads,
     pub random: &'a mut Random,
 }
 

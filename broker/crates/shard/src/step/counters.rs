@@ -28,6 +28,8 @@ counters! {
     connections_timed_out,
     /// Connections closed because the client did not read its replies.
     connections_stalled,
+    /// Idle connections closed because their account had used up its share of the connections.
+    connections_idle_closed,
     /// Connections closed because their password was changed or deleted.
     connections_revoked,
     /// Connections closed because their token, certificate or previous password has expired.
@@ -71,6 +73,10 @@ counters! {
     batches_unknown_producer,
     /// Batches that had to meet the rules of their topic or of Kafka's protocol just before the append.
     batches_inspected,
+    /// Batches that were too costly for a step, and went to the helper thread.
+    batches_offloaded,
+    /// Times that the batch of a bulk producer waited for a flush, for the sake of a quiet producer.
+    bulk_waits,
     acks_out,
     errors_out,
     /// Requests that waited in vain for a quorum to confirm this broker's leadership or metadata.
@@ -83,6 +89,8 @@ counters! {
     quota_pauses,
     /// Requests that got `QuotaExceeded`.
     quota_refusals,
+    /// Batches that were refused under a full quota on disk space.
+    quota_disk_refusals,
     /// Connections refused or closed because their principal had too many.
     quota_connections_refused,
     group_heartbeats,
@@ -128,6 +136,10 @@ counters! {
     /// Requests that other shards forwarded to this one.
     requests_adopted,
     requests_overloaded,
+    /// Times that a connection was not read until its next request had room.
+    memory_waits,
+    /// Times that a connection had to give up its long polls, watches and fetch session.
+    memory_recalls,
     requests_expired,
     /// Times that a connection waited for space in a lane's log.
     lane_busy,

@@ -11,6 +11,7 @@ use corelog_api::audit::AuditEvent;
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, SendQueue};
 use corelog_base::io::disk::{DiskOrder, DiskQueue, OpId};
 use corelog_base::io::memory::Piece;
+use corelog_base::io::task::Task;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Credential;
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -53,6 +54,8 @@ pub enum Effect {
         peer: RemoteAddr,
         credential: Box<Credential>,
     },
+    /// Run the task on another thread, and then report `Offloaded`.
+    Offload(Task),
     /// Add the event to the audit log, or count it as dropped. Nothing is reported back.
     Audit(Box<AuditEvent>),
     Disk {
@@ -106,6 +109,10 @@ impl Effects {
 impl DiskQueue for Effects {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
         self.push(Effect::Disk { op, order });
+    }
+
+    fn push_task(&mut self, task: Task) {
+        self.push(Effect::Offload(task));
     }
 }
 

@@ -1,12 +1,14 @@
 //! Events: everything that can happen to a shard. The driver or the simulator delivers them to [`crate::Shard::step`].
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::io::verify::Verdict;
+use corelog_health::disk_quotas::DiskQuotas;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::HealthReply;
 
@@ -34,6 +36,8 @@ pub enum Event {
     Closed { conn: Conn },
     /// Result of `Effect::Verify`. The connection may have closed meanwhile.
     Verified { conn: Conn, verdict: Verdict },
+    /// The task of an `Effect::Offload` has ended.
+    Offloaded,
     /// A disk operation is complete.
     Disk { op: OpId, done: DiskDone },
     /// A message from another shard of this broker.
@@ -49,6 +53,8 @@ pub enum Event {
     HealthReported { report: Vec<u8> },
     /// The health evaluation has a new answer for clients.
     HealthEvaluated { reply: HealthReply },
+    /// The same evaluation has added up the use of the quotas on disk space.
+    DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
     /// Each data directory by its number, measured every few seconds. For reports to the operator and to the controller.
     SpaceMeasured { directories: Vec<DirectoryMeasure> },
     /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.

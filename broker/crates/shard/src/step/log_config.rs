@@ -39,7 +39,7 @@ pub(crate) fn log_config(
     let lanes = hosted_lanes.max(led_lanes) as u64;
     config.tail_cache_bytes = match is_metadata {
         true => 0,
-        false => (shard.memory_bytes / 32 / lanes as usize).max(4 * BLOCK_BYTES),
+        false => (shard.working_bytes() / 32 / lanes as usize).max(4 * BLOCK_BYTES),
     };
     config.keeps_cache_surplus = shard.lends_idle_memory && !is_metadata;
     // An eighth of the memory for reads from the disk, so that lagging consumers do not crowd out producers.
@@ -49,7 +49,7 @@ pub(crate) fn log_config(
     // A commit is never larger than its segment.
     let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
     config.commits_in_flight_max = (share / commit_bytes).clamp(1, shard.commits_in_flight_max);
-    config.key_table_bytes = shard.memory_bytes / 16 / lanes as usize;
+    config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;
     // The lanes of a shard share the rate.

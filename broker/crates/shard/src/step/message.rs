@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use corelog_api::transaction::CommitMessage;
-use corelog_api::{Allowed, Refusal, Reply, Request, Token};
+use corelog_api::{Allowed, Refusal, Reply, Token};
+use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
 use corelog_controller::view::View;
-use corelog_protocol::access::Principal;
+use corelog_protocol::access::QuotaEntity;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::Watch;
 use corelog_replica::LaneReport;
@@ -70,6 +71,7 @@ pub enum WatchMessage {
     /// The sender has checked the rights. Answered with `ReplyTaken`.
     Add {
         conn: Conn,
+        account: Account,
         watch: Watch,
     },
     RemoveAll {
@@ -83,22 +85,12 @@ pub enum WatchMessage {
     },
 }
 
-/// The use of one principal's quotas on one shard.
+/// The use of one entity's quotas on one shard.
 #[derive(Clone, Debug)]
 pub struct QuotaUse {
-    pub principal: Principal,
+    pub entity: QuotaEntity,
     /// Bytes in, bytes out, requests and producer ids.
     pub amounts: [u64; 4],
     /// Connections opened, less those closed.
     pub connections: i64,
-}
-
-impl ShardMessage {
-    /// Whether a client at the wrong shard waits for this message, so that more like it will probably follow.
-    pub fn is_forwarded_traffic(&self) -> bool {
-        match self {
-            Self::Request { request, .. } => !matches!(**request, Request::Admin(_)),
-            message => matches!(message, Self::Reply { .. } | Self::Watch(_)),
-        }
-    }
 }

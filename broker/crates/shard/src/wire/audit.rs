@@ -2,6 +2,7 @@
 //!
 //! The shard keeps no state for this: the driver merges repeats, and bounds the events that wait.
 
+use corelog_api::Subject;
 use corelog_api::audit::{Actor, AuditEvent, AuditResult};
 use corelog_base::io::connection::{KeyHolder, RemoteAddr, Transport};
 
@@ -14,6 +15,15 @@ impl Session {
     /// The client, as the audit log names it.
     pub(super) fn actor(&self) -> Actor {
         actor(self.peer, &self.transport, self.kafka.is_some(), &self.login)
+    }
+
+    /// Reports a login. With the cluster key, the client's name tells a command from the brokers' own clients.
+    pub(super) fn audit_login(&self, cx: &mut Cx<'_>) {
+        let mut event = AuditEvent::new(self.actor(), "login", AuditResult::Allowed, "");
+        if self.grants.subject() == Some(&Subject::Superuser) {
+            event.details.insert("client".into(), self.usage.name.to_string());
+        }
+        cx.effects.audit(event);
     }
 
     /// Reports that the broker ends this session.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_api::audit::{Actor, AuditEvent};
-use corelog_api::{Caller, Callers, ChangeOutcome, Refusal, Reply};
+use corelog_api::{Caller, Callers, ChangeDescription, ChangeOutcome, Refusal, Reply};
 use corelog_base::io::connection::{Conn, RemoteAddr};
 
 use super::session::Session;
@@ -28,7 +28,8 @@ struct OpenChange {
     origin: RemoteAddr,
     /// `None` without a cluster key.
     actor: Option<Actor>,
-    description: String,
+    /// Each part gets a line. A change of users and rules has one for each edit.
+    parts: Vec<ChangeDescription>,
     /// Another open change has had the same correlation id, so a result may belong to either.
     is_ambiguous: bool,
 }
@@ -49,9 +50,9 @@ impl ChangeLog {
         cx: &mut Cx<'_>,
         caller: Caller,
         session: &Session,
-        description: String,
+        parts: Vec<ChangeDescription>,
     ) {
-        cx.hold(CHANGE_BYTES + description.len());
+        cx.hold(held_bytes(&parts));
         let changes = self.open.entry(caller).or_default();
         // All earlier changes but the last are marked already.
         if let Some(earlier) = changes.back_mut() {
@@ -59,7 +60,7 @@ impl ChangeLog {
         }
         let is_ambiguous = !changes.is_empty();
         let actor = cx.config.security.is_some().then(|| session.actor());
-        changes.push_back(OpenChange { origin: session.peer, actor, description, is_ambiguous });
+        changes.push_back(OpenChange { origin: session.peer, actor, parts, is_ambiguous });
     }
 
     /// Writes the line of a change. Ignores the result of any other request.
@@ -87,18 +88,32 @@ impl ChangeLog {
     }
 }
 
+fn held_bytes(parts: &[ChangeDescription]) -> usize {
+    CHANGE_BYTES + parts.iter().map(ChangeDescription::bytes).sum::<usize>()
+}
+
 impl OpenChange {
-    fn finish(self, cx: &mut Cx<'_>, outcome: ChangeOutcome) {
-        let Self { origin, actor, description, .. } = self;
-        cx.release(CHANGE_BYTES + description.len());
-        for event in
-            actor.iter().flat_map(|actor| AuditEvent::change(actor, &description, &outcome))
-        {
-            cx.effects.audit(event);
+    fn finish(mut self, cx: &mut Cx<'_>, outcome: ChangeOutcome) {
+        cx.release(held_bytes(&self.parts));
+
+        // A refusal has changed nothing, so one line says enough.
+        if matches!(outcome, ChangeOutcome::Refused(_)) {
+            self.parts.truncate(1);
         }
-        let principal = actor.as_ref().map(|actor| actor.principal.as_str());
-        let client = origin.socket_address();
-        let (outcome, reason) = match &outcome {
+        for part in std::mem::take(&mut self.parts) {
+            self.log(&part, &outcome);
+            if let Some(event) =
+                self.actor.clone().and_then(|actor| AuditEvent::change(actor, part, &outcome))
+            {
+                cx.effects.audit(event);
+            }
+        }
+    }
+
+    fn log(&self, description: &ChangeDescription, outcome: &ChangeOutcome) {
+        let principal = self.actor.as_ref().map(|actor| actor.principal.as_str());
+        let client = self.origin.socket_address();
+        let (outcome, reason) = match outcome {
             ChangeOutcome::Done => ("done", None),
             ChangeOutcome::Begun => ("begun", None),
             ChangeOutcome::Refused(reason) => ("refused", Some(reason.as_str())),

@@ -1,10 +1,14 @@
-//! The list of a shard's client connections, for the operator.
+//! The list of a shard's client connections and accounts, for the operator.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
 
+use corelog_api::Subject;
+use corelog_base::account::Account;
 use corelog_protocol::access::Principal;
-use corelog_protocol::message::{CLIENT_CONNECTIONS_MAX, ClientConnection, ClientListReply};
+use corelog_protocol::message::{
+    CLIENT_ACCOUNTS_MAX, CLIENT_CONNECTIONS_MAX, ClientConnection, ClientListReply,
+};
 
 use super::Connections;
 use super::session::{Phase, Role, Session};
@@ -13,13 +17,13 @@ use crate::Cx;
 impl Connections {
     /// This shard's part of the answer. Leaves out other brokers, and strangers that have not logged in.
     pub fn list_clients(&self, cx: &Cx<'_>, filter: &str) -> ClientListReply {
-        let mut address = String::new();
+        let mut text = String::new();
         let mut matches = |session: &Session| {
             let labels = [principal(session), &session.usage.name, &session.usage.software];
             labels.iter().any(|label| label.contains(filter)) || {
-                address.clear();
-                _ = write!(address, "{}", session.peer.socket_address());
-                address.contains(filter)
+                text.clear();
+                _ = write!(text, "{} {}", session.peer.socket_address(), account(session));
+                text.contains(filter)
             }
         };
         let is_client =
@@ -27,6 +31,9 @@ impl Connections {
         let mut found: Vec<&Session> =
             self.sessions.iter().filter(|session| is_client(session) && matches(session)).collect();
         found.sort_by_key(|session| Reverse(session.usage.bytes_in + session.usage.bytes_out));
+
+        let busiest = found.iter().take(CLIENT_ACCOUNTS_MAX).map(|session| account(session));
+        let accounts = Some(cx.account_uses(filter, busiest.collect()));
         let listed = found.iter().take(CLIENT_CONNECTIONS_MAX).map(|session| ClientConnection {
             shard: cx.config.shard,
             address: session.peer.socket_address().to_string(),
@@ -38,10 +45,14 @@ impl Connections {
             bytes_in: session.usage.bytes_in,
             bytes_out: session.usage.bytes_out,
         });
-        ClientListReply { total: found.len() as u32, connections: listed.collect() }
+        ClientListReply { total: found.len() as u32, connections: listed.collect(), accounts }
     }
 }
 
 fn principal(session: &Session) -> &str {
     session.grants.subject().and_then(|subject| subject.principal()).map_or("", Principal::as_str)
+}
+
+fn account(session: &Session) -> Account {
+    session.grants.subject().map(Subject::account).unwrap_or_default()
 }

@@ -1,14 +1,14 @@
 //! [`Connections`]: opens and closes the connections of a shard, counts their timeouts, and sends their queued frames.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use corelog_api::{Grants, RequestClass, Subject};
 use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
-    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, PEER_CONNECTIONS_RESERVED,
-    SEND_BYTES_MAX, SEND_TICKS_MAX,
+    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, LARGE_HOLDER_TICKS_MAX,
+    PEER_CONNECTIONS_RESERVED, SEND_BYTES_MAX, SEND_TICKS_MAX,
 };
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::message::Encoder;
@@ -17,6 +17,7 @@ use super::change_log::ChangeLog;
 use super::kafka::Exchanges;
 use super::links::Links;
 use super::login::Logins;
+use super::memory::Claims;
 use super::pacing::Pacing;
 use super::quotas::Quotas;
 use super::rights::GrantMemory;
@@ -26,6 +27,8 @@ use super::warnings::Warnings;
 use super::{PartResult, PeerShard};
 use crate::Cx;
 use crate::step::effect::Effect;
+use crate::step::turns::Turns;
+use crate::step::work::cost;
 use crate::wire::session::table::Sessions;
 use crate::wire::session::{Phase, Reading, Wait};
 
@@ -33,10 +36,8 @@ use crate::wire::session::{Phase, Reading, Wait};
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(super) sessions: Sessions,
-    /// Connections that used up their share of a step, in the order in which they continue.
-    pub(super) ready: VecDeque<Conn>,
-    /// The connection that has last received bytes. It skips its rounds of debt, unless a connection waits in `ready`.
-    pub(super) last_receiver: Option<Conn>,
+    /// Connections that wait for their turn.
+    pub(super) ready: Turns<Conn>,
     /// Connections with frames to send at the end of the step.
     dirty: Vec<Conn>,
     /// Connections with a tick count to advance.
@@ -46,8 +47,9 @@ pub(crate) struct Connections {
     /// Results of parts, until the step merges them into their fan-outs.
     pub(super) part_results: VecDeque<PartResult>,
     pub(super) exchanges: Exchanges,
-    /// Kafka connections that held more memory than an ordinary client when they were last counted.
-    pub(super) large_holders: BTreeSet<Conn>,
+    pub(super) claims: Claims,
+    /// A connection was refused since the last tick.
+    pub(super) are_places_short: bool,
     pub(super) pacing: Pacing,
     pub(super) logins: Logins,
     pub(super) quotas: Quotas,
@@ -95,12 +97,8 @@ impl Connections {
         };
         // A few connections above the limit stay until their hello, whose answer tells the client the reason.
         let spare = spare_connections(cx);
-        self.open(
-            cx,
-            Session::new(conn, peer, transport, cx.now.monotonic),
-            reserved + spare,
-            is_stopping,
-        );
+        let session = Session::new(cx, conn, peer, transport);
+        self.open(cx, session, reserved + spare, is_stopping);
     }
 
     /// Accepts the new connection of a Kafka client, or closes it at once.
@@ -112,7 +110,7 @@ impl Connections {
         transport: Transport,
         is_stopping: bool,
     ) {
-        let mut session = Session::for_kafka(conn, peer, transport, cx.now.monotonic);
+        let mut session = Session::for_kafka(cx, conn, peer, transport);
         if cx.config.security.is_some() {
             session.phase = Phase::Authenticating;
         }
@@ -133,12 +131,14 @@ impl Connections {
         }
         cx.counters.connections_opened += 1;
         if cx.config.security.is_none() {
-            session.grants = Grants::new(Subject::Unsecured);
+            session.grants = Grants::new(Subject::unsecured(peer.socket_address().ip(), ""));
+            session.follow_subject();
         }
         let is_broker = matches!(session.transport, Transport::ClusterKey(KeyHolder::Broker(_)));
         self.sessions.insert(session);
         if cx.config.security.is_none() {
             self.sessions.count_as_client(conn);
+            self.await_first_request(cx, conn, peer.socket_address().ip());
         } else if !is_broker {
             self.await_login(cx, conn, peer.socket_address().ip());
         }
@@ -150,6 +150,9 @@ impl Connections {
     pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Closed {
         let Some(mut session) = self.sessions.remove(conn) else { return Closed::Quietly };
         cx.counters.connections_closed += 1;
+        let account = session.paying_account();
+        cx.work.add(cost::CONNECTION);
+        cx.work.charge_account(cx.now.monotonic, &account, cost::CONNECTION);
         self.changes.on_closed(cx, conn);
         self.forget_login(cx, &session);
         self.quotas.detach(cx, &mut session);
@@ -159,8 +162,9 @@ impl Connections {
             session.incoming.release(cx.memory);
         }
         session.outgoing.release(cx.memory);
+        session.borrowed.release(cx);
         if let Some(kafka) = session.kafka.take() {
-            self.pacing.on_closed(cx, conn);
+            self.pacing.on_closed(cx, &account, conn);
             self.exchanges.on_closed(cx, conn, *kafka);
         }
         match self.links.on_closed(cx, conn, session.role) {
@@ -202,12 +206,6 @@ impl Connections {
         Some(&mut session.outgoing)
     }
 
-    /// Whether a connection's unsent replies take so much that more would crowd out other connections.
-    pub fn has_used_its_share(&self, cx: &Cx<'_>, conn: Conn) -> bool {
-        let share = SEND_BYTES_MAX.max(cx.config.memory_bytes / 16);
-        self.sessions.get(conn).is_some_and(|session| session.outgoing.pending_bytes() > share)
-    }
-
     /// Sends a complete frame.
     pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
         if let Some(outgoing) = self.outgoing(cx, conn) {
@@ -246,13 +244,18 @@ impl Connections {
     /// Whether a timeout of some connection, or of a list of topics, is running.
     #[inline]
     pub fn wants_ticks(&self) -> bool {
-        !self.watched.is_empty() || self.pacing.wants_ticks()
+        !self.watched.is_empty()
+            || self.pacing.wants_ticks()
+            || !self.claims.is_empty()
+            || self.are_places_short
     }
 
     /// Advances the timeouts of all connections that have one running.
     pub fn on_tick(&mut self, cx: &mut Cx<'_>) {
         self.grant_memory.recount(cx);
         self.pacing.on_tick(cx);
+        self.tick_claims(cx);
+        self.close_idle(cx);
         let mut watched = std::mem::take(&mut self.watched);
         watched.retain(|&conn| {
             let stays = self.tick_session(cx, conn);
@@ -282,6 +285,7 @@ impl Connections {
     pub(crate) fn on_sent(&mut self, conn: Conn) {
         let Some(session) = self.sessions.get_mut(conn) else { return };
         session.outgoing.sent();
+        session.recount_requests();
         session.timeouts.ticks_send = 0;
         if session.wait == Wait::Sends && session.outgoing.pending_bytes() <= SEND_BYTES_MAX / 2 {
             session.wait = Wait::Turn;
@@ -328,10 +332,15 @@ impl Connections {
     /// Advances the timeouts of a connection. Returns whether any is still running.
     fn tick_session(&mut self, cx: &mut Cx<'_>, conn: Conn) -> bool {
         let Some(session) = self.sessions.get_mut(conn) else { return false };
+
+        // A peer without progress has less time while its memory is needed.
+        let is_large_holder = cx.is_large_holder(session.borrowed.loan());
+        let ticks_max = |usual: u32| if is_large_holder { LARGE_HOLDER_TICKS_MAX } else { usual };
+
         let is_sending = session.outgoing.has_sends();
         if is_sending {
             session.timeouts.ticks_send += 1;
-            if session.timeouts.ticks_send > SEND_TICKS_MAX {
+            if session.timeouts.ticks_send > ticks_max(SEND_TICKS_MAX) {
                 cx.counters.connections_stalled += 1;
                 if session.phase == Phase::Closing {
                     // Replaces the close that waits for the sends.
@@ -366,7 +375,7 @@ impl Connections {
             let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
             session.timeouts.ticks_frame += u32::from(!has_moved);
             session.timeouts.bytes_since_tick = 0;
-            if session.timeouts.ticks_frame > FRAME_TICKS_MAX {
+            if session.timeouts.ticks_frame > ticks_max(FRAME_TICKS_MAX) {
                 cx.counters.connections_timed_out += 1;
                 self.close(cx, conn, true);
             }
@@ -382,6 +391,7 @@ impl Connections {
             session.is_dirty = false;
             let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
             if bytes > 0 {
+                session.recount_requests();
                 session.usage.bytes_out += bytes as u64;
                 cx.counters.bytes_out += bytes as u64;
                 cx.counters.sends += 1;

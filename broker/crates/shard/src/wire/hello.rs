@@ -50,7 +50,11 @@ fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
     let incoming = &session.incoming;
     let is_arriving =
         incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
-    is_arriving || matches!(session.wait, Wait::Lane(_) | Wait::Turn | Wait::Quota)
+    is_arriving
+        || matches!(
+            session.wait,
+            Wait::Lane(_) | Wait::Inspection | Wait::Turn | Wait::Quota | Wait::Memory
+        )
 }
 
 impl Connections {
@@ -76,7 +80,7 @@ impl Connections {
         }
         let Some(session) = self.sessions.answerable(conn) else { return };
         session.greeting = Greeting { version, replaces: hello.replaces };
-        session.usage.name = label(&hello.client_name);
+        session.set_client_id(&hello.client_name);
         session.usage.software = label(&hello.client_software);
         match cx.config.security {
             Some(_) => self.log_in_with_hello(cx, conn, ticket, hello),
@@ -126,10 +130,15 @@ impl Connections {
         // The counts include this connection and the replaced one. A replacement from the same address raises neither.
         let is_exchange = replaced.is_some_and(|session| session.peer.address == peer.address);
         let replaced = replaced.map(|session| session.conn);
-        if !is_exchange && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()))
-        {
+        let is_full = !is_exchange
+            && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()));
+        let admitted = if is_full {
             cx.counters.connections_refused += 1;
-            let reason = self.report_connection_limit(cx, peer);
+            Err(self.report_connection_limit(cx, peer))
+        } else {
+            self.take_place(cx, conn, replaced.is_some())
+        };
+        if let Err(reason) = admitted {
             let mut error = ErrorReply::new(ErrorCode::Overloaded, ticket.tag, &reason);
             error.retry_after_ms = RETRY_AFTER_MS;
             self.send_error(cx, conn, ticket.number, &error);
@@ -142,6 +151,7 @@ impl Connections {
         }
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
+            self.quotas.review(cx, session);
         }
     }
 
@@ -154,6 +164,7 @@ impl Connections {
 
     /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
     pub(super) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
+        self.are_places_short = true;
         let address = Ipv6Addr::from(peer.address).to_canonical();
         let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
         let reason = match self.sessions.count_from(peer) >= each {

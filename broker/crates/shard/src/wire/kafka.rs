@@ -3,7 +3,7 @@
 //! Kafka's responses must leave in the order of the requests. So a connection has either open Produce requests, any
 //! number of them, or one *exchange*: a request of another kind. A request that does not fit that rule waits, unread.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use corelog_api::{Batch, Caller, Grants, ProduceRequest, Refusal, Reply, Request, Ticket};
@@ -13,23 +13,26 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{
     KAFKA_OPEN_BATCHES_MAX, KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, RECEIVE_BYTES,
-    SLOT_BYTES_MIN,
 };
-use corelog_kafka::codec::Encoded;
+use corelog_kafka::codec::{DecodeError, Encoded};
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
-    BatchToAppend, Exchange, FetchSession, FetchSessionPool, Finished, GroupTimes, Identity,
-    ProduceStep, Produces, Progress, ShareSession, Surroundings, TopicList,
+    BatchToAppend, Exchange, FetchSession, Finished, GroupTimes, Identity, ProduceStep, Produces,
+    Progress, ShareSession, Surroundings, TopicList,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
 
 use super::login::kafka::Screened;
+use super::memory::{Grant, buffer_bytes};
 use super::quotas::KafkaAdmission;
 use super::receive::ParseEnd;
 use super::session::{Session, Wait};
 use super::{Connections, Unparsed};
 use crate::Cx;
+use crate::step::admission::Line;
+use crate::step::turns::{Turn, Turns};
+use crate::step::work::cost;
 
 /// The tag of each ticket of a Kafka connection.
 pub(super) const TICKET_TAG: u8 = u8::MAX;
@@ -45,8 +48,8 @@ const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
 /// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
-/// All fetch sessions may hold a sixth of the budget. Further consumers name all their partitions in each request.
-const FETCH_SESSION_BUDGET_PARTS: usize = 6;
+const NO_ROOM: &str =
+    "its share of the shard's memory has no room for the request: see `corelog clients`";
 
 /// The open requests of one connection.
 #[derive(Debug, Default)]
@@ -63,14 +66,15 @@ pub struct KafkaSession {
     list_bytes: usize,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
+    /// The part of `held_bytes` for the fetch session and the share session.
+    session_bytes: usize,
 }
 
 /// The exchanges that need a poll: now, or at a certain time.
 #[derive(Debug, Default)]
 pub(super) struct Exchanges {
-    runnable: VecDeque<Conn>,
+    runnable: Turns<Conn>,
     sleeping: BTreeSet<(Monotonic, Conn)>,
-    fetch_sessions: FetchSessionPool,
 }
 
 /// A batch for `dispatch`. Once it is taken, the caller calls [`Connections::consume_kafka_batch`].
@@ -90,6 +94,8 @@ enum Read {
     Batch(BatchToAppend),
     /// The next part is incomplete, and needs a buffer of this size.
     Need(usize),
+    /// The next part needs so many bytes of the heap.
+    NeedHeap(usize),
     /// The next part must wait for the results of earlier requests.
     WaitForResults,
     /// A whole request of a login, of this size.
@@ -107,6 +113,10 @@ impl KafkaSession {
     /// Heap bytes of the open requests.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    pub(super) fn session_bytes(&self) -> usize {
+        self.session_bytes
     }
 
     pub(super) fn list_bytes(&self) -> usize {
@@ -131,10 +141,11 @@ impl KafkaSession {
     /// Brings the shard's budget up to date.
     fn recount(&mut self, cx: &mut Cx<'_>) {
         cx.release(self.held_bytes);
+        self.session_bytes = self.fetch.as_ref().map_or(0, FetchSession::held_bytes)
+            + self.share.as_ref().map_or(0, ShareSession::held_bytes);
         self.held_bytes = self.produces.held_bytes()
             + self.exchange.as_ref().map_or(0, Exchange::held_bytes)
-            + self.fetch.as_ref().map_or(0, FetchSession::held_bytes)
-            + self.share.as_ref().map_or(0, ShareSession::held_bytes);
+            + self.session_bytes;
         cx.hold(self.held_bytes);
     }
 
@@ -144,7 +155,7 @@ impl KafkaSession {
     fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
         self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
             || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
-            || self.produces.open_batch_bytes() >= cx.config.memory_bytes / 16
+            || self.produces.open_batch_bytes() >= cx.config.working_bytes() / 16
     }
 }
 
@@ -215,7 +226,11 @@ impl Connections {
                 Err(ParseEnd::Empty) if session.is_within_kafka_request() => None,
                 Err(end) => break end,
             };
+            cx.work.add(cost::FRAME / 2);
             let have = rest.map_or(0, |rest| rest.len as usize);
+            if session.is_meter_outdated {
+                self.quotas.review(cx, session);
+            }
             unparsed.update_metering(session);
             let mut admission = None;
             if unparsed.is_metered()
@@ -233,10 +248,17 @@ impl Connections {
                     }
                     // Only an item without bytes is read while earlier bytes are still being dropped.
                     session.incoming.skip += bytes.saturating_sub(have) as u64;
-                    unparsed.consume(session, bytes.min(have), 0);
+                    unparsed.consume(session, bytes.min(have));
+
+                    if session.place.is_none()
+                        && !session.phase.is_before_login()
+                        && self.take_place(cx, conn, false).is_err()
+                    {
+                        self.close(cx, conn, true);
+                    }
                 }
                 Ok(Read::Denied(bytes)) => {
-                    unparsed.consume(session, bytes, 0);
+                    unparsed.consume(session, bytes);
                     self.note_denied_produce(cx, conn);
                 }
                 Ok(Read::Batch(batch)) => return rest.map(|rest| request_of(session, rest, batch)),
@@ -244,13 +266,29 @@ impl Connections {
                     self.watch(conn);
                     break ParseEnd::Empty;
                 }
-                Ok(Read::Need(bytes)) => break ParseEnd::Partial(bytes),
+                Ok(Read::Need(bytes)) => match self.claim(cx, conn, buffer_bytes(bytes), have) {
+                    Grant::Now => break ParseEnd::Partial(bytes),
+                    Grant::Later => break ParseEnd::Waiting(Wait::Memory),
+                    Grant::Refused if have < Produces::BATCH_START_BYTES => {
+                        break ParseEnd::Partial(Produces::BATCH_START_BYTES);
+                    }
+                    Grant::Refused => self.refuse_for_memory(cx, unparsed, rest, bytes),
+                },
+                Ok(Read::NeedHeap(bytes)) => {
+                    let bytes = bytes + session.incoming.buffer_bytes(cx.memory);
+                    match self.claim(cx, conn, bytes, have) {
+                        Grant::Now => {}
+                        Grant::Later => break ParseEnd::Waiting(Wait::Memory),
+                        Grant::Refused => self.disconnect(cx, conn, NO_ROOM),
+                    }
+                }
                 Ok(Read::WaitForResults) => break ParseEnd::Waiting(Wait::Results),
                 Ok(Read::Login(bytes)) => {
-                    unparsed.consume(session, bytes, 0);
+                    unparsed.consume(session, bytes);
                     let request =
                         rest.and_then(|rest| cx.memory.piece(rest).get(LENGTH_BYTES..bytes));
                     let request = request.unwrap_or_default().to_vec();
+                    cx.work.add(cost::message(bytes));
                     self.on_kafka_login(cx, conn, &request);
                 }
                 Ok(Read::LoginMissing) => self.log_in_without_sasl(cx, conn),
@@ -259,6 +297,38 @@ impl Connections {
         };
         unparsed.stop(end);
         None
+    }
+
+    /// Refuses the part that begins with `start`, and drops its `bytes`. Only a batch has an error for that.
+    #[cold]
+    fn refuse_for_memory(
+        &mut self,
+        cx: &mut Cx<'_>,
+        unparsed: &mut Unparsed,
+        start: Option<Piece>,
+        bytes: usize,
+    ) {
+        let Some(session) = self.sessions.answerable(unparsed.conn()) else { return };
+        let kafka = session.kafka.as_mut().filter(|kafka| kafka.produces.is_at_batch());
+        let Some((kafka, start)) = kafka.zip(start) else {
+            return self.disconnect(cx, unparsed.conn(), NO_ROOM);
+        };
+
+        kafka.produces.refuse_batch(cx.memory.piece(start), cx.view);
+        kafka.recount(cx);
+        cx.counters.requests_overloaded += 1;
+        session.incoming.skip += bytes.saturating_sub(start.len as usize) as u64;
+        unparsed.consume(session, start.len as usize);
+    }
+
+    /// Frees a connection's fetch session. Its consumer gets the usual error for an evicted one, and makes a full fetch.
+    pub(super) fn end_fetch_session(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        let Some(session) = self.sessions.get_mut(conn) else { return };
+        if let Some(kafka) = &mut session.kafka {
+            kafka.fetch = None;
+            kafka.recount(cx);
+            session.recount_requests();
+        }
     }
 
     #[cold]
@@ -270,17 +340,11 @@ impl Connections {
         }
     }
 
-    /// A batch was dispatched. `inflated_bytes` were decompressed for it.
-    pub fn consume_kafka_batch(
-        &mut self,
-        unparsed: &mut Unparsed,
-        bytes: usize,
-        inflated_bytes: i64,
-    ) {
-        self.note_inflation(inflated_bytes);
+    /// A batch was dispatched.
+    pub fn consume_kafka_batch(&mut self, unparsed: &mut Unparsed, bytes: usize) {
         let Some(session) = self.sessions.get_mut(unparsed.conn()) else { return };
         session.incoming.frame_is_whole(bytes);
-        unparsed.consume(session, bytes, inflated_bytes);
+        unparsed.consume(session, bytes);
         if let Some(kafka) = &mut session.kafka {
             kafka.produces.pass_batch();
         }
@@ -305,6 +369,21 @@ fn key_of_next_request(cx: &Cx<'_>, session: &Session, rest: Option<Piece>) -> O
     Some(i16::from_be_bytes([k0, k1]))
 }
 
+/// The client id of the request that begins with these bytes, if it has arrived and is not empty.
+fn client_id_of_next_request<'m>(
+    cx: &'m Cx<'_>,
+    session: &Session,
+    rest: Option<Piece>,
+) -> Option<&'m str> {
+    // Length, key, version, correlation id, and the length of the client id.
+    const HEAD_BYTES: usize = START_BYTES + 2 + 4 + 2;
+
+    let rest = rest.filter(|_| !session.is_within_kafka_request())?;
+    let (&[.., l0, l1], text) = cx.memory.piece(rest).split_first_chunk::<HEAD_BYTES>()?;
+    let len = usize::try_from(i16::from_be_bytes([l0, l1])).ok().filter(|len| *len > 0)?;
+    str::from_utf8(text.get(..len)?).ok()
+}
+
 /// Reads the next part of a connection's bytes. An error is the reason to close the connection.
 fn read_next(
     cx: &mut Cx<'_>,
@@ -312,7 +391,13 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
-    let Session { conn, peer, kafka: Some(kafka), incoming, phase, login, grants, usage, .. } =
+    if session.usage.name.is_empty()
+        && let Some(client_id) = client_id_of_next_request(cx, session, rest)
+    {
+        session.set_client_id(client_id);
+    }
+
+    let Session { conn, peer, kafka: Some(kafka), borrowed, phase, login, grants, usage, .. } =
         session
     else {
         unreachable!("the connection is a Kafka client's")
@@ -320,14 +405,14 @@ fn read_next(
     let random = Random::new(cx.random.next_u64());
     let opened_at = usage.opened_at;
     let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
-    let mut read = if !kafka.produces.is_arriving() {
+    let read = if !kafka.produces.is_arriving() {
         let new_exchange = |request: &[u8]| {
             Exchange::new(
                 request,
                 peer.socket_address().ip(),
                 opened_at,
                 random,
-                surroundings(cx, grants),
+                Surroundings { room_bytes: borrowed.room(cx), ..surroundings(cx, grants) },
             )
         };
         let screened = match cx.config.security {
@@ -335,7 +420,7 @@ fn read_next(
             None => Screened::Ordinary,
         };
         let read = match screened {
-            Screened::Ordinary => begin_request(kafka, bytes, new_exchange)?,
+            Screened::Ordinary => begin_request(kafka, bytes, new_exchange, || borrowed.room(cx))?,
             Screened::Need(bytes) => Read::Need(bytes),
             // The responses of a login, too, leave in the order of the requests.
             _ if kafka.exchange.is_some() || !kafka.produces.is_empty() => Read::WaitForResults,
@@ -343,27 +428,27 @@ fn read_next(
             Screened::Login(bytes) => Read::Login(bytes),
             Screened::LoginMissing => Read::LoginMissing,
         };
-        if matches!(read, Read::Consumed(_)) {
+        if let Read::Consumed(request_bytes) = read {
             if phase.is_before_login() {
                 login.count_early_request();
             }
             cx.counters.kafka_requests += 1;
             if let Some(exchange) = &mut kafka.exchange {
-                let bytes_max = cx.config.memory_bytes / FETCH_SESSION_BUDGET_PARTS;
-                exchange.attach_fetch_session(
-                    &mut kafka.fetch,
-                    &exchanges.fetch_sessions,
-                    bytes_max,
-                );
-                if usage.name.is_empty() {
-                    usage.name = super::session::label(exchange.client_id());
-                }
+                exchange.attach_fetch_session(&mut kafka.fetch);
+                cx.work.add(cost::message(request_bytes));
                 exchanges.make_runnable(*conn, kafka);
             }
         }
         read
     } else if rest.is_some() && !kafka.produces.is_at_batch() && kafka.has_too_many_batches(cx) {
         Read::WaitForResults
+    } else if rest.is_some()
+        && kafka.produces.held_bytes() > RECEIVE_BYTES
+        && borrowed.granted_bytes() == 0
+        && borrowed.room(cx) == 0
+    {
+        // The response grows with each partition of the request.
+        Read::NeedHeap(RECEIVE_BYTES)
     } else {
         match kafka
             .produces
@@ -376,22 +461,6 @@ fn read_next(
             ProduceStep::Batch(batch) => Read::Batch(batch),
         }
     };
-    // The smallest buffer is always granted. The limit of connections bounds their sum.
-    if let Read::Need(need) = read
-        && let grant = incoming.grant(bytes.len(), need)
-        && grant > SLOT_BYTES_MIN
-        && !cx.can_hold(grant)
-    {
-        read = if !kafka.produces.is_at_batch() {
-            return Err("the shard's memory budget has no room for the request".into());
-        } else if bytes.len() < Produces::BATCH_START_BYTES {
-            Read::Need(Produces::BATCH_START_BYTES)
-        } else {
-            kafka.produces.refuse_batch(bytes, cx.view);
-            cx.counters.requests_overloaded += 1;
-            Read::Consumed(need)
-        };
-    }
     kafka.recount(cx);
     // Six bytes of a request can add hundreds to its response, and refused producers are remembered without a time limit.
     if kafka.produces.held_bytes() > (cx.config.memory_bytes / 8).max(PRODUCES_BYTES_MIN) {
@@ -400,14 +469,18 @@ fn read_next(
     if kafka.held_bytes > RECEIVE_BYTES && cx.used_bytes() > cx.config.memory_bytes {
         return Err("the shard's memory budget has no room for its open requests".into());
     }
+    if kafka.held_bytes > RECEIVE_BYTES {
+        session.recount_requests();
+    }
     Ok(read)
 }
 
 /// Begins a Produce request as soon as its key has arrived, and any other request when all of it has.
-fn begin_request<E: Display>(
+fn begin_request(
     kafka: &mut KafkaSession,
     bytes: &[u8],
-    new_exchange: impl FnOnce(&[u8]) -> Result<Exchange, E>,
+    new_exchange: impl FnOnce(&[u8]) -> Result<Exchange, DecodeError>,
+    room_bytes: impl FnOnce() -> usize,
 ) -> Result<Read, String> {
     let Some(&[l0, l1, l2, l3, k0, k1]) = bytes.first_chunk::<START_BYTES>() else {
         return Ok(Read::Need(START_BYTES));
@@ -436,7 +509,14 @@ fn begin_request<E: Display>(
     }
     let end = LENGTH_BYTES + len;
     let Some(request) = bytes.get(LENGTH_BYTES..end) else { return Ok(Read::Need(end)) };
-    let exchange = new_exchange(request).map_err(|error| error.to_string())?;
+    let exchange = match new_exchange(request) {
+        Ok(exchange) => exchange,
+        // Only decoding shows how much memory a request takes, so each attempt asks for twice as much.
+        Err(DecodeError::TooLarge) => {
+            return Ok(Read::NeedHeap(2 * room_bytes().max(RECEIVE_BYTES)));
+        }
+        Err(error) => return Err(error.to_string()),
+    };
     kafka.exchange.insert(exchange).attach(&mut kafka.share);
     Ok(Read::Consumed(end))
 }
@@ -550,9 +630,20 @@ impl Connections {
         }
     }
 
-    /// Polls the exchange that has been runnable for longest. Returns its connection if it has calls for `dispatch`.
-    pub fn poll_exchange(&mut self, cx: &mut Cx<'_>) -> Option<Conn> {
-        let conn = self.exchanges.runnable.pop_front()?;
+    /// Takes the connection whose exchange is polled next.
+    pub fn begin_exchange_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, Conn)> {
+        self.exchanges
+            .runnable
+            .begin(cx, |conn| self.sessions.get(*conn).map(Session::paying_account))
+    }
+
+    pub fn end_exchange_turn(&mut self, cx: &mut Cx<'_>, turn: Turn) {
+        self.exchanges.runnable.end(cx, turn);
+    }
+
+    /// Polls an exchange in its turn. Returns its connection if it has calls for `dispatch`.
+    pub fn poll_exchange(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Option<Conn> {
+        cx.work.add(cost::REQUEST);
         let session = self.sessions.answerable(conn)?;
         let throttle_ms = self.quotas.fetch_throttle_ms(cx.now.monotonic, session);
         let kafka = session.kafka.as_mut()?;
@@ -560,14 +651,19 @@ impl Connections {
         let exchange = kafka.exchange.as_mut()?;
         exchange.set_fetch_throttle(throttle_ms);
         self.exchanges.cancel_wake(conn, exchange);
-        let progress = exchange.poll(surroundings(cx, &session.grants));
+        exchange.set_session_room(cx.room_for_sessions(session.borrowed.loan()));
+        let room_bytes = session.borrowed.room(cx);
+        let progress =
+            exchange.poll(Surroundings { room_bytes, ..surroundings(cx, &session.grants) });
         let (has_calls, denial) = (exchange.has_calls(), exchange.take_denial());
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
-        if let Some(need) = exchange.take_need() {
-            self.pacing.add(conn, need);
-        }
+        let need = exchange.take_need();
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
         kafka.recount(cx);
+        session.recount_requests();
+        if let Some(need) = need {
+            self.pacing.add(&session.paying_account(), conn, need);
+        }
         if answered.is_some() {
             // As in Kafka, the timeout of a Produce request does not run while it waits behind a long poll.
             session.incoming.first_byte_at = cx.now.monotonic;
@@ -577,16 +673,17 @@ impl Connections {
             self.note_denial(cx, Some(conn), &denial);
         }
         match progress {
-            Progress::Waiting => {
-                self.limit_large_holders(cx, conn);
-                return has_calls.then_some(conn);
+            Progress::Waiting => return has_calls.then_some(conn),
+            Progress::Answered(response) => {
+                let batch_bytes =
+                    response.batches.iter().map(|(_, batch)| u64::from(batch.len)).sum();
+                cx.work.add(cost::message(response.bytes.len()) + cost::copy(batch_bytes));
+                self.send_response(cx, conn, &response);
             }
-            Progress::Answered(response) => self.send_response(cx, conn, &response),
             Progress::Disconnect(reason) => self.disconnect(cx, conn, reason),
         }
         if let Some(exchange) = answered {
             exchange.release(cx.memory);
-            self.limit_large_holders(cx, conn);
             self.continue_reading(cx, conn);
         }
         None
@@ -605,7 +702,8 @@ impl Connections {
         // One commit can answer hundreds of fetches in a step. They were admitted before any of them had its copy.
         let lens = response.batches.iter().map(|(_, batch)| batch.len);
         let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
-        let may_copy = cx.can_hold(copied_bytes as usize);
+        let may_copy = copied_bytes > 0
+            && cx.room_below(Line::Shares) > copied_bytes as usize + cx.config.memory_bytes / 8;
         let Some(outgoing) = self.outgoing(cx, conn) else { return };
         let mut gathered = Vec::new();
         let mut sent = 0;

@@ -1,11 +1,11 @@
 //! Spreads the long work of Kafka's exchanges over turns, so that other requests wait for one slice at most.
 //!
 //! In each turn one exchange that has asked for a turn continues, one slice of a [`TopicList`] is encoded, and a complete
-//! list goes to a few of its clients. A shortage of memory delays a list, and closes no connection.
+//! list goes to a few of its clients. Accounts alternate in both queues. A shortage of memory delays a list, and closes no connection.
 
-use std::collections::VecDeque;
-
+use corelog_base::account::{Account, FairQueue};
 use corelog_base::io::connection::Conn;
+use corelog_base::limits::SLICE_WORK;
 use corelog_kafka::{Need, TopicList};
 
 use super::Connections;
@@ -24,7 +24,7 @@ const KEPT_TICKS_MAX: u32 = 10;
 /// The exchanges that wait for a turn or for a list.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    turns: VecDeque<Conn>,
+    turns: FairQueue<Conn>,
     /// Least recently used first. Only the first incomplete list is being encoded.
     lists: Vec<SharedList>,
     /// A list has begun since the last tick.
@@ -34,27 +34,31 @@ pub(super) struct Pacing {
 #[derive(Debug)]
 struct SharedList {
     list: Box<TopicList>,
-    clients: VecDeque<Conn>,
+    clients: FairQueue<Conn>,
     /// Ticks since the last request for the list.
     ticks: u32,
 }
 
 impl Pacing {
-    pub fn add(&mut self, conn: Conn, need: Need) {
-        let Need::TopicList(list) = need else { return self.turns.push_back(conn) };
+    pub fn add(&mut self, account: &Account, conn: Conn, need: Need) {
+        let Need::TopicList(list) = need else { return self.turns.push(account, conn) };
         match self.lists.iter_mut().find(|shared| shared.list.is_same(&list)) {
             Some(shared) => {
-                shared.clients.push_back(conn);
+                shared.clients.push(account, conn);
                 shared.ticks = 0;
             }
-            None => self.lists.push(SharedList { list, clients: [conn].into(), ticks: 0 }),
+            None => {
+                let mut clients = FairQueue::default();
+                clients.push(account, conn);
+                self.lists.push(SharedList { list, clients, ticks: 0 });
+            }
         }
     }
 
-    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
-        self.turns.retain(|other| *other != conn);
+    pub fn on_closed(&mut self, cx: &mut Cx<'_>, account: &Account, conn: Conn) {
+        self.turns.retain(account, |other| *other != conn);
         for shared in &mut self.lists {
-            shared.clients.retain(|other| *other != conn);
+            shared.clients.retain(account, |other| *other != conn);
         }
         self.drop_unused(cx);
     }
@@ -125,7 +129,7 @@ impl Connections {
     /// Does the work of one turn. The exchanges that may continue are polled at the end of the step.
     #[inline(never)]
     pub fn run_paced_work(&mut self, cx: &mut Cx<'_>) {
-        if let Some(conn) = self.pacing.turns.pop_front()
+        if let Some((_, conn)) = self.pacing.turns.pop()
             && let Some(session) = self.sessions.answerable(conn)
             && let Some(kafka) = &mut session.kafka
         {
@@ -145,6 +149,7 @@ impl Connections {
         };
         let bytes_before = shared.list.bytes();
         shared.list.encode_slice(cx.memory);
+        cx.work.add(SLICE_WORK);
         cx.counters.kafka_topic_list_slices += 1;
 
         // Only a list with more than one piece is large enough to count as begun.
@@ -153,7 +158,8 @@ impl Connections {
 
         // Waiting would not help here, and would keep the memory from other clients.
         if shared.list.bytes() > admitted_bytes(cx.config.memory_bytes) / 2 {
-            for conn in std::mem::take(&mut shared.clients) {
+            let clients = std::mem::take(&mut shared.clients);
+            for &conn in clients.items() {
                 self.disconnect(
                     cx,
                     conn,
@@ -172,7 +178,8 @@ impl Connections {
 
         let count =
             (ANSWERED_BYTES_PER_TURN / shared.list.bytes().max(1)).clamp(1, ANSWERS_PER_TURN);
-        for conn in shared.clients.drain(..count.min(shared.clients.len())) {
+        for _ in 0..count {
+            let Some((_, conn)) = shared.clients.pop() else { break };
             if let Some(session) = self.sessions.answerable(conn)
                 && let Some(kafka) = &mut session.kafka
             {

@@ -3,9 +3,7 @@
 //! Complete frames are handled in place, in the shared receive buffer. An incomplete frame moves to a buffer of the
 //! session. A session that must wait is not read from, so the remote side feels TCP back-pressure.
 //!
-//! Connections take turns by deficit round robin. A session's *credit* is the number of bytes that it may still handle
-//! in its turn. A frame is always handled whole, so a large one leaves a debt, and the session sits out turns to repay
-//! it. A *rival* is another connection that has bytes to handle.
+//! A frame is always handled whole. `turns` decides how many frames a session handles before others have their turn.
 //!
 //! The caller drives the loop, since it handles each frame with the whole shard:
 //!
@@ -21,7 +19,7 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::{
     FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,
-    RECEIVE_BYTES, SEND_BYTES_MAX, SEND_BYTES_MAX_LOW_MEMORY, SESSION_QUANTUM_BYTES,
+    SEND_BYTES_MAX, SEND_BYTES_MAX_LOW_MEMORY, SLOT_BYTES_MIN,
 };
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{
@@ -29,10 +27,13 @@ use corelog_protocol::frame::{
 };
 
 use super::Connections;
+use super::memory::{Grant, buffer_bytes};
 use super::native::ticket_of;
+use super::session::borrowed::Claim;
 use super::session::{Phase, Reading, Role, Session, Wait};
 use crate::Cx;
 use crate::step::effect::Effect;
+use crate::step::work::cost;
 
 /// Result of handling a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -158,22 +159,24 @@ impl Unparsed {
             return Err(ParseEnd::Empty);
         }
 
-        if session.credit <= 0 {
+        if session.work.is_turn_over(cx.work.total() + cost::copy(self.used as u64)) {
             return Err(ParseEnd::Waiting(Wait::Turn));
         }
         // When memory is short, a client that does not read its replies gets no more of them.
-        let unsent = session.outgoing.pending_bytes();
-        if unsent > SEND_BYTES_MAX || unsent > SEND_BYTES_MAX_LOW_MEMORY && !cx.can_hold(0) {
+        let is_short = session.unread_bytes() > SEND_BYTES_MAX_LOW_MEMORY && {
+            session.recount_requests();
+            session.role == Role::Client && cx.room_for(session.borrowed.loan()) == 0
+        };
+        if is_short || session.outgoing.pending_bytes() > SEND_BYTES_MAX {
             return Err(ParseEnd::Waiting(Wait::Sends));
         }
         Ok(Piece::new(piece.slot, piece.start as usize + self.used, len - self.used))
     }
 
-    /// Consumes bytes. `inflated_bytes` were decompressed for them, and count against the session's share too.
     #[inline]
-    pub(super) fn consume(&mut self, session: &mut Session, bytes: usize, inflated_bytes: i64) {
+    pub(super) fn consume(&mut self, session: &mut Session, bytes: usize) {
         self.used += bytes;
-        session.credit -= bytes as i64 + inflated_bytes;
+        session.borrowed.set_claim(Claim::None);
         session.timeouts.ticks_frame = 0;
         session.incoming.first_byte_at = session.incoming.last_byte_at;
     }
@@ -189,7 +192,6 @@ impl Connections {
     #[inline]
     pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
         let session = self.sessions.get_mut(conn)?;
-        self.last_receiver = Some(conn);
         cx.counters.bytes_in += u64::from(piece.len);
         session.usage.bytes_in += u64::from(piece.len);
         let now = cx.now.monotonic;
@@ -223,8 +225,8 @@ impl Connections {
             return None;
         }
 
-        session.credit = RECEIVE_BYTES as i64;
-        let piece = if is_held { incoming.held() } else { Some(piece) };
+        session.admit_work(cx, piece.len, is_held);
+        let piece = if is_held { session.incoming.held() } else { Some(piece) };
         Some(Unparsed::new(session, piece, is_held))
     }
 
@@ -240,32 +242,12 @@ impl Connections {
         self.sessions.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
     }
 
-    /// Gives a waiting connection its share of a step. Returns its bytes, unless it has to wait for another turn.
-    pub fn resume(&mut self, conn: Conn) -> Option<Unparsed> {
+    /// Gives a waiting connection its turn, and returns its bytes.
+    pub fn resume(&mut self, cx: &Cx<'_>, conn: Conn) -> Option<Unparsed> {
         let session = self.sessions.answerable(conn)?;
-        // Deficit round robin: a frame larger than the share is paid back in later rounds.
-        // Without a rival these rounds would be empty, and each few of them cost the driver a timer.
-        let has_rival = self.last_receiver != Some(conn) || !self.ready.is_empty();
-        let debt = if has_rival { session.credit.min(0) } else { 0 };
-        session.credit = debt + SESSION_QUANTUM_BYTES as i64;
-        if session.credit <= 0 {
-            self.ready.push_back(conn);
-            session.wait = Wait::Turn;
-            return None;
-        }
+        session.work.begin_turn(cx);
         session.wait = Wait::No;
         Some(Unparsed::new(session, session.incoming.held(), true))
-    }
-
-    /// Number of connections that wait for their turn.
-    #[inline]
-    pub fn ready_count(&self) -> usize {
-        self.ready.len()
-    }
-
-    /// Takes the connection that has waited longest for its turn.
-    pub fn pop_ready(&mut self) -> Option<Conn> {
-        self.ready.pop_front()
     }
 
     /// Returns the next complete frame. Answers invalid frames on the way.
@@ -281,6 +263,7 @@ impl Connections {
                 Err(end) => return unparsed.stop(end),
             };
 
+            cx.work.add(cost::FRAME);
             let rest = piece.len as usize;
             // A connection that has not logged in must not make the broker hold a large buffer.
             let frame_bytes_max = match (session.phase, session.role) {
@@ -304,14 +287,16 @@ impl Connections {
 
             let frame_bytes = header.frame_bytes();
             if frame_bytes > rest {
-                // Brokers are exempt: there are few of them, and their messages may be the ones that free memory.
-                if session.role != Role::Client
-                    || cx.can_hold(session.incoming.grant(rest, frame_bytes))
-                {
-                    return unparsed.stop(ParseEnd::Partial(frame_bytes));
+                match self.claim(cx, conn, buffer_bytes(frame_bytes), rest) {
+                    Grant::Now => return unparsed.stop(ParseEnd::Partial(frame_bytes)),
+                    Grant::Later => return unparsed.stop(ParseEnd::Waiting(Wait::Memory)),
+                    Grant::Refused => {}
                 }
-                // There is no memory for the whole frame: refuses the request now and drops the rest of the frame.
+
+                // The rest of the frame is dropped as it arrives.
+                let Some(session) = self.sessions.answerable(conn) else { continue };
                 session.incoming.skip = (frame_bytes - rest) as u64;
+                session.borrowed.set_claim(Claim::None);
                 unparsed.used += rest;
                 self.send_refusal(cx, conn, ticket_of(&header), OVERLOADED);
                 if header.kind == FrameKind::Produce {
@@ -332,28 +317,15 @@ impl Connections {
         }
     }
 
-    /// A frame is handled. `inflated_bytes` were decompressed for it, and count against the connection's share too.
+    /// A frame is handled.
     #[inline]
-    pub fn consume(
-        &mut self,
-        cx: &mut Cx<'_>,
-        unparsed: &mut Unparsed,
-        frame: &Frame,
-        inflated_bytes: i64,
-    ) {
+    pub fn consume(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed, frame: &Frame) {
         cx.counters.frames_in += 1;
-        self.note_inflation(inflated_bytes);
-        if let Some(session) = self.sessions.get_mut(unparsed.conn) {
-            unparsed.consume(session, frame.piece.len as usize, inflated_bytes);
-        }
-    }
+        let Some(session) = self.sessions.get_mut(unparsed.conn) else { return };
+        unparsed.consume(session, frame.piece.len as usize);
 
-    /// Makes the connection repay its debt for decompression even if no rival is known. The driver looks at other
-    /// sockets only between turns, so without those turns a rival would never show up.
-    #[inline]
-    pub(super) fn note_inflation(&mut self, inflated_bytes: i64) {
-        if inflated_bytes > 0 {
-            self.last_receiver = None;
+        if frame.header.kind != FrameKind::Produce && session.role == Role::Client {
+            cx.work.add(cost::message(frame.header.control_range().len()));
         }
     }
 
@@ -362,6 +334,7 @@ impl Connections {
     #[inline(always)]
     pub fn end_parse(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
         let Unparsed { conn, piece, is_held, used, end, .. } = unparsed;
+        cx.work.add(cost::copy(used as u64));
         let Some(session) = self.sessions.get_mut(conn) else { return used };
 
         // The next read overwrites the shared buffer, so a rest in it is copied.
@@ -403,10 +376,24 @@ impl Connections {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });
                 }
+                // The buffer of the previous request may be the memory that the line waits for.
+                // A few bytes behind a large batch must not keep it either, since the batch's copy needs that room.
+                let is_nearly_empty = matches!(wait, Wait::Turn | Wait::Results)
+                    && session.incoming.held_bytes() <= SLOT_BYTES_MIN;
+                if wait == Wait::Memory || is_nearly_empty && cx.is_memory_short() {
+                    session.incoming.shrink(cx.memory);
+                }
                 if wait == Wait::Turn {
                     self.ready.push_back(conn);
                 }
             }
+        }
+
+        if let Some(session) = self.sessions.get_mut(conn) {
+            session.recount(cx);
+        }
+        if matches!(end, ParseEnd::Waiting(Wait::Sends | Wait::Results | Wait::Quota)) {
+            self.limit_paused_bytes(cx, conn);
         }
         used
     }
@@ -465,7 +452,6 @@ impl Connections {
         let whole = FRAME_HEADER_BYTES as u64 + frame.skip_bytes;
         let used = whole.min(rest as u64);
         session.incoming.skip = whole - used;
-        session.credit -= used as i64;
         used as usize
     }
 

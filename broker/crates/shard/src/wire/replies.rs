@@ -2,7 +2,10 @@
 //! against its connection, and the reply ends that count.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, Payload, Refusal, Reply, RequestClass, Ticket, Token};
+use corelog_api::{
+    Caller, ChangeDescription, Payload, Refusal, Reply, RequestClass, Ticket, Token,
+};
+use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::JobId;
 use corelog_base::limits::{REQUESTS_PER_SESSION_MAX, small_requests_per_session_max};
 use corelog_protocol::ErrorCode;
@@ -11,6 +14,7 @@ use corelog_protocol::ids::ShardId;
 use super::{Connections, kafka};
 use crate::Cx;
 use crate::step::message::ShardMessage;
+use crate::step::work::cost;
 
 const TOO_MANY_REQUESTS: Refusal = Refusal {
     message: "the connection has too many open requests: wait for their replies",
@@ -37,7 +41,7 @@ impl Connections {
         let count_max = match client.class() {
             RequestClass::General => REQUESTS_PER_SESSION_MAX,
             RequestClass::Batch | RequestClass::Watch | RequestClass::Coordination => {
-                small_requests_per_session_max(cx.config.memory_bytes)
+                small_requests_per_session_max(cx.config.working_bytes())
             }
         };
         if session.open_requests.add(client.class()) > count_max {
@@ -49,11 +53,11 @@ impl Connections {
 
     /// Notes a client's administrative change, so that its reply writes a log line.
     #[inline(never)]
-    pub fn begin_change(&mut self, cx: &mut Cx<'_>, caller: Caller, description: String) {
+    pub fn begin_change(&mut self, cx: &mut Cx<'_>, caller: Caller, parts: Vec<ChangeDescription>) {
         if let Caller::Client(client) = caller
             && let Some(session) = self.sessions.get(client.conn())
         {
-            self.changes.on_request(cx, caller, session, description);
+            self.changes.on_request(cx, caller, session, parts);
         }
     }
 
@@ -71,6 +75,13 @@ impl Connections {
     /// dropped.
     #[inline(always)]
     pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
+        // The size of a reply stands for the work of its handler. Batches and fetches count their own.
+        match &result {
+            Ok(Reply::Produced(_) | Reply::ProducedWithoutAck | Reply::Fetched { .. }) | Err(_) => {
+            }
+            Ok(reply) => cx.work.add(cost::FRAME + reply.transit_bytes() as u64),
+        }
+
         match caller {
             Caller::Client(client) => {
                 self.end_request(caller);
@@ -81,6 +92,9 @@ impl Connections {
                     Ticket { number, tag: kafka::TICKET_TAG } => {
                         self.on_kafka_result(cx, client.conn(), number, result)
                     }
+                    ticket if matches!(result, Ok(Reply::Admin(_))) => {
+                        self.send_admin_result(cx, client.conn(), ticket, result)
+                    }
                     ticket => self.send_result(cx, client.conn(), ticket, result),
                 }
             }
@@ -90,6 +104,23 @@ impl Connections {
             }
             Caller::Broker => result.into_iter().for_each(|reply| reply.release(cx.memory)),
         }
+    }
+
+    /// Only its encoding shows the size of such a reply, which may be a page of topics.
+    #[inline(never)]
+    fn send_admin_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        result: Result<Reply, Refusal>,
+    ) {
+        let unsent = |all: &Self| {
+            all.sessions.get(conn).map_or(0, |session| session.outgoing.pending_bytes())
+        };
+        let unsent_before = unsent(self);
+        self.send_result(cx, conn, ticket, result);
+        cx.work.add(cost::message(unsent(self).saturating_sub(unsent_before)));
     }
 
     /// Short for a [`reply`](Self::reply) with a refusal.

@@ -8,6 +8,7 @@ use corelog_api::audit::AuditEvent;
 use corelog_api::{
     Allowed, Caller, Denial, Denied, DenyReason, GrantPool, Grants, Request, RequestClass, Subject,
 };
+use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ErrorCode;
@@ -87,6 +88,16 @@ impl Connections {
     pub fn subject_of(&self, caller: Caller) -> Subject {
         let session = caller.conn().and_then(|conn| self.sessions.get(conn));
         session.and_then(|session| session.grants.subject().cloned()).unwrap_or_default()
+    }
+
+    /// The account of the client that has sent a batch.
+    #[inline]
+    pub fn sender_of(&self, caller: Caller) -> Account {
+        let session = caller.conn().and_then(|conn| self.sessions.get(conn));
+        session
+            .and_then(|session| session.grants.subject())
+            .map(Subject::account)
+            .unwrap_or_default()
     }
 
     #[inline(always)]

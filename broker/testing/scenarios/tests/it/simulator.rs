@@ -117,6 +117,7 @@ caught! {
     a_long_poll_without_an_end_is_caught: LongPollForgotten,
     unreported_corrupt_range_is_caught: CorruptRangeNotReported,
     a_memory_budget_that_is_ignored_is_caught: BudgetIgnored in Flood,
+    refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound in Flood,
     a_buffer_that_leaks_is_caught: SlotLeaked,
     a_refusal_that_is_dropped_is_caught: RefusalDropped in Flood,
     a_disk_that_stays_full_for_ever_is_caught: FullDiskNeverRetried,

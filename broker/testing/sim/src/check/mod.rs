@@ -24,6 +24,7 @@ pub mod logs;
 pub mod medium;
 pub mod memory;
 pub mod metadata;
+pub mod neighbours;
 pub mod order;
 pub mod placement;
 pub mod queues;
@@ -33,6 +34,7 @@ pub mod reserve;
 pub mod rules;
 pub mod share_groups;
 pub mod transactions;
+pub mod work;
 
 use std::collections::BTreeSet;
 
@@ -53,6 +55,7 @@ use metadata::MetadataCheck;
 use order::OrderCheck;
 use readers::ReaderCheck;
 use record::RecordId;
+use work::WorkCheck;
 
 use crate::counts::Counts;
 use crate::kafka::FetchedBatch;
@@ -65,6 +68,8 @@ pub struct Checks {
     pub order: OrderCheck,
     pub answers: AnswerCheck,
     pub memory: MemoryCheck,
+    pub neighbours: neighbours::NeighbourCheck,
+    pub work: WorkCheck,
     pub disks: Disks,
     pub commits: Commits,
     pub epochs: EpochCheck,
@@ -87,6 +92,8 @@ impl Checks {
             order: OrderCheck::default(),
             answers: AnswerCheck::default(),
             memory: MemoryCheck::default(),
+            neighbours: neighbours::NeighbourCheck::default(),
+            work: WorkCheck::default(),
             disks: Disks::new(brokers),
             commits: Commits::new(replicas / 2 + 1),
             epochs: EpochCheck::default(),
@@ -328,8 +335,10 @@ impl Checks {
         counts.add("checked I7 acknowledged entries", self.epochs.acks_looked);
         counts.add("checked I7 epochs led", self.epochs.led());
         counts.add("checked I7 entries compared", self.disks.compared);
+        counts.add("checked I25 short steps", self.work.looked);
         counts.add("checked I12 requests answered", self.answers.looked);
         counts.add("checked I12 steps within memory", self.memory.looked);
+        counts.add("checked I24 requests of small accounts", self.neighbours.looked);
         counts.add("retries of forgotten Kafka producers stored twice", self.commits.repeated);
         counts.add("records voided by the medium", self.history.voided);
         counts.add("checked I14 new replicas", self.commits.replicas_looked);

@@ -28,6 +28,8 @@ pub struct Link {
     pub is_stalled: bool,
     pub(super) stalled: VecDeque<Vec<Piece>>,
     pub generation: u32,
+    /// Times that the shard has got bytes of this client.
+    pub reads: u64,
 }
 
 /// A client: its shard and its place there.
@@ -65,6 +67,7 @@ impl World {
                 let piece = Piece::new(wanted.slot, wanted.start as usize, len);
                 node.memory.bytes_mut(wanted.slot)[piece.range()].copy_from_slice(&bytes);
                 link.target = None;
+                link.reads += 1;
                 let conn = Conn { index: at as u32, generation: link.generation };
                 self.step(shard, Event::Received { conn, piece });
                 return true;

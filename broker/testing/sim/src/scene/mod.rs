@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::random::Random;
+use corelog_base::io::task::Task;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
@@ -73,6 +74,10 @@ pub struct World {
     pub held_verdicts: Option<Vec<(usize, Event)>>,
     /// The events that the shards have reported for the audit log.
     pub audit: Vec<AuditEvent>,
+    /// While present, the tasks of `Effect::Offload` wait here, each with its shard.
+    pub held_tasks: Option<Vec<(usize, Task)>>,
+    /// The most work that a shard has counted in one step.
+    pub step_work_max: u64,
 }
 
 impl World {
@@ -107,6 +112,8 @@ impl World {
             dials: Vec::new(),
             held_verdicts: None,
             audit: Vec::new(),
+            held_tasks: None,
+            step_work_max: 0,
         };
         world.make_nodes(shards);
         world
@@ -175,7 +182,15 @@ impl World {
 
     /// Delivers everything that can happen without time passing.
     pub fn run(&mut self) {
+        self.run_until(|_| false);
+    }
+
+    /// As [`run`](Self::run), but stops after the step that makes a condition true.
+    pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Self) -> bool) {
         for _ in 0..1_000_000 {
+            if is_reached(self) {
+                return;
+            }
             if let Some((shard, event)) = self.events.pop_front() {
                 self.step(shard, event);
             } else if !self.deliver_bytes() && !self.deliver_turn() {
@@ -233,7 +248,9 @@ impl World {
             return;
         }
         let mut effects = std::mem::take(&mut node.effects);
+        let work_before = node.shard.work().total();
         node.shard.step(self.now, event, &mut node.memory, &mut effects);
+        self.step_work_max = self.step_work_max.max(node.shard.work().total() - work_before);
         self.carry_out_all(shard, effects);
     }
 
@@ -296,12 +313,22 @@ impl World {
                 let from = ShardId(shard as u16);
                 self.events.push_back((usize::from(to.0), Event::FromShard { from, message }));
             }
+            Effect::Offload(task) => match &mut self.held_tasks {
+                Some(held) => held.push((shard, task)),
+                None => self.run_task(shard, task),
+            },
             Effect::Audit(event) => self.audit.push(*event),
             Effect::Turn => node.turn = true,
             Effect::Wake { at } => node.wake = Some(at),
             Effect::Ready => node.is_ready = true,
             Effect::Stopped => node.is_stopped = true,
         }
+    }
+
+    /// Does the work of a shard's helper thread. The shard learns of it at the next [`run`](Self::run).
+    pub fn run_task(&mut self, shard: usize, task: Task) {
+        task.run();
+        self.events.push_back((shard, Event::Offloaded));
     }
 
     /// Changes a shard without an event, and carries out its effects. Returns false if a message could not be sent.

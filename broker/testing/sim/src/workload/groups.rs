@@ -41,6 +41,7 @@ pub const SETTINGS: GroupSettings = GroupSettings {
     session_timeout_ms: (SESSION / MILLIS) as u32,
     first_rebalance_delay_ms: 100,
     offsets_retention_ms: 1 << 50,
+    transactional_id_retention_ms: 7 * 24 * 3_600_000,
     snapshot_bytes: 1 << 10,
 };
 /// The first two share a home.

@@ -9,6 +9,8 @@ use corelog_protocol::produce::{Produce, ProduceAck};
 
 use super::World;
 use super::streams::{Owner, Protocol};
+use crate::check::answers::Request;
+use crate::check::neighbours::Answered;
 use crate::check::record::record_ids;
 use crate::trace::Violation;
 
@@ -51,6 +53,7 @@ impl World {
         let mut tap = std::mem::take(&mut self.streams[stream].ways[0].tap_arrived);
         tap.feed(bytes);
         while let Some((header, frame)) = tap.frame() {
+            self.checks.neighbours.on_request(stream, self.now, frame.len());
             let checked = self.checks.answers.on_request(stream as u64, self.now, &header, frame);
             self.check(checked);
             self.with_workloads(|workloads, cx| {
@@ -92,6 +95,24 @@ impl World {
         self.streams[stream].ways[end].tap = tap;
     }
 
+    fn check_neighbours(
+        &mut self,
+        stream: usize,
+        request: Request,
+        asked_at: u64,
+        error: Option<&ErrorReply>,
+    ) {
+        let Owner::Shard { broker, shard, conn, .. } = self.streams[stream].ends[1].owner else {
+            return;
+        };
+        let sim = self.machines[broker].shard(shard);
+        let Some(account) = sim.and_then(|sim| sim.shard.borrower(conn)) else { return };
+
+        let answered = Answered { stream, account, request, asked_at };
+        let checked = self.checks.neighbours.on_answer(&answered, error);
+        self.check(checked);
+    }
+
     fn overhear_answer(
         &mut self,
         stream: usize,
@@ -111,6 +132,10 @@ impl World {
             Ok(request) => request,
             Err(violation) => return self.violated(violation),
         };
+        if early.is_none() {
+            let error = (header.kind == FrameKind::Error).then(|| ErrorReply::decode(control).ok());
+            self.check_neighbours(stream, request, asked_at, error.flatten().as_ref());
+        }
         match header.kind {
             FrameKind::ProduceAck => match ProduceAck::decode(control) {
                 Ok(ack) => {

@@ -17,6 +17,7 @@ const ALL: &[&str] = &[
     "checked I12 steps within memory",
     "checked I13 full disks",
     "checked I14 progress",
+    "checked I24 requests of small accounts",
     "checked metadata versions",
     "records acknowledged quorum_memory",
     "records acknowledged quorum_durable",

@@ -233,6 +233,10 @@ impl World {
         if self.plan.seed.is_multiple_of(3) {
             config.transactions.lane_items_max = 24;
         }
+        // In some runs, ordinary batches take the way of costly ones.
+        if self.plan.seed % 7 == 3 {
+            config.batch_work_max = 300;
+        }
         config.gather_bytes = self.plan.gather_bytes;
         config.memory_bytes = self.plan.memory_bytes;
         // Most runs keep their caches small, so that their few records are read from the disk.

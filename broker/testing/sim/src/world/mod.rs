@@ -42,6 +42,7 @@ use corelog::engine::AssignmentId;
 use corelog_base::io::connection::{Conn, DialId};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::random::Random;
+use corelog_base::io::task::Task;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Verdict;
 use corelog_protocol::ids::ShardId;
@@ -157,6 +158,7 @@ enum BrokerAction {
     ShardMessage { from: ShardId, message: Box<ShardMessage> },
     Closed { conn: Conn },
     Verified { conn: Conn, verdict: Verdict },
+    RunTask(Task),
 }
 
 /// One simulated run. More than fifteen fields: this is the root of all parts, and one action may touch any of them.

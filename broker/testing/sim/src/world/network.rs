@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use corelog_shard::event::Event;
 
 use super::machine::{address, number};
-use super::plan::CutWay;
+use super::plan::{CutWay, Theme};
 use super::streams::Owner;
 use super::{Action, World};
 
@@ -65,6 +65,10 @@ impl World {
     pub(super) fn source_address(&self, host: usize) -> Ipv4Addr {
         match host < self.plan.brokers {
             true => Ipv4Addr::new(10, 0, 0, host as u8 + 1),
+            // Behind one address, honest clients share an account with the crowd. Only then are they refused, and not just paced.
+            false if self.plan.theme == Theme::Flood && self.plan.seed % 2 == 1 => {
+                Ipv4Addr::new(10, 0, 1, 1)
+            }
             false => Ipv4Addr::new(10, 0, 1, host as u8),
         }
     }

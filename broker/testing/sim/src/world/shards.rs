@@ -20,6 +20,10 @@ impl World {
         match what {
             BrokerAction::DiskDone { op, fault } => self.disk_done(broker, shard, op, fault),
             BrokerAction::Turn => self.step(broker, shard, Event::Turn),
+            BrokerAction::RunTask(task) => {
+                task.run();
+                self.step(broker, shard, Event::Offloaded);
+            }
             BrokerAction::MeasureSpace => self.measure_space(broker, shard),
             BrokerAction::DialFailed { dial, is_refused: true } => {
                 self.step(broker, shard, Event::DialRefused { dial });
@@ -60,8 +64,13 @@ impl World {
         }
         self.trace.mix(&[self.now, broker as u64, shard as u64, event_number(&event)]);
         self.trace.line(self.now, || format!("{broker}.{shard} <- {}", brief(&event)));
+        self.checks.neighbours.observe(self.now, &sim.shard, &sim.memory);
+        let work_before = sim.shard.work().total();
         sim.shard.step(now, event, &mut sim.memory, &mut sim.effects);
+        let work = sim.shard.work().total() - work_before;
+        self.checks.neighbours.observe(self.now, &sim.shard, &sim.memory);
         let checked = self.checks.memory.on_step(&sim.memory, budget);
+        let checked = checked.and_then(|()| self.checks.work.on_step(work));
         // The cleaner acts on this knowledge, whether or not any message tells of it.
         let Checks { commits, disks, .. } = &mut self.checks;
         let checked = checked.and_then(|()| {
@@ -124,6 +133,11 @@ impl World {
             }
             Effect::Verify { conn, credential, .. } => {
                 self.verify_later(broker, shard, conn, &credential)
+            }
+            Effect::Offload(task) => {
+                self.counts.one("tasks offloaded");
+                let at = self.now + self.draw_delay(500_000);
+                self.for_broker(at, broker, shard, BrokerAction::RunTask(task));
             }
             Effect::Audit(_) => {}
             Effect::Disk { op, order } => self.disk_order(broker, shard, op, order),

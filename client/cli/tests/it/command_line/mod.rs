@@ -562,9 +562,12 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     assert_eq!(host.run(&words("group delete g")).code, Some(1));
     Command::new("sh").args(["-c", &format!("kill {}", follower.id())]).status().unwrap();
     assert!(follower.wait().unwrap().success());
-    assert_eq!(
-        ok("group list"),
-        "GROUP  STATE  MEMBERS  KIND\ng      empty        0  incremental\n"
+    let list = ok("group list");
+    assert!(
+        list.starts_with(
+            "GROUP  STATE  MEMBERS  KIND         ACCOUNT\ng      empty        0  incremental  "
+        ),
+        "{list}"
     );
     let warning = |line| host.run(&words(line)).stderr;
     assert!(warning("group reset g t --to 9999 --yes").contains("has no offset 9999: using 3"));
@@ -574,6 +577,33 @@ fn group_continues_where_it_stopped_and_can_be_reset() {
     assert_eq!(json("group lag g --json")[0]["lost"], 2);
     ok("group delete g --yes");
     assert_eq!(host.run(&words("group lag g")).code, Some(4));
+}
+
+#[test]
+fn prune_deletes_only_the_chosen_groups_or_offsets() {
+    let Some(host) = Host::start() else { return };
+    let ok = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>(), "");
+    for topic in ["t", "old"] {
+        ok(&format!("topic create {topic}"));
+        for group in ["pod-1", "pod-2", "billing"] {
+            ok(&format!("group reset {group} {topic} --to end"));
+        }
+    }
+
+    assert_ne!(host.run(&["group", "prune", "--prefix", "pod-"]).code, Some(0));
+    assert_ne!(host.run(&["group", "prune", "--prefix", "", "--yes"]).code, Some(0));
+    assert_eq!(ok("group prune --idle 1d --yes"), "deleted 0 groups\n");
+    assert_eq!(ok("group prune --account User:other --yes"), "deleted 0 groups\n");
+
+    let list = host.json(&["group", "list", "--json"], "");
+    let account = list[0]["account"].as_str().unwrap();
+    assert_eq!(
+        ok(&format!("group prune --prefix pod- --account {account} --yes")),
+        "deleted 2 groups\n"
+    );
+    ok("group prune --group billing --topic old --yes");
+    let lag = host.json(&["group", "lag", "billing", "--json"], "");
+    assert_eq!((lag[0]["topic"].as_str(), lag.get(1)), (Some("t"), None));
 }
 
 #[test]

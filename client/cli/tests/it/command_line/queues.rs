@@ -125,6 +125,27 @@ fn queue_work_kills_the_program_of_a_canceled_job() {
     assert!(ran.code == Some(0) && ran.stderr.contains("was canceled"), "{}", ran.stderr);
 }
 
+/// `run` reads the worker's output to its end, so it returns only when no descendant has that pipe any more.
+#[test]
+fn no_descendant_of_a_job_outlives_its_worker_its_lease_or_its_failure() {
+    let Some(host) = Host::start() else { return };
+    let cancel = "kill $PPID; /proc/$PPID/exe queue cancel canceled 0:0 --yes >/dev/null";
+    for (topic, end) in
+        [("killed", "kill -KILL $PPID"), ("canceled", cancel), ("failed", "kill $PPID; exit 1")]
+    {
+        host.ok(&["queue", "create", topic, "--backoff", "1m"], "");
+        host.ok(&["queue", "send", topic], "job\n");
+        // One descendant drops its environment, and the other leaves the process group. Both lose their parents.
+        let script = format!(
+            "cat; for escape in 'env -i' setsid; do $escape sh -c '(sleep 100; echo survived) &'; done; {end}; sleep 100"
+        );
+
+        let ran = host.run(&["queue", "work", topic, "--", "sh", "-c", &script]);
+        assert_eq!(ran.stdout, "job", "{topic}: {}", ran.stderr);
+        assert!(!ran.stderr.contains("not found"), "{}", ran.stderr);
+    }
+}
+
 #[test]
 fn only_queue_of_a_topic_may_not_skip_and_so_delete_its_jobs() {
     let Some(host) = Host::start() else { return };

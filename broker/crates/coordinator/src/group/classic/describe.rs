@@ -1,6 +1,7 @@
 //! Describes a classic group: in Kafka's terms for its tools, and in ours for the command line, the health and the console.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use corelog_api::kafka_group::classic::{ClassicError, DescribedMember, Description, Opaque};
 use corelog_controller::State;
@@ -16,6 +17,20 @@ use super::consumer_data::{self, Assigned, CONSUMER};
 use super::{Classic, Member, Phase};
 use crate::group::state::Group;
 use crate::group::{Context, topics};
+
+/// The decoded assignments of a classic group. Without them, each page of its offsets would decode all of them again.
+#[derive(Debug)]
+pub(super) struct Owners {
+    metadata_version: u64,
+    members: BTreeMap<PartitionId, Arc<str>>,
+}
+
+impl Owners {
+    /// Estimate of the heap bytes.
+    pub fn bytes(&self) -> usize {
+        self.members.len() * size_of::<(PartitionId, Arc<str>)>()
+    }
+}
 
 impl Group {
     pub(super) fn describe_classic(&self, cx: &Context<'_>) -> Result<Description, ClassicError> {
@@ -161,15 +176,34 @@ impl Classic {
     }
 
     /// The existing partitions that the leader has assigned, each with the id of its member.
-    pub fn owners(&self, metadata: &State) -> BTreeMap<PartitionId, &str> {
+    pub fn owners(&self, metadata: &State) -> BTreeMap<PartitionId, &Arc<str>> {
         let mut owners = BTreeMap::new();
         for (id, member) in &self.members {
             for Assigned { topic, index } in self.assigned_partitions(member) {
                 let partition = metadata.topic(topic).and_then(|topic| topic.partition(index));
-                owners.extend(partition.map(|partition| (partition, &**id)));
+                owners.extend(partition.map(|partition| (partition, id)));
             }
         }
         owners
+    }
+
+    /// Prepares [`Self::owners_from`].
+    pub fn decode_owners(&mut self, metadata: &State) {
+        let metadata_version = metadata.version();
+        if self.owners.as_ref().is_none_or(|owners| owners.metadata_version != metadata_version) {
+            let owners = self.owners(metadata).into_iter();
+            let members = owners.map(|(partition, id)| (partition, Arc::clone(id))).collect();
+            self.owners = Some(Owners { metadata_version, members });
+        }
+    }
+
+    pub fn owners_from(&self, first: PartitionId) -> impl Iterator<Item = (PartitionId, &str)> {
+        let all = self.owners.iter().flat_map(move |owners| owners.members.range(first..));
+        all.map(|(partition, id)| (*partition, &**id))
+    }
+
+    pub fn forget_owners(&mut self) {
+        self.owners = None;
     }
 
     /// A member subscribes to the same topics in all its protocols.

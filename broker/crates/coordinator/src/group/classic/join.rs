@@ -9,7 +9,7 @@ use corelog_api::kafka_group::classic::{
 use corelog_base::io::time::Nanos;
 use corelog_protocol::message::GROUP_MEMBERS_MAX;
 
-use super::{Classic, ClassicHandler, Member, Phase, Step};
+use super::{Classic, ClassicHandler, MEMBER_BYTES, Member, Phase, Step};
 
 /// `Ok(None)`: the request is parked.
 type JoinResult = Result<Option<ClassicReply>, ClassicError>;
@@ -164,7 +164,9 @@ impl ClassicHandler<'_> {
         {
             return Err(ClassicError::GroupFull);
         }
-        if self.shared().may_grow() { Ok(()) } else { Err(ClassicError::NoMemory) }
+
+        let added_bytes = profile.heap_bytes() - freed + replaced.map_or(MEMBER_BYTES, |_| 0);
+        if self.shared().may_grow(added_bytes) { Ok(()) } else { Err(ClassicError::NoMemory) }
     }
 }
 

@@ -44,6 +44,7 @@ use corelog_api::kafka_group::classic::{
     ClassicError, ClassicReply, ClassicRequest, MemberName, MemberProfile, Opaque,
 };
 use corelog_base::io::time::{Monotonic, Nanos};
+use describe::Owners;
 pub use image::ClassicRecord;
 
 use super::handler::GroupHandler;
@@ -75,8 +76,12 @@ pub struct Classic {
     answers: Vec<Answer>,
     /// The parts of an image that the replay has read so far.
     partial_image: Vec<u8>,
-    /// Estimate of the heap bytes of `members`.
+    /// Estimate of the heap bytes of `members`, without their assignments.
     members_bytes: usize,
+    /// Size of the latest assignments. A rebalance drops them, and keeps their room for the next ones.
+    assignments_bytes: usize,
+    /// Set while a tool reads the pages of the group's offsets.
+    owners: Option<Owners>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -155,7 +160,10 @@ impl Classic {
 
     /// Estimate of the heap bytes.
     pub fn bytes(&self) -> usize {
-        self.members_bytes + self.reserved_ids.len() * RESERVED_ID_BYTES + self.partial_image.len()
+        let reserved_bytes = self.reserved_ids.len() * RESERVED_ID_BYTES;
+        let owners_bytes = self.owners.as_ref().map_or(0, Owners::bytes);
+        let members_bytes = self.members_bytes + self.assignments_bytes;
+        members_bytes + reserved_bytes + owners_bytes + self.partial_image.len()
     }
 
     /// When [`ClassicHandler::expire`] may have work.
@@ -215,8 +223,16 @@ impl Classic {
 
     /// Walks all members. Must follow each change other than the renewal of a session.
     fn recount(&mut self) {
+        self.forget_owners();
         let members = self.members.values();
         self.members_bytes = members.clone().map(Member::bytes).sum();
+
+        let assigned: usize = members.clone().map(|member| member.assignment.len()).sum();
+        self.assignments_bytes = match self.phase {
+            Phase::Empty | Phase::Stable => assigned,
+            _ => assigned.max(self.assignments_bytes),
+        };
+
         self.deadline_min = members
             .filter_map(Member::deadline)
             .chain(self.reserved_ids.values().copied())
@@ -273,7 +289,7 @@ impl Member {
     }
 
     fn bytes(&self) -> usize {
-        MEMBER_BYTES + self.profile.heap_bytes() + self.assignment.len()
+        MEMBER_BYTES + self.profile.heap_bytes()
     }
 }
 

@@ -13,6 +13,8 @@ use crate::group::setbacks::Removal;
 
 /// Limit for the assignments of all members. Unlike subscriptions, they name each partition only once.
 const ASSIGNMENTS_BYTES_MAX: usize = 4 << 20;
+/// The assignment of about 40 partitions.
+const SMALL_ASSIGNMENT_BYTES: usize = 192;
 
 impl ClassicHandler<'_> {
     /// Returns `Ok(None)` if the request is parked.
@@ -57,8 +59,10 @@ impl ClassicHandler<'_> {
         if bytes > ASSIGNMENTS_BYTES_MAX {
             return Err(ClassicError::GroupFull);
         }
-        // A group that has got its members must be able to finish its rebalance. So it may double without asking.
-        if bytes > self.group.classic.bytes() && !self.shared().may_grow() {
+        // A group that has got its members must be able to finish its rebalance. So small assignments need no room.
+        let is_small = bytes <= self.group.classic.member_count() * SMALL_ASSIGNMENT_BYTES;
+        let added_bytes = bytes.saturating_sub(self.group.classic.assignments_bytes);
+        if !is_small && added_bytes > self.shared().room_for_members() {
             return Err(ClassicError::NoMemory);
         }
         Ok(())

@@ -8,6 +8,7 @@ use corelog_api::kafka_group::{
     MemberClaim, OffsetCommit,
 };
 use corelog_api::{Request, Subject, Ticket};
+use corelog_base::account::Ledger;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Now, Wall};
 use corelog_controller::State;
@@ -21,7 +22,7 @@ use corelog_protocol::message::{
 
 use super::ClassicError::*;
 use super::*;
-use crate::group::{Coordinator, GroupSettings, Record, Room};
+use crate::group::{Coordinator, GroupSettings, Record};
 use crate::journal::decode_batch;
 
 const SESSION_MS: u64 = 10_000;
@@ -65,12 +66,13 @@ impl Scene {
             metadata: &self.metadata,
             settings,
             interval: settings.interval(0),
-            room: if self.is_full { Room::None } else { Room::Plenty },
+            stored: ample_ledger(),
+            may_grow: !self.is_full,
             classic_bytes_max: 4 << 20,
             budget: Default::default(),
             is_wall_trusted: true,
             connection: None,
-            subject: &Subject::Unsecured,
+            subject: &Subject::UNSECURED,
         };
         let result = call(&mut self.coordinator, &cx, &mut self.journal);
         for Answer { caller, reply } in self.coordinator.take_answers() {
@@ -180,11 +182,17 @@ impl Scene {
     /// The coordinator that takes over with these records.
     fn successor(&self, records: &[Record]) -> Self {
         let mut next = Self { ms: self.ms, log: records.to_vec(), ..Self::default() };
-        records.iter().for_each(|record| next.coordinator.apply_committed("g", record));
+        records
+            .iter()
+            .for_each(|record| next.coordinator.apply_committed(&ample_ledger(), "g", record));
         next.journal.start_at(Offset(records.len() as u64));
         next.call(|coordinator, cx, _| coordinator.start(cx, Nanos(0)));
         next
     }
+}
+
+fn ample_ledger() -> Ledger {
+    Ledger::new(1 << 30)
 }
 
 fn caller(id: &str) -> Caller {
@@ -508,6 +516,17 @@ fn limits_refuse_growth_and_let_a_rebalance_finish() {
     let large = vec![MemberData { member: name("a"), data: vec![0; 100_000].into() }];
     assert_eq!(scene.sync_with("a", 2, large), failed(NoMemory));
     assert_eq!(assignment(scene.sync("a", 2, &["a"])), b"a");
+}
+
+#[test]
+fn group_without_room_rebalances_to_assignments_of_the_same_size() {
+    let mut scene = Scene::stable(&[new("a")]);
+    for generation in [2, 3] {
+        assert_eq!(joined(scene.join(&again("a"))).generation, generation);
+        let large = vec![MemberData { member: name("a"), data: vec![0; 100_000].into() }];
+        assert_eq!(assignment(scene.sync_with("a", generation, large)).len(), 100_000);
+        scene.is_full = true;
+    }
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
+use corelog_api::refusal::QUEUE_CREATION_DENIED;
 use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_controller::{GroupConfigs, OffsetReset, Topic};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     CleanupPolicy, OffsetsAnswer, QueueConfigure, QueueDescribe, QueueReply, QueueRequest,
@@ -117,6 +119,12 @@ pub async fn ensure_queues(
     };
     let metadata = live.view.state();
     let topic = metadata.topic_with_id(topic.id).map_or(topic, |topic| topic);
+
+    // Only partition 0 would give a final refusal, and it comes last.
+    if topic.settings.cleanup.policy == CleanupPolicy::Queue {
+        broker.require_topic(Operation::Delete, &topic.name).or(Err(QUEUE_CREATION_DENIED))?;
+    }
+
     let reset = match topic.settings.cleanup.policy {
         // Such a topic has only unfinished jobs.
         CleanupPolicy::Queue => Some(OffsetReset::Earliest),

@@ -79,14 +79,14 @@ impl FetchJob {
     /// Counts the batches of a read against the budget before they arrive.
     pub(super) fn reserve_for_read(&mut self, cx: &mut Cx<'_>, bytes: usize) {
         self.read_bytes += bytes;
-        self.held_bytes += bytes;
+        self.loan.set(self.loan.bytes() + bytes);
         cx.hold(bytes);
     }
 
     /// Ends the reservation. The buffer pool counts the batches from now on.
     pub(super) fn end_reservation(&mut self, cx: &mut Cx<'_>) {
         let bytes = std::mem::take(&mut self.read_bytes);
-        self.held_bytes -= bytes;
+        self.loan.set(self.loan.bytes() - bytes);
         cx.release(bytes);
     }
 
@@ -116,14 +116,14 @@ impl FetchHandler<'_> {
         let cold_lanes = self.cold_lanes(job);
         let Some(job) = self.fetches.jobs.get_mut(id) else { return true };
         let prefetched_bytes = std::mem::take(&mut job.cold.prefetched_bytes);
-        if cold_lanes.is_empty() {
+        if cold_lanes.is_empty() || job.reserve_bytes.is_some() {
             return true;
         }
 
         // Each lane gets an equal share, so that the reply has room for all batches that are read.
         let reply_bytes = job.reply_bytes_max(cx).min(job.fetch.bytes_max as usize);
         let bytes_max = reply_bytes.div_ceil(cold_lanes.len()) as u32;
-        let room = cx.room() / 2 / cold_lanes.len();
+        let room = cx.room_for(&job.loan) / 2 / cold_lanes.len();
 
         let mut awaited = None;
         let mut has_started = false;

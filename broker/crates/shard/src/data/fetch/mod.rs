@@ -13,19 +13,20 @@
 //!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
 //! ```
 
+mod admission;
 mod cold;
 mod committed;
 mod waking;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, Callers, FetchDialect, Payload, Refusal, Reply};
+use corelog_api::{Caller, Callers, FetchDialect, Payload, Reply};
+use corelog_base::account::Charge;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
-use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, FETCHES_MAX};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::FETCHES_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{PartitionBounds, Read, ReadId};
 use corelog_protocol::ErrorCode;
@@ -37,6 +38,9 @@ use crate::lanes::lane::{Lane, ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
 use crate::route::{CallerIndex, unknown_partition};
 use crate::step::lifecycle::Lifecycle;
+use crate::step::loan::{Loan, Places};
+use crate::step::turns::{Turn, Turns};
+use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
@@ -82,8 +86,11 @@ struct FetchJob {
     /// Bytes that must be committed before the fetch runs again.
     missing_bytes: u64,
     is_forced: bool,
-    held_bytes: usize,
-    /// Part of `held_bytes`: upper bound for the read in flight.
+    loan: Loan,
+    _place: Charge,
+    /// Set while the client has only a reserve left: the most bytes of records that the reply may have.
+    reserve_bytes: Option<usize>,
+    /// Part of the loan: upper bound for the read in flight.
     read_bytes: usize,
     cold: cold::ColdReads,
 }
@@ -93,8 +100,9 @@ struct FetchJob {
 pub(crate) struct Fetches {
     jobs: Jobs<FetchJob>,
     /// Fetches to run in this step or the next.
-    ready: VecDeque<JobId>,
+    ready: Turns<JobId>,
     by_caller: CallerIndex,
+    places: Places<FETCHES_MAX>,
     /// Long polls by deadline.
     deadlines: BTreeSet<(Monotonic, JobId)>,
 }
@@ -250,17 +258,17 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Skip(Ok(bounds)));
         }
 
-        let bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
-        // The buffer of a read lives until the slowest client has read the reply, so it needs room in the budget.
-        let buffer_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
-        if buffer_bytes > cx.room() && wanted.offset < bounds.committed_end {
-            if job.bytes == 0 {
-                return Some(ReadPlan::Skip(Err(ErrorCode::Overloaded)));
+        let mut bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
+        if wanted.offset < bounds.committed_end {
+            let is_cold =
+                || self.lanes[lane].log().is_cold((wanted.partition, log_index), wanted.offset);
+            let room = job.room_for_read(cx, is_cold);
+            if room == 0 {
+                return Some(ReadPlan::Skip(job.without_room(bounds)));
             }
-            // Answers with the records found so far. That frees memory for the rest.
-            job.is_forced = true;
-            return Some(ReadPlan::Skip(Ok(bounds)));
+            bytes_max = (bytes_max as usize).min(room) as u32;
         }
+        let buffer_bytes = (bytes_max as usize).max(READ_BYTES_MIN);
         Some(ReadPlan::Read(PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes }))
     }
 
@@ -339,13 +347,17 @@ impl FetchHandler<'_> {
                 let partitions = job.fetch.partitions.len().min(job.found.len() + 1);
                 let control = CONTROL_BYTES + partitions * CONTROL_BYTES_PER_PARTITION;
                 let whole = job.bytes + bytes as usize + control + range_bytes;
-                if job.bytes > 0 && whole > job.reply_bytes_max(cx) {
+                let exceeds_reserve =
+                    job.reserve_bytes.is_some_and(|reserve| job.bytes + bytes as usize > reserve);
+                if exceeds_reserve || job.bytes > 0 && whole > job.reply_bytes_max(cx) {
                     // The entry is too large for the rest of this reply. The next fetch starts with it.
                     job.is_full = true;
                     for piece in job.pieces.drain(before..) {
                         cx.memory.release(piece.slot);
                     }
-                    self.add_result(id, partition, Ok(bounds), 0, None);
+                    let result =
+                        if exceeds_reserve { job.without_room(bounds) } else { Ok(bounds) };
+                    self.add_result(id, partition, result, 0, None);
                     return None;
                 }
 
@@ -576,6 +588,7 @@ impl FetchHandler<'_> {
 
     fn finish_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.remove(cx, id) else { return };
+        cx.work.add(cost::copy(job.bytes as u64));
         cx.counters.fetch_bytes_out += job.bytes as u64;
         for found in job.found.iter().filter(|found| found.bytes > 0) {
             if let Some(local) = self.partitions.get_active(found.partition) {
@@ -610,58 +623,6 @@ impl FetchHandler<'_> {
 }
 
 impl Fetches {
-    /// Checks that the shard can take one more fetch.
-    pub fn admit(&self, cx: &Cx<'_>, fetch: &Fetch) -> Result<(), Refusal> {
-        let reply_bytes =
-            (fetch.bytes_max.min(FETCH_BYTES_MAX) as usize).min(cx.config.frame_bytes_max);
-        match self.jobs.len() < FETCHES_MAX && cx.can_hold(reply_bytes / 4) {
-            true => Ok(()),
-            false => Err(OVERLOADED),
-        }
-    }
-
-    /// Queues a fetch to run. Clamps its limits to those of the broker.
-    pub fn start(
-        &mut self,
-        cx: &mut Cx<'_>,
-        caller: Caller,
-        mut fetch: Fetch,
-        dialect: FetchDialect,
-    ) {
-        fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
-        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
-        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
-        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
-
-        let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
-        let held_bytes = 512 + fetch.partitions.len() * 96;
-        cx.hold(held_bytes);
-        let job = FetchJob {
-            caller,
-            deadline: cx.now.monotonic + wait,
-            waiting: FetchWait::No,
-            wait_number: 0,
-            read_role: ReadRole::Leader,
-            found: Vec::with_capacity(fetch.partitions.len()),
-            pieces: Vec::new(),
-            range_bytes: 0,
-            bytes: 0,
-            has_error: false,
-            is_full: false,
-            is_stale: false,
-            missing_bytes: 0,
-            is_forced: wait == Nanos(0),
-            held_bytes,
-            read_bytes: 0,
-            cold: cold::ColdReads::default(),
-            fetch,
-            dialect,
-        };
-        let id = self.jobs.insert(job);
-        self.by_caller.insert(caller, id);
-        self.ready.push_back(id);
-    }
-
     pub fn len(&self) -> usize {
         self.jobs.len()
     }
@@ -677,8 +638,12 @@ impl Fetches {
 
     /// Takes the fetch that runs next.
     #[inline]
-    pub fn pop_ready(&mut self) -> Option<JobId> {
-        self.ready.pop_front()
+    pub fn begin_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, JobId)> {
+        self.ready.begin(cx, |id| self.jobs.get(*id).map(|job| job.loan.account().clone()))
+    }
+
+    pub fn end_turn(&mut self, cx: &mut Cx<'_>, turn: Turn) {
+        self.ready.end(cx, turn);
     }
 
     pub fn push_ready(&mut self, id: JobId) {
@@ -693,7 +658,7 @@ impl Fetches {
     fn remove(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<FetchJob> {
         let job = self.jobs.remove(id)?;
         self.by_caller.remove(job.caller, id);
-        cx.release(job.held_bytes);
+        cx.release(job.loan.bytes());
         Some(job)
     }
 }

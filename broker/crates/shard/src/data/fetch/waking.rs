@@ -25,6 +25,13 @@ impl Fetches {
         partition: PartitionId,
         bytes: u32,
     ) {
+        if partitions.get(partition).is_some_and(|local| local.has_readers_waiting()) {
+            self.wake_readers(partitions, partition, bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn wake_readers(&mut self, partitions: &mut Partitions, partition: PartitionId, bytes: u32) {
         partitions.touch(partition);
         let Some(partition) = partitions.get_mut(partition) else { return };
         let (fetches, ready) = (&mut self.jobs, &mut self.ready);

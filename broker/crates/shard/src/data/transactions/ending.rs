@@ -10,7 +10,7 @@ use corelog_protocol::message::{
     TransactionProducers, TransactionProducersReply, TransactionReply,
 };
 
-use super::joining::WriteQueue;
+use super::joining::queues_of;
 use super::{
     Answer, Halt, Journals, Participant, ParticipantHandler, append_entry, halt_unless_appended,
 };
@@ -95,8 +95,9 @@ impl ParticipantHandler<'_> {
         let mut torn = Vec::new();
         for transaction in self.lanes[lane].log().transactions().unfinished() {
             let (producer, number) = (transaction.producer.id, transaction.number);
-            let has_job =
-                || participant.queues.get(&producer).is_some_and(WriteQueue::has_begun_atomic);
+            let has_job = || {
+                queues_of(&participant.queues, producer).any(|(_, queue)| queue.has_begun_atomic())
+            };
             if transaction.outcome.is_some() {
                 participant.endings.entry(producer).or_default();
             } else if matches!(number, TransactionNumber::Atomic(_)) && !has_job() {
@@ -192,9 +193,8 @@ impl ParticipantHandler<'_> {
                 CommitMessage::Confirm { producer, lane: self.lanes[lane].id(), number };
             participant.hold(cx, &self.lanes[lane], Answer::Confirm(confirmation));
         }
-        if participant.queues.contains_key(&producer) {
-            participant.ready.insert(producer);
-        }
+        let waiting = queues_of(&participant.queues, producer).map(|(writer, _)| writer.clone());
+        participant.ready.extend(waiting);
     }
 
     fn finish(

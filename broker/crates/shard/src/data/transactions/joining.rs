@@ -2,27 +2,28 @@
 //!
 //! A lane appends nothing before the coordinator has durably listed it (rule 6). So every open transaction gets a decision.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use corelog_api::refusal::{NOT_LEADER, RECOVERING};
+use corelog_api::refusal::{NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::transaction::{Admission, CommitMessage};
 use corelog_api::{Dialect, Refusal, Subject};
+use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, is_foreign, is_proved};
 use corelog_coordinator::transaction::join_refusal;
 use corelog_log::{TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
+use super::room::{JOIN_ITEMS, owner_for, require_room};
 use super::write::WriteJob;
-use super::{
-    Halt, LANE_FULL, Participant, ParticipantHandler, Participants, WAIT_MAX, append_entry,
-};
+use super::{Halt, Participant, ParticipantHandler, Participants, WAIT_MAX, append_entry};
 use crate::data::produce::NotAppended;
 use crate::lanes::Lanes;
 use crate::lanes::batch::NewBatch;
 use crate::lanes::lane::Lane;
+use crate::step::loan::Loan;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
@@ -37,12 +38,36 @@ const NOT_JOINED: Refusal = Refusal::retry_soon(
      or the producer's previous transaction has not ended",
 );
 
+const TOO_MANY_WRITES: Refusal = Refusal {
+    message: "the waiting requests of this account fill its share of the shard's memory: send fewer at once",
+    ..OVERLOADED
+};
+
+/// A producer id in the hands of one principal. Every reader can learn an id, so its writes must not hold up the owner's.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Writer {
+    producer: ProducerId,
+    /// Unknown for all clients without a login.
+    login: Account,
+}
+
+/// The fields of [`CommitMessage::Joined`].
+pub(super) struct Joined {
+    pub producer: ProducerEpoch,
+    pub number: Offset,
+    pub journal_end: Offset,
+    pub remaining_ms: u32,
+    pub owner: Account,
+}
+
 /// The waiting writes of one producer, oldest first. Never empty between two steps.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     writes: VecDeque<WaitingWrite>,
     /// The question that the coordinator has not answered.
     asked: Option<Question>,
+    /// The oldest write could have begun, but for another principal's atomic write under the same id. It goes next.
+    is_passed_over: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +84,7 @@ pub(super) struct WaitingWrite {
     partition: PartitionId,
     until: Monotonic,
     held_bytes: usize,
+    loan: Loan,
     work: Work,
 }
 
@@ -77,17 +103,53 @@ pub(super) enum Work {
     Job(Box<WriteJob>),
 }
 
+impl Writer {
+    fn new(producer: ProducerId, sender: &Account) -> Self {
+        let login = if is_proved(sender) { sender.clone() } else { Account::Unknown };
+        Self { producer, login }
+    }
+}
+
+/// The queues of all principals that use this producer id.
+pub(super) fn queues_of(
+    queues: &BTreeMap<Writer, WriteQueue>,
+    producer: ProducerId,
+) -> impl Iterator<Item = (&Writer, &WriteQueue)> {
+    let first = Writer { producer, login: Account::Unknown };
+    queues.range(first..).take_while(move |(writer, _)| writer.producer == producer)
+}
+
 impl WaitingWrite {
     pub fn new(
         cx: &mut Cx<'_>,
         join_request: JoinRequest,
         partition: PartitionId,
         work: Work,
+        loan: Loan,
     ) -> Self {
         let held_bytes =
             WRITE_BYTES + if let Work::Job(job) = &work { job.heap_bytes() } else { 0 };
         cx.hold(held_bytes);
-        Self { join_request, partition, until: cx.now.monotonic + WAIT_MAX, held_bytes, work }
+        Self { join_request, partition, until: cx.now.monotonic + WAIT_MAX, held_bytes, loan, work }
+    }
+
+    /// Charges the write to its account. Returns false if that has no room.
+    fn try_charge(&mut self, cx: &Cx<'_>) -> bool {
+        let bytes = match &self.work {
+            Work::Batch(new) => self.held_bytes + new.batch.len as usize,
+            Work::Job(_) => self.held_bytes,
+        };
+        // The memory of a job was admitted with its request.
+        let has_room = matches!(self.work, Work::Job(_)) || bytes <= cx.room_for(&self.loan);
+        if has_room {
+            self.loan.set(bytes);
+        }
+        has_room
+    }
+
+    fn is_new_atomic(&self) -> bool {
+        matches!(self.join_request.admission, Admission::Atomic(_))
+            && matches!(&self.work, Work::Job(job) if !job.has_begun_atomic())
     }
 
     /// Ends a write. With a refusal, its caller has not been answered yet.
@@ -121,8 +183,23 @@ impl WriteQueue {
 
 impl Participants {
     /// Whether earlier writes of this producer wait, which its next one must not overtake.
-    pub(in crate::data) fn has_writes_of(&self, lane: LaneIndex, producer: ProducerId) -> bool {
-        self.lanes.get(&lane).is_some_and(|participant| participant.queues.contains_key(&producer))
+    pub(in crate::data) fn has_writes_of(
+        &self,
+        lane: LaneIndex,
+        producer: ProducerId,
+        sender: &Account,
+    ) -> bool {
+        let writer = Writer::new(producer, sender);
+        self.lanes.get(&lane).is_some_and(|participant| participant.queues.contains_key(&writer))
+    }
+
+    /// The helper thread has inspected a batch of this producer.
+    pub fn on_inspected(&mut self, lane: LaneIndex, producer: ProducerId) {
+        if let Some(participant) = self.lanes.get_mut(&lane) {
+            let waiting =
+                queues_of(&participant.queues, producer).map(|(writer, _)| writer.clone());
+            participant.ready.extend(waiting);
+        }
     }
 
     /// Queues the transactional batch of a produce request, and takes over the reference of its slot.
@@ -146,7 +223,8 @@ impl Participants {
             admission,
             sender,
         };
-        let write = WaitingWrite::new(cx, join_request, batch.partition, Work::Batch(new));
+        let loan = connections.loan_for_write(cx, new.caller, &join_request.sender);
+        let write = WaitingWrite::new(cx, join_request, batch.partition, Work::Batch(new), loan);
         self.push(cx, connections, lanes, lane, write);
     }
 
@@ -156,7 +234,7 @@ impl Participants {
         connections: &mut Connections,
         lanes: &Lanes,
         lane: LaneIndex,
-        write: WaitingWrite,
+        mut write: WaitingWrite,
     ) {
         let Some(participant) = self.follow_leadership(cx, connections, lanes, lane) else {
             let refusal = match lanes[lane].read_error() {
@@ -169,30 +247,49 @@ impl Participants {
             };
             return write.finish(cx, connections, Some(refusal));
         };
-        let producer = write.join_request.producer.id;
-        participant.queues.entry(producer).or_default().writes.push_back(write);
-        participant.ready.insert(producer);
+        if !write.try_charge(cx) {
+            return write.finish(cx, connections, Some(TOO_MANY_WRITES));
+        }
+
+        let writer =
+            Writer::new(write.join_request.producer.id, &write.join_request.sender.account());
+        participant.queues.entry(writer.clone()).or_default().writes.push_back(write);
+        participant.ready.insert(writer);
     }
 }
 
 impl Participant {
+    /// Takes the writers that may go on, the longest waiting first. By id, low ids would get all the room of a busy log.
+    pub(super) fn take_ready(&mut self) -> Vec<Writer> {
+        let mut ready = Vec::from_iter(std::mem::take(&mut self.ready));
+        ready.sort_by_cached_key(|writer| Some(self.queues.get(writer)?.writes.front()?.until));
+        ready
+    }
+
     /// The coordinator has listed this lane in an open transaction.
-    pub(super) fn on_joined(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: &mut Lane,
-        producer: ProducerEpoch,
-        number: Offset,
-        journal_end: Offset,
-        remaining_ms: u32,
-    ) {
-        let Some(queue) = self.queues.get_mut(&producer.id) else { return };
-        let transactions = lane.log().transactions();
+    pub(super) fn on_joined(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, joined: Joined) {
+        let Joined { producer, number, journal_end, remaining_ms, owner } = joined;
+        let asker = queues_of(&self.queues, producer.id)
+            .find(|(writer, queue)| queue.asked.is_some() && !is_foreign(&owner, &writer.login));
+        let Some(writer) = asker.map(|(writer, _)| writer.clone()) else { return };
+        let is_passed_over = self.has_atomic_in_progress(producer.id);
+        let Some(queue) = self.queues.get_mut(&writer) else { return };
+        queue.is_passed_over |= is_passed_over;
+
         // A decision that has no `End` yet could be that of this very transaction.
+        let transactions = lane.log().transactions();
         let has_pending_decision =
             self.decisions.iter().any(|decision| decision.producer == producer.id);
-        if transactions.get(producer.id).is_some() || has_pending_decision || queue.asked.is_none()
-        {
+        if transactions.get(producer.id).is_some() || has_pending_decision {
+            return;
+        }
+
+        // Many joins may be in flight at once, so the room is checked again. The next pass refuses a write without any.
+        let Some(write) = queue.writes.front() else { return };
+        let owner =
+            if is_proved(&writer.login) { owner } else { write.join_request.sender.account() };
+        let owner = owner_for(cx, lane.log(), owner);
+        if require_room(cx, lane.log(), &owner, write.partition, JOIN_ITEMS).is_err() {
             return;
         }
 
@@ -204,11 +301,16 @@ impl Participant {
             producer,
             number: TransactionNumber::Coordinated(number),
             deadline,
+            owner,
         };
         if !is_current || append_entry(cx, lane, &join).is_ok() {
             queue.asked = None;
-            self.ready.insert(producer.id);
+            self.ready.insert(writer);
         }
+    }
+
+    fn has_atomic_in_progress(&self, producer: ProducerId) -> bool {
+        queues_of(&self.queues, producer).any(|(_, queue)| queue.has_begun_atomic())
     }
 
     /// Refuses the oldest write, and those behind it about which the coordinator would say the same.
@@ -220,17 +322,20 @@ impl Participant {
         token: u64,
         code: ErrorCode,
     ) {
-        let Some(queue) = self.queues.get_mut(&producer) else { return };
-        if queue.asked.take_if(|question| question.token == token).is_none() {
-            return;
-        }
+        let asker = queues_of(&self.queues, producer)
+            .find(|(_, queue)| queue.asked.is_some_and(|question| question.token == token));
+        let Some(writer) = asker.map(|(writer, _)| writer.clone()) else { return };
+        let Some(queue) = self.queues.get_mut(&writer) else { return };
+        queue.asked = None;
+        queue.is_passed_over = false;
+
         let join_request = queue.writes.front().map(|oldest| oldest.join_request.clone());
         while let Some(write) =
             queue.writes.pop_front_if(|write| Some(&write.join_request) == join_request.as_ref())
         {
             write.finish(cx, connections, Some(join_refusal(code)));
         }
-        self.ready.insert(producer);
+        self.ready.insert(writer);
     }
 }
 
@@ -241,12 +346,21 @@ impl ParticipantHandler<'_> {
         cx: &mut Cx<'_>,
         lane: LaneIndex,
         participant: &mut Participant,
-        producer: ProducerId,
+        writer: Writer,
     ) {
-        let Some(mut queue) = participant.queues.remove(&producer) else { return };
+        let Some(mut queue) = participant.queues.remove(&writer) else { return };
         while let Some(write) = queue.writes.front_mut() {
+            // A lane has one transaction under an id at a time, so principals with the same id take turns.
+            let mut must_yield = false;
+            if write.is_new_atomic() {
+                queue.is_passed_over |= participant.has_atomic_in_progress(writer.producer);
+                let mut others = queues_of(&participant.queues, writer.producer);
+                must_yield = !queue.is_passed_over && others.any(|(_, other)| other.is_passed_over);
+            }
+
             let result = match &mut write.work {
-                Work::Batch(new) => self.append_waiting(cx, lane, new),
+                _ if must_yield => Err(Halt::Blocked),
+                Work::Batch(new) => self.append_waiting(cx, lane, &write.join_request.sender, new),
                 Work::Job(job) => self.advance_job(cx, lane, participant, &write.join_request, job),
             };
             let refusal = match result {
@@ -256,26 +370,38 @@ impl ParticipantHandler<'_> {
                 Err(_) if write.until <= cx.now.monotonic => {
                     return queue.fail(cx, self.connections, NOT_JOINED);
                 }
-                Err(Halt::NeedsJoin) if self.lanes[lane].log().is_full_of_transactions() => {
-                    Some(LANE_FULL)
-                }
                 Err(Halt::NeedsJoin) => {
-                    self.ask_to_join(cx, lane, &mut queue);
-                    break;
+                    let log = self.lanes[lane].log();
+                    let owner = owner_for(cx, log, write.join_request.sender.account());
+                    let Err(refusal) = require_room(cx, log, &owner, write.partition, JOIN_ITEMS)
+                    else {
+                        self.ask_to_join(cx, lane, &mut queue);
+                        break;
+                    };
+                    Some(refusal)
                 }
+                // A stranger's costly batches must not keep the id from the owner that its coordinator has confirmed.
+                Err(Halt::Inspection)
+                    if queues_of(&participant.queues, writer.producer)
+                        .any(|(_, other)| other.is_passed_over && other.asked.is_some()) =>
+                {
+                    Some(NOT_JOINED)
+                }
+                Err(Halt::Inspection) => break,
                 Err(Halt::Blocked) => {
-                    participant.ready.insert(producer);
+                    participant.ready.insert(writer.clone());
                     break;
                 }
             };
 
             queue.asked = None;
+            queue.is_passed_over = false;
             if let Some(write) = queue.writes.pop_front() {
                 write.finish(cx, self.connections, refusal);
             }
         }
         if !queue.writes.is_empty() {
-            participant.queues.insert(producer, queue);
+            participant.queues.insert(writer, queue);
         }
     }
 
@@ -284,12 +410,24 @@ impl ParticipantHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
+        sender: &Subject,
         new: &NewBatch,
     ) -> Result<(), Halt> {
-        if self.lanes[lane].is_busy() || self.inspector.needs_turn() {
+        let account = sender.account();
+        if self.lanes[lane].is_busy() || self.inspector.needs_turn(&account) {
             return Err(Halt::Blocked);
         }
-        match self.produce().append_transactional(cx, lane, new) {
+
+        let work_before = cx.work.total();
+        let outcome = self.produce().append_transactional(cx, lane, new);
+        let work = cx.work.total() - work_before;
+        self.inspector.charge_queued_write(cx, &account, work);
+
+        match outcome {
+            Err(NotAppended::Costly) => {
+                self.inspector.offload(cx, lane, &account, new);
+                Err(Halt::Inspection)
+            }
             Ok(()) | Err(NotAppended::Answered) => Ok(()),
             Err(NotAppended::Wait) => Err(Halt::Blocked),
             Err(NotAppended::NeedsJoin) => Err(Halt::NeedsJoin),

@@ -7,12 +7,14 @@
 //! | `joining` | the writes of each producer, in order, and the question to the coordinator that the first one may need |
 //! | `write` | a native write or a commit of offsets, step by step; atomic writes |
 //! | `ending` | a decision, from `End` to `Done` and its confirmation |
+//! | `room` | the share of each account in the lane's table of transactions |
 //!
 //! The log may refuse any append for the moment, and a new leader may have any prefix of the entries. So each step looks at the
 //! log to see what is left, and can be repeated. The rules are numbered as in `broker/testing/model/TRANSACTIONS.md`.
 
 mod ending;
 mod joining;
+mod room;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,15 +22,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::ProducerEpoch;
+use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_health::report::Fault;
 use corelog_log::{AppendError, LaneTransaction, Log, TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ProducerId};
 use ending::Decision;
-use joining::WriteQueue;
+use joining::{Joined, WriteQueue, Writer};
+pub(super) use room::require_room;
 
 use super::fetch::Fetches;
 use super::produce::ProduceHandler;
@@ -52,11 +56,6 @@ const OVERDUE_MS: i64 = 60_000;
 /// Such faults that one shard reports.
 const FAULTS_MAX: usize = 8;
 
-pub(super) const LANE_FULL: Refusal = Refusal::retry_soon(
-    ErrorCode::TransactionBusy,
-    "the lane has too many open and aborted transactions, and is purging the aborted ones: see \
-     `corelog cluster status`",
-);
 const NOT_COMMITTED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "the lane could not commit the write: repeat the request to learn its result",
@@ -74,9 +73,9 @@ pub(crate) struct Participants {
 struct Participant {
     /// The epoch of the leadership.
     epoch: Epoch,
-    queues: BTreeMap<ProducerId, WriteQueue>,
+    queues: BTreeMap<Writer, WriteQueue>,
     /// The producers whose oldest write may be able to go on.
-    ready: BTreeSet<ProducerId>,
+    ready: BTreeSet<Writer>,
     /// Decisions whose `End` is not appended yet.
     decisions: VecDeque<Decision>,
     /// The transactions between `End` and `Done`, each with the journals that have its outcome so far.
@@ -108,6 +107,8 @@ enum Answer {
 enum Halt {
     /// The log or a journal has no room, or a state partition is loading.
     Blocked,
+    /// The helper thread inspects the next batch.
+    Inspection,
     /// The transaction is not open in the lane.
     NeedsJoin,
     Refused(Refusal),
@@ -119,15 +120,19 @@ impl From<Refusal> for Halt {
     }
 }
 
-/// The producer's transaction, if it takes writes of this epoch and of this kind.
-pub(super) fn open_transaction(
-    log: &Log,
+/// The producer's transaction, if it takes writes of this epoch, sender and kind.
+pub(super) fn open_transaction<'a>(
+    log: &'a Log,
     producer: ProducerEpoch,
+    sender: &Account,
     is_atomic: bool,
-) -> Option<&LaneTransaction> {
+) -> Option<&'a LaneTransaction> {
     log.transactions().get(producer.id).filter(|transaction| {
         let has_kind = matches!(transaction.number, TransactionNumber::Atomic(_)) == is_atomic;
-        transaction.producer == producer && transaction.outcome.is_none() && has_kind
+        transaction.producer == producer
+            && transaction.outcome.is_none()
+            && has_kind
+            && !is_foreign(&transaction.owner, sender)
     })
 }
 
@@ -233,9 +238,7 @@ pub(crate) fn faults(cx: &Cx<'_>, lanes: &Lanes) -> Vec<Fault> {
     for lane in
         lanes.indexes().filter(|lane| leadership(lanes, *lane).is_some()).map(|lane| &lanes[lane])
     {
-        if lane.log().is_full_of_transactions() {
-            faults.push(Fault::LaneFullOfTransactions { lane: lane.id() });
-        }
+        faults.extend(room::fault(cx, lane));
         let is_overdue = |transaction: &&LaneTransaction| {
             cx.now.wall.0.saturating_sub(transaction.deadline.0) > OVERDUE_MS
         };
@@ -281,15 +284,11 @@ impl ParticipantHandler<'_> {
             return;
         };
         match message {
-            CommitMessage::Joined { producer, number, journal_end, remaining_ms, .. } => {
-                participant.on_joined(
-                    cx,
-                    &mut self.lanes[lane],
-                    producer,
-                    number,
-                    journal_end,
-                    remaining_ms,
-                );
+            CommitMessage::Joined {
+                producer, number, journal_end, remaining_ms, owner, ..
+            } => {
+                let joined = Joined { producer, number, journal_end, remaining_ms, owner };
+                participant.on_joined(cx, &mut self.lanes[lane], joined);
             }
             CommitMessage::JoinRefused { producer, token, code, .. } => {
                 participant.on_join_refused(cx, self.connections, producer, token, code);
@@ -337,13 +336,13 @@ impl ParticipantHandler<'_> {
         is_tick: bool,
     ) {
         if is_tick {
-            participant.ready.extend(participant.queues.keys());
+            participant.ready.extend(participant.queues.keys().cloned());
             self.adopt_unfinished(cx, lane, participant);
         }
         // An ending lets the producer's next writes go on, and an atomic write begins an ending.
         self.advance_endings(cx, lane, participant);
-        for producer in std::mem::take(&mut participant.ready) {
-            self.advance_writes(cx, lane, participant, producer);
+        for writer in participant.take_ready() {
+            self.advance_writes(cx, lane, participant, writer);
         }
 
         // The answers are held in the order of the log. An overdue confirmation is dropped, since the coordinator

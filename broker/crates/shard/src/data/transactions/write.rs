@@ -9,7 +9,7 @@ use corelog_api::{Caller, Dialect, Refusal, Subject};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{AtomicHistory, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TransactionAcceptance, TransactionChanged, TransactionReply, group_home,
 };
@@ -17,9 +17,10 @@ use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::joining::{JoinRequest, WaitingWrite, Work};
+use super::room::{JOIN_ITEMS, owner_for, require_room};
 use super::{
-    Answer, Halt, Journals, LANE_FULL, NOT_COMMITTED, Participant, ParticipantHandler,
-    append_entry, open_transaction,
+    Answer, Halt, Journals, NOT_COMMITTED, Participant, ParticipantHandler, append_entry,
+    open_transaction,
 };
 use crate::data::produce::batch_refusal;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
@@ -113,7 +114,8 @@ impl ParticipantHandler<'_> {
             journals: Journals::default(),
             stage: Stage::New,
         };
-        let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)));
+        let loan = self.connections.loan_for_write(cx, caller, &join_request.sender);
+        let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)), loan);
         self.participants.push(cx, self.connections, self.lanes, lane, write);
     }
 
@@ -175,7 +177,8 @@ impl ParticipantHandler<'_> {
                 self.advance_atomic(cx, lane, participant, join_request, number, job)?
             }
             Admission::Join | Admission::Verify => {
-                open_transaction(self.lanes[lane].log(), join_request.producer, false)
+                let sender = join_request.sender.account();
+                open_transaction(self.lanes[lane].log(), join_request.producer, &sender, false)
                     .ok_or(Halt::NeedsJoin)?;
                 refusal_as_result(self.write_parts(cx, lane, join_request, job))?
             }
@@ -213,7 +216,8 @@ impl ParticipantHandler<'_> {
                     // The write may be a retry, and must then get the first outcome without being applied again.
                     let sent_before = job.rest.sent_before;
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
-                    match log.atomic_history(producer.id, number, partition, sent_before) {
+                    let sender = join_request.sender.account();
+                    match log.atomic_history(producer.id, number, partition, sent_before, &sender) {
                         AtomicHistory::Ended(TransactionOutcome::Abort)
                             if !is_planted(Bug::RetryOfAbortedAcknowledged) =>
                         {
@@ -223,10 +227,12 @@ impl ParticipantHandler<'_> {
                         AtomicHistory::Forgotten => return Ok(Err(FORGOTTEN)),
                         AtomicHistory::Superseded if sent_before => return Ok(Err(FORGOTTEN)),
                         AtomicHistory::Superseded => return Ok(Err(SUPERSEDED)),
-                        AtomicHistory::New if log.is_full_of_transactions() => {
-                            return Err(Halt::Refused(LANE_FULL));
-                        }
                         AtomicHistory::New => {}
+                    }
+
+                    let owner = owner_for(cx, log, sender);
+                    if let Some(partition) = job.rest.partitions().chain(job.home).next() {
+                        require_room(cx, log, &owner, partition, JOIN_ITEMS)?;
                     }
 
                     let number = TransactionNumber::Atomic(number);
@@ -234,7 +240,7 @@ impl ParticipantHandler<'_> {
                     append_entry(
                         cx,
                         &mut self.lanes[lane],
-                        &TransactionEntry::Join { producer, number, deadline },
+                        &TransactionEntry::Join { producer, number, deadline, owner },
                     )?;
                     Stage::Writing
                 }
@@ -299,11 +305,7 @@ impl ParticipantHandler<'_> {
             let mut staged = 0;
             // The queues are loaded first, so that the `Enlist` is not repeated while they load.
             self.queues().change_for_transaction(cx, partition, true, |_, _| {})?;
-            append_entry(
-                cx,
-                &mut self.lanes[lane],
-                &TransactionEntry::Enlist { producer, state: partition.queue_state() },
-            )?;
+            self.enlist(cx, lane, producer, partition.queue_state())?;
             let end =
                 self.queues().change_for_transaction(cx, partition, false, |queue, context| {
                     for acceptance in acceptances {
@@ -327,11 +329,7 @@ impl ParticipantHandler<'_> {
                 true,
                 |_, _, _| Ok(()),
             )?;
-            append_entry(
-                cx,
-                &mut self.lanes[lane],
-                &TransactionEntry::Enlist { producer, state: home },
-            )?;
+            self.enlist(cx, lane, producer, home)?;
             let end = self.groups().change_for_transaction(
                 cx,
                 home,
@@ -349,6 +347,7 @@ impl ParticipantHandler<'_> {
             self.append_part(
                 cx,
                 lane,
+                &join_request.sender,
                 batch.partition,
                 batch.bytes.as_deref().unwrap_or_default(),
                 job.rest.sent_before,
@@ -358,15 +357,36 @@ impl ParticipantHandler<'_> {
         if job.journals.are_appended(self.lanes[lane].log()) { Ok(()) } else { Err(Halt::Blocked) }
     }
 
+    /// Lets the producer's transaction stage offsets or acceptances in a partition of groups or queues.
+    fn enlist(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        producer: ProducerId,
+        state: PartitionId,
+    ) -> Result<(), Halt> {
+        let log = self.lanes[lane].log();
+        if let Some(open) = log.transactions().get(producer)
+            && !open.states.contains(&state)
+        {
+            require_room(cx, log, &open.owner, state.without_queue_state(), 1)?;
+        }
+        append_entry(cx, &mut self.lanes[lane], &TransactionEntry::Enlist { producer, state })
+    }
+
     fn append_part(
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
+        sender: &Subject,
         partition: PartitionId,
         bytes: &[u8],
         sent_before: bool,
     ) -> Result<(), Halt> {
-        if self.lanes[lane].is_busy() || self.lanes[lane].is_refusing_batches() {
+        if self.lanes[lane].is_busy()
+            || self.lanes[lane].is_refusing_batches()
+            || self.inspector.needs_turn(&sender.account())
+        {
             return Err(Halt::Blocked);
         }
         let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
@@ -376,6 +396,7 @@ impl ParticipantHandler<'_> {
         let (batch, received_at) = (cx.memory.move_in(bytes.to_vec()), cx.now.monotonic);
         let new = NewBatch {
             caller: Caller::Broker,
+            sender: sender.account(),
             produce,
             dialect: Dialect::Native,
             checked,
@@ -383,7 +404,7 @@ impl ParticipantHandler<'_> {
             socket_ns: 0,
             received_at,
         };
-        let result = self.append_waiting(cx, lane, &new);
+        let result = self.append_waiting(cx, lane, sender, &new);
         cx.memory.release(batch.slot);
         result
     }

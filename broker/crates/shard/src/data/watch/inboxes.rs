@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::{Caller, Refusal, Subject};
+use corelog_base::account::Use;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{PartitionId, ShardId};
@@ -10,14 +11,13 @@ use corelog_protocol::message::FETCH_PARTITIONS_MAX;
 
 use super::NO_ROOM;
 use crate::Cx;
+use crate::step::loan::Loan;
 
 /// Heap bytes of an empty inbox, and of each change in it.
 const INBOX_BYTES: usize = 512;
 const CHANGE_BYTES: usize = 12;
 
-/// The changes of all inboxes take at most a thirty-second of the budget, plus a few for each connection. So clients
-/// that never collect their changes cannot fail the inbox of one that does.
-const BUDGET_PARTS: usize = 32;
+/// So many changes of a connection need no room in the budget.
 const CHANGES_MIN: usize = 64;
 
 /// The deadline of a request whose answer is ready.
@@ -28,7 +28,6 @@ pub(super) struct Inboxes {
     by_conn: BTreeMap<Conn, Inbox>,
     /// The connections with a waiting request.
     deadlines: BTreeSet<(Monotonic, Conn)>,
-    change_count: usize,
 }
 
 #[derive(Debug)]
@@ -44,6 +43,7 @@ struct Inbox {
     /// Set if a change may go unreported. The client learns that from a refusal.
     failure: Option<Refusal>,
     waiting: Option<Waiting>,
+    loan: Loan,
 }
 
 #[derive(Debug)]
@@ -69,6 +69,7 @@ impl Inboxes {
             last_reported: PartitionId(0),
             failure: None,
             waiting: None,
+            loan: cx.loan(Use::Sessions, INBOX_BYTES),
         };
         self.by_conn.insert(conn, inbox);
         true
@@ -78,6 +79,14 @@ impl Inboxes {
         if let Some(inbox) = self.by_conn.get_mut(&conn) {
             inbox.shards.insert(shard);
         }
+    }
+
+    /// Returns the shards that may have watches of the connection, and forgets them.
+    pub fn take_shards(&mut self, conn: Conn) -> BTreeSet<ShardId> {
+        self.by_conn
+            .get_mut(&conn)
+            .map(|inbox| std::mem::take(&mut inbox.shards))
+            .unwrap_or_default()
     }
 
     /// Lets a request wait at an open inbox that has none.
@@ -91,13 +100,12 @@ impl Inboxes {
 
     pub fn add_changed(&mut self, cx: &mut Cx<'_>, conn: Conn, partition: PartitionId) {
         let Some(inbox) = self.by_conn.get_mut(&conn) else { return };
-        let is_full = self.change_count * CHANGE_BYTES >= cx.config.memory_bytes / BUDGET_PARTS;
-        if is_full && inbox.changed.len() >= CHANGES_MIN {
+        if inbox.changed.len() >= CHANGES_MIN && cx.room_for(&inbox.loan) < CHANGE_BYTES {
             return self.fail(conn, NO_ROOM);
         }
 
         if inbox.changed.insert(partition) {
-            self.change_count += 1;
+            inbox.loan.set(inbox.loan.bytes() + CHANGE_BYTES);
             cx.hold(CHANGE_BYTES);
         }
         if inbox.changed.len() == 1 {
@@ -149,7 +157,7 @@ impl Inboxes {
             inbox.changed.remove(partition);
             inbox.last_reported = *partition;
         }
-        self.change_count -= taken.len();
+        inbox.loan.set(inbox.loan.bytes() - taken.len() * CHANGE_BYTES);
         cx.release(taken.len() * CHANGE_BYTES);
         taken
     }
@@ -158,8 +166,7 @@ impl Inboxes {
     pub fn remove(&mut self, cx: &mut Cx<'_>, conn: Conn) -> BTreeSet<ShardId> {
         self.take_caller(conn);
         let Some(inbox) = self.by_conn.remove(&conn) else { return BTreeSet::new() };
-        self.change_count -= inbox.changed.len();
-        cx.release(INBOX_BYTES + inbox.changed.len() * CHANGE_BYTES);
+        cx.release(inbox.loan.bytes());
         inbox.shards
     }
 }

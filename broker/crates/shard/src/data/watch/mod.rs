@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::account::Use;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::FETCH_WAIT_MS_MAX;
@@ -29,6 +30,7 @@ use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::partitions::Partitions;
 use crate::route::reading_shard;
+use crate::step::loan::Loan;
 use crate::step::message::{ShardMessage, WatchMessage};
 use crate::wire::Connections;
 
@@ -36,8 +38,10 @@ use crate::wire::Connections;
 const CHECKS_PER_STEP: usize = 1_024;
 const REPLIES_PER_STEP: usize = 64;
 
-const NO_ROOM: Refusal =
-    Refusal { message: "the shard's memory for watches is used up: fetch instead", ..OVERLOADED };
+const NO_ROOM: Refusal = Refusal {
+    message: "the client's share of the memory has no room for watches: fetch instead",
+    ..OVERLOADED
+};
 const RIGHTS_CHANGED: Refusal = Refusal::retry_soon(
     ErrorCode::Recovering,
     "the rules have changed, which ends all watches: fetch the partitions again",
@@ -79,6 +83,7 @@ impl WatchHandler<'_> {
 
         // Rights are checked when a partition is added. Under other rules the client must add them all again (I21).
         let subject = self.connections.subject_of(caller);
+        let account = subject.account();
         if !self.watches.inboxes.open(cx, conn, subject) {
             self.watches.inboxes.fail(conn, RIGHTS_CHANGED);
         }
@@ -109,7 +114,7 @@ impl WatchHandler<'_> {
                 cx.hold(transit_bytes(&part));
             }
             self.watches.inboxes.note_shard(conn, shard);
-            self.send(cx, shard, WatchMessage::Add { conn, watch: part });
+            self.send(cx, shard, WatchMessage::Add { conn, account: account.clone(), watch: part });
         }
     }
 
@@ -141,6 +146,14 @@ impl WatchHandler<'_> {
         self.forget(cx, conn);
     }
 
+    /// Frees the watches of a connection. Its inbox stays until a refusal has told the client.
+    pub fn recall(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        self.watches.inboxes.fail(conn, NO_ROOM);
+        for shard in self.watches.inboxes.take_shards(conn) {
+            self.send(cx, shard, WatchMessage::RemoveAll { conn });
+        }
+    }
+
     /// Ends all watches of a connection, without a reply.
     pub fn forget(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         for shard in self.watches.inboxes.remove(cx, conn) {
@@ -170,14 +183,18 @@ impl WatchHandler<'_> {
 
     pub fn on_message(&mut self, cx: &mut Cx<'_>, from: ShardId, message: WatchMessage) {
         match message {
-            WatchMessage::Add { conn, watch } => {
+            WatchMessage::Add { conn, account, watch } => {
                 if from != cx.config.shard {
                     cx.send_to_shard(
                         from,
                         ShardMessage::ReplyTaken { bytes: transit_bytes(&watch) },
                     );
                 }
-                self.add(cx, Watcher { shard: from, conn }, &watch);
+                let loan = match from == cx.config.shard {
+                    true => cx.loan(Use::Sessions, 0),
+                    false => Loan::of_account(&cx.ledgers.borrowed, &account, Use::Sessions),
+                };
+                self.add(cx, Watcher { shard: from, conn }, &loan, &watch);
             }
             WatchMessage::RemoveAll { conn } => {
                 for partition in
@@ -199,8 +216,8 @@ impl WatchHandler<'_> {
 /// The side of the partition.
 impl WatchHandler<'_> {
     /// Watches the partitions at which a fetch would wait, and reports the others at once.
-    fn add(&mut self, cx: &mut Cx<'_>, watcher: Watcher, watch: &Watch) {
-        if !self.watches.table.has_room(cx, &watch.partitions) {
+    fn add(&mut self, cx: &mut Cx<'_>, watcher: Watcher, loan: &Loan, watch: &Watch) {
+        if !self.watches.table.has_room(cx, loan, &watch.partitions) {
             return self.send(cx, watcher.shard, WatchMessage::NoRoom { conn: watcher.conn });
         }
 
@@ -211,7 +228,7 @@ impl WatchHandler<'_> {
                 changes.push((watcher.conn, partition));
                 continue;
             };
-            self.watches.table.insert(cx, watcher, partition, state);
+            self.watches.table.insert(cx, watcher, loan, partition, state);
             self.partitions.set_watched(partition, true);
 
             // A consumer waits now, so the open commit must not linger.

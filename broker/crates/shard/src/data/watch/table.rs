@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use corelog_base::account::Use;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Offset, PartitionId, ShardId};
 use corelog_protocol::message::{Watch, WatchedPartition};
 
 use crate::lanes::lane::ReadRole;
+use crate::step::loan::Loan;
 use crate::{Cx, LaneIndex};
 
 /// The usual wait of a long poll, after which it would have noticed the same changes.
@@ -20,9 +22,6 @@ const SWEEP_INTERVAL: Nanos = Nanos::from_millis(500);
 /// Heap bytes with half-empty nodes: of one watch in both maps, and of a partition or watcher with its first node.
 const WATCH_BYTES: usize = 40;
 const KEY_BYTES: usize = 288;
-
-/// The table takes at most a sixth of the budget: about a million watches by default.
-const BUDGET_PARTS: usize = 6;
 
 /// A connection, on any shard of this broker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,7 +55,7 @@ impl ReadState {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     by_partition: BTreeMap<PartitionId, Watched>,
-    by_watcher: BTreeMap<Watcher, BTreeSet<PartitionId>>,
+    by_watcher: BTreeMap<Watcher, Watching>,
     watch_count: usize,
     held_bytes: usize,
     /// `None` while no partition is watched.
@@ -72,24 +71,42 @@ struct Watched {
     watchers: BTreeSet<Watcher>,
 }
 
+/// The watches of one watcher.
+#[derive(Debug)]
+struct Watching {
+    partitions: BTreeSet<PartitionId>,
+    loan: Loan,
+}
+
+impl Watching {
+    fn recount(&mut self) {
+        self.loan.set(KEY_BYTES + self.partitions.len() * WATCH_BYTES);
+    }
+}
+
 impl Table {
     /// Whether one watcher may add these partitions.
-    pub fn has_room(&self, cx: &Cx<'_>, added: &[WatchedPartition]) -> bool {
+    pub fn has_room(&self, cx: &Cx<'_>, loan: &Loan, added: &[WatchedPartition]) -> bool {
         let new = added.iter().filter(|added| !self.by_partition.contains_key(&added.partition));
         let bytes = added.len() * WATCH_BYTES + (new.count() + 1) * KEY_BYTES;
-        self.held_bytes + bytes <= cx.config.memory_bytes / BUDGET_PARTS && cx.can_hold(bytes)
+        bytes <= cx.room_for_watches(loan)
     }
 
     pub fn insert(
         &mut self,
         cx: &mut Cx<'_>,
         watcher: Watcher,
+        loan: &Loan,
         partition: PartitionId,
         state: ReadState,
     ) {
         let first = || Watched { state, watchers: BTreeSet::new() };
         if self.by_partition.entry(partition).or_insert_with(first).watchers.insert(watcher) {
-            self.by_watcher.entry(watcher).or_default().insert(partition);
+            let new =
+                || Watching { partitions: BTreeSet::new(), loan: loan.sibling(Use::Sessions) };
+            let watching = self.by_watcher.entry(watcher).or_insert_with(new);
+            watching.partitions.insert(partition);
+            watching.recount();
             self.watch_count += 1;
             self.recount(cx);
         }
@@ -127,7 +144,9 @@ impl Table {
     ) -> BTreeSet<Watcher> {
         let Some(watched) = self.by_partition.remove(&partition) else { return BTreeSet::new() };
         for watcher in &watched.watchers {
-            self.by_watcher.get_mut(watcher).expect("both maps have each watch").remove(&partition);
+            let watching = self.by_watcher.get_mut(watcher).expect("both maps have each watch");
+            watching.partitions.remove(&partition);
+            watching.recount();
         }
         self.watch_count -= watched.watchers.len();
         self.recount(cx);
@@ -137,7 +156,8 @@ impl Table {
     /// Ends the watches of a watcher. Returns the partitions that are no longer watched at all.
     pub fn remove_watcher(&mut self, cx: &mut Cx<'_>, watcher: Watcher) -> Vec<PartitionId> {
         let mut unwatched = Vec::new();
-        for partition in self.by_watcher.remove(&watcher).unwrap_or_default() {
+        let Some(watching) = self.by_watcher.remove(&watcher) else { return unwatched };
+        for partition in watching.partitions {
             let watched = self.by_partition.get_mut(&partition).expect("both maps have each watch");
             watched.watchers.remove(&watcher);
             self.watch_count -= 1;

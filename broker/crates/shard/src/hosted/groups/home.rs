@@ -8,15 +8,17 @@ use corelog_api::kafka_group::{
 };
 use corelog_api::refusal::{NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::account::Account;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::QUORUM_LOST_AFTER_NS;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_coordinator::group::{Answer, Context, Coordinator, GroupError, Journal, Record, Room};
+use corelog_coordinator::group::{Answer, Context, Coordinator, GroupError, Journal, Record};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{GroupHeartbeat, GroupReply, GroupRequest};
 
 use crate::Cx;
+use crate::hosted::appender::Appender;
 use crate::hosted::held_replies::{HeldReplies, Recipient};
 use crate::hosted::host::{Host, Serving, StateMachine};
 use crate::lanes::lane::Lane;
@@ -41,8 +43,8 @@ impl StateMachine for Coordinator {
     const NAME: &'static str = "consumer groups";
     const REPLY_BEFORE_COMMIT: Bug = Bug::GroupAnswerBeforeCommit;
 
-    fn replay(&mut self, name: &str, record: Record) {
-        self.apply_committed(name, &record);
+    fn replay(&mut self, cx: &Cx<'_>, name: &str, record: Record) {
+        self.apply_committed(&cx.ledgers.stored, name, &record);
     }
 
     fn snapshot_bytes(&self) -> usize {
@@ -78,6 +80,16 @@ pub fn continue_load(home: &mut Home, cx: &mut Cx<'_>, lane: &mut Lane, context:
     }
 }
 
+/// Why this account must not add to the journal now, if so.
+pub fn journal_refusal(
+    coordinator: &Coordinator,
+    journal: &Journal,
+    appender: &Appender,
+    account: &Account,
+) -> Option<Refusal> {
+    appender.failure().or((!coordinator.admits(journal, account)).then_some(OVERLOADED))
+}
+
 /// Executes a request. Returns its reply if that needs no commit, and `None` if the home holds it.
 pub fn execute(
     home: &mut Home,
@@ -88,16 +100,19 @@ pub fn execute(
 ) -> Result<Option<GroupReply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
+    let account = context.subject.account();
     let renewed_epoch = epoch_of_plain_heartbeat(&request);
     let mut context = context.clone();
-    if let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED)) {
+    if let Some(refusal) = journal_refusal(coordinator, journal, appender, &account)
+        .or((!cx.can_hold(0)).then_some(OVERLOADED))
+    {
         // Members keep their sessions while the log refuses the journal, and while memory is short.
         if renewed_epoch.is_none() {
             return Err(refusal);
         }
         // Such members gain no partitions, since a new epoch that cannot be committed would end the session. So these heartbeats
         // add only a bounded number of records.
-        context.room = Room::None;
+        context.may_grow = false;
     }
 
     let result = coordinator.handle(&context, journal, request);
@@ -126,6 +141,7 @@ pub fn execute_kafka(
     }
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
+    let account = context.subject.account();
 
     // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
     let mut renewed_epoch = None;
@@ -139,12 +155,13 @@ pub fn execute_kafka(
         cx.counters.group_commits += 1;
     }
 
-    let shortage = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED));
+    let shortage = journal_refusal(coordinator, journal, appender, &account)
+        .or((!cx.can_hold(0)).then_some(OVERLOADED));
     let mut context = context.clone();
     match shortage {
         Some(refusal) if renewed_epoch.is_none() => return Err(refusal),
         // Like native members, those of KIP-848 keep their sessions, and gain nothing.
-        Some(_) => context.room = Room::None,
+        Some(_) => context.may_grow = false,
         None => {}
     }
 
@@ -179,11 +196,13 @@ fn execute_classic(
 ) -> Result<Option<Reply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
         home.serving().ok_or(LOADING)?;
+    let account = context.subject.account();
     // Members keep their sessions while the log refuses the journal, and while memory is short.
     let is_heartbeat = matches!(request, ClassicRequest::Heartbeat(_));
     cx.counters.group_heartbeats += u64::from(is_heartbeat);
     if !is_heartbeat
-        && let Some(refusal) = appender.refusal(journal).or((!cx.can_hold(0)).then_some(OVERLOADED))
+        && let Some(refusal) = journal_refusal(coordinator, journal, appender, &account)
+            .or((!cx.can_hold(0)).then_some(OVERLOADED))
     {
         return Err(refusal);
     }

@@ -17,8 +17,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::view::View;
 use corelog_coordinator::group::{
-    ConnectionId, Context, Coordinator, GroupError, Journal, Problem, Room, Usage, WallWatch,
-    WorkBudget,
+    ConnectionId, Context, Coordinator, GroupError, Journal, Problem, Usage, WallWatch, WorkBudget,
 };
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
@@ -42,6 +41,8 @@ const TICK: Nanos = Nanos::from_millis(200);
 /// them all, and must be committed within the time for which a reply is held.
 const CLASSIC_BYTES_MIN: usize = 4 << 20;
 const CLASSIC_BYTES_MAX: usize = 32 << 20;
+/// A step begins no further home once it has replayed or appended so many bytes.
+const STEP_BYTES: usize = 64 << 10;
 
 /// The coordinators of this shard.
 #[derive(Debug, Default)]
@@ -55,8 +56,10 @@ pub(crate) struct Groups {
     /// Whether a home is loading, or has records or replies that wait. If not, a step has nothing to do here.
     is_busy: bool,
     tick_at: Monotonic,
-    /// When a replay has to continue, if that is before the next tick.
-    replay_at: Option<Monotonic>,
+    /// Number of the first home for which the last step had no time. The next step begins there.
+    deferred_home: Option<usize>,
+    /// When a replay or a deferred home has to continue, if that is before the next tick.
+    continue_at: Option<Monotonic>,
     /// Total time by which ticks were late. Sessions do not run while the process is paused.
     paused: Nanos,
     wall: WallWatch,
@@ -71,6 +74,13 @@ pub(crate) struct Groups {
     closed_connections: BTreeSet<ConnectionId>,
     /// Bytes that count against the shard's budget for the state of groups.
     held_bytes: usize,
+}
+
+/// Some groups, by name, and their problems for the health.
+#[derive(Debug, Default)]
+pub(crate) struct GroupsReport {
+    pub summaries: Vec<GroupSummary>,
+    pub faults: Vec<Fault>,
 }
 
 impl Groups {
@@ -110,7 +120,7 @@ impl Groups {
     /// When the groups need their next step. `None` as long as the cluster has never had a group.
     pub fn next_tick(&self) -> Option<Monotonic> {
         (!self.partitions.is_empty())
-            .then(|| self.replay_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
+            .then(|| self.continue_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
     }
 
     /// Whether groups may be waiting for [`Self::on_turn`].
@@ -156,18 +166,20 @@ impl Groups {
         sum
     }
 
-    /// The groups of the home with this number, if this shard coordinates them.
-    pub fn summaries(&self, cx: &Cx<'_>, home: u32) -> Vec<GroupSummary> {
-        let Some(coordinator) = self.coordinator(home) else { return Vec::new() };
-        coordinator.summaries(&self.context(cx, cx.view)).collect()
-    }
+    /// Reports the next groups of the home with this number, if this shard coordinates them. They follow the name `after`.
+    pub fn report(&self, cx: &Cx<'_>, home: u32, after: &str, count_max: usize) -> GroupsReport {
+        let mut report = GroupsReport::default();
+        let Some(coordinator) = self.coordinator(home) else { return report };
+        let context = self.context(cx, cx.view);
 
-    /// The first problems of these groups, for the health.
-    pub fn faults(&self, cx: &Cx<'_>, home: u32, count_max: usize) -> Vec<Fault> {
-        let Some(coordinator) = self.coordinator(home) else { return Vec::new() };
-        let context = &self.context(cx, cx.view);
-        let problems = coordinator.problems(context).take(count_max);
-        problems.map(|(name, problem)| fault_of(context, name.into(), problem)).collect()
+        for (summary, problems) in coordinator.reports_after(&context, after).take(count_max) {
+            let name = summary.name.as_str();
+            report.faults.extend(
+                problems.into_iter().map(|problem| fault_of(&context, name.into(), problem)),
+            );
+            report.summaries.push(summary);
+        }
+        report
     }
 
     /// A client's connection to this shard or to another one has closed.
@@ -213,12 +225,8 @@ impl Groups {
             metadata: view.state(),
             settings,
             interval: settings.interval(usage.members),
-            // New groups may fill a quarter of the shard's budget, and existing ones another eighth.
-            room: match usage.bytes / (cx.config.memory_bytes / 8) {
-                0 | 1 => Room::Plenty,
-                2 => Room::ForExistingGroups,
-                _ => Room::None,
-            },
+            stored: cx.ledgers.stored.clone(),
+            may_grow: true,
             classic_bytes_max: (cx.config.memory_bytes / 8)
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
@@ -354,7 +362,10 @@ impl GroupsHandler<'_> {
         home::continue_load(home, cx, lane, &context);
         let Serving { machine: coordinator, journal, appender, .. } =
             home.serving().ok_or(RECOVERING)?;
-        if let Some(refusal) = appender.refusal(journal).filter(|_| !is_required) {
+        if !is_required
+            && let Some(refusal) =
+                home::journal_refusal(coordinator, journal, appender, &subject.account())
+        {
             return Err(refusal);
         }
         let result = change(coordinator, &context, journal).map(|()| journal.end());
@@ -409,7 +420,9 @@ impl GroupsHandler<'_> {
         };
 
         // Only a tick visits idle homes, so that they cost nothing in an ordinary step.
-        for number in 0..self.groups.partitions.len() {
+        let first = self.groups.deferred_home.take().unwrap_or(0);
+        let mut step_bytes = 0;
+        for number in (first..self.groups.partitions.len()).chain(0..first) {
             let partition = self.groups.partitions[number];
             if !is_tick && !self.groups.homes.get(&partition).is_some_and(Home::is_busy) {
                 continue;
@@ -423,10 +436,17 @@ impl GroupsHandler<'_> {
                 coordinator.sweep(&context, journal);
             }
 
-            let lane = &mut self.lanes[home.leadership().lane];
-            home::continue_load(home, cx, lane, &context);
             home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
+            if step_bytes >= STEP_BYTES {
+                self.groups.deferred_home.get_or_insert(number);
+                continue;
+            }
+
+            let lane = &mut self.lanes[home.leadership().lane];
+            let bytes_before = home.processed_bytes();
+            home::continue_load(home, cx, lane, &context);
             home.advance(cx, self.connections, lane);
+            step_bytes += home.processed_bytes().saturating_sub(bytes_before);
         }
 
         // A spent budget stays so until the next turn, so that the shard first serves its other clients.
@@ -435,10 +455,15 @@ impl GroupsHandler<'_> {
         }
 
         let homes = self.groups.homes.values();
-        self.groups.replay_at = homes.filter_map(|home| home.next_deadline(cx.now.monotonic)).min();
-        self.groups.is_busy = self.groups.homes.values().any(Home::is_busy);
+        let is_deferred = self.groups.deferred_home.is_some();
+        let deadlines = homes.filter_map(|home| home.next_deadline(cx.now.monotonic));
+        self.groups.continue_at = deadlines.chain(is_deferred.then_some(cx.now.monotonic)).min();
+        self.groups.is_busy = is_deferred || self.groups.homes.values().any(Home::is_busy);
+
+        // A failover or a smaller budget can bring more groups than the ledger has room for. That excess must not stop
+        // the shard's requests, among which are those that delete groups.
         let backlog_bytes: usize = self.groups.homes.values().map(Home::backlog_bytes).sum();
-        let bytes = self.groups.usage().bytes + backlog_bytes;
+        let bytes = self.groups.usage().bytes.min(cx.ledgers.stored.capacity()) + backlog_bytes;
         cx.hold(bytes);
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
     }

@@ -180,10 +180,14 @@ impl DeadLetters {
             Ok(Some(_)) if own_batch::is_full(lane) => {
                 return stall.on_wait(now, &source.name, queue, DISK_FULL);
             }
+            Ok(Some(target)) if let Some(refusal) = cx.disk_quota_refusal(target) => {
+                return stall.on_wait(now, &source.name, queue, refusal.message);
+            }
             Ok(Some(target)) => Some(target),
             Ok(None) => {
                 let creator = owner.principal().cloned();
-                self.ask(now, Change::TopicExtend { name: name.into(), lane: lane.id(), creator });
+                let change = Change::TopicExtend { name: name.into(), lane: lane.id(), creator };
+                self.ask(now, rights.within_share(change));
                 return stall.on_wait(now, &source.name, queue, NO_PARTITION_YET);
             }
             Err(refusal) => return stall.on_wait(now, &source.name, queue, refusal.message),

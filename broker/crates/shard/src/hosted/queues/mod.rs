@@ -9,9 +9,11 @@
 //! | watch | A request that waits until a record is available, and leases nothing. |
 //! | waiter | A watch, or a fetch or description that waits for the next run or for a read of the log. |
 //!
-//! This file schedules the runs. `requests` executes a request, and `partition` a run.
+//! This file schedules the runs. `requests` executes a request, and `partition` a run. `charges` divides the memory.
 
+mod charges;
 pub mod dead_letters;
+mod feed;
 mod key_order;
 mod partition;
 mod problems;
@@ -25,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, RECOVERING};
 use corelog_api::{Caller, Callers, Refusal, Subject};
+use corelog_base::account::{Account, Charge, Use};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::DiskState;
@@ -44,6 +47,8 @@ use super::host::{Host, Leadership, Serving};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
+use crate::step::turns::Turns;
+use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
@@ -53,19 +58,26 @@ const TICK: Nanos = Nanos::from_millis(200);
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
-const RUNS_PER_TURN: usize = 16;
+/// Replaces `UNUSED` for queues beyond their account's share, which a tool of another account may have loaded.
+const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
+/// Partitions that one turn takes from the schedule. The ticks of thousands can be due at once.
+const DUE_PER_TURN: usize = 1_024;
 
 const LOADING: Refusal =
     Refusal { message: "the leader is loading the partition's queues", ..RECOVERING };
-const NO_ROOM: Refusal =
-    Refusal { message: "the shard's memory for queues is used up", ..OVERLOADED };
+const NO_ROOM: Refusal = Refusal {
+    message: "the account has filled its share of the memory for stored state: let its jobs run, or delete some \
+              of its queues or groups",
+    ..OVERLOADED
+};
 
 /// The queues of this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     hosted: BTreeMap<PartitionId, HostedPartition>,
-    /// The next run of each hosted partition, earliest first.
+    /// The next run of each hosted partition that is not in `due`, earliest first.
     schedule: BTreeSet<Run>,
+    due: Turns<PartitionId>,
     /// The open connections on which workers have fetched. Other connections close without a search of the queues.
     worker_connections: BTreeSet<ConnectionId>,
     /// Sum over all hosted partitions.
@@ -88,6 +100,8 @@ struct HostedPartition {
     used_at: Monotonic,
     /// This partition's part of the shard's usage.
     usage: Usage,
+    /// The state that belongs to no single queue. The account whose request has loaded the partition pays for it.
+    charge: Charge,
 }
 
 /// Work that runs leave to other parts of the shard.
@@ -138,6 +152,7 @@ impl Queues {
         for serving in self.hosted.values_mut().filter_map(|hosted| hosted.host.serving()) {
             for active in serving.machine.queues.values_mut() {
                 active.workers.on_connection_closed(now, connection);
+                active.queue.roster_mut().on_connection_closed(connection);
             }
         }
     }
@@ -151,7 +166,7 @@ impl Queues {
     pub fn faults(&self, cx: &Cx<'_>, partition: PartitionId) -> Option<Vec<Fault>> {
         let queues = self.hosted.get(&partition)?.host.machine();
         let topic = cx.view.state().topic_of(partition)?;
-        Some(Vec::from_iter(queues.faults(cx.now.monotonic, topic, topic.index_of(partition)?)))
+        Some(Vec::from_iter(queues.faults(cx, topic, topic.index_of(partition)?)))
     }
 
     /// Whether a queue has a problem that keeps it in memory.
@@ -166,7 +181,7 @@ impl Queues {
 
     #[inline]
     pub fn is_due(&self, now: Monotonic) -> bool {
-        self.next_run().is_some_and(|at| at <= now)
+        !self.due.is_empty() || self.next_run().is_some_and(|at| at <= now)
     }
 
     pub fn usage(&self) -> Usage {
@@ -175,21 +190,16 @@ impl Queues {
 }
 
 impl HostedPartition {
-    /// Continues the replay, if it is not complete. `total` is the usage of the whole shard.
-    fn continue_load(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, total: Usage) {
+    /// Continues the replay, if it is not complete.
+    fn continue_load(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         let Some(replayed) = self.host.continue_replay(cx, lane) else { return };
         cx.counters.queue_loads += 1;
         cx.counters.queue_losses += u64::from(replayed.has_gaps);
-        self.handler(cx, lane, total).expect("the replay is complete").resume();
+        self.handler(cx, lane).expect("the replay is complete").resume(cx);
     }
 
     /// `None` during the replay.
-    fn handler(
-        &mut self,
-        cx: &Cx<'_>,
-        lane: &Lane,
-        total: Usage,
-    ) -> Option<PartitionQueuesHandler<'_>> {
+    fn handler(&mut self, cx: &Cx<'_>, lane: &Lane) -> Option<PartitionQueuesHandler<'_>> {
         let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
         let bounds = lane.log().partition(partition);
@@ -201,7 +211,7 @@ impl HostedPartition {
                     bounds.log_start..lane.log().stable_end(partition, bounds.committed_end)
                 })
                 .unwrap_or_default(),
-            budget: total.budget(cx.config.memory_bytes),
+            budget: usage::budget(cx.config.memory_bytes),
             journal,
             committed_end,
         };
@@ -234,10 +244,17 @@ impl HostedPartition {
         usage.state_bytes += 2 * size_of::<Host<PartitionQueues>>();
         usage.cached_bytes += self.host.read_bytes();
         total.update(cx, &mut self.usage, usage);
+
+        let of_queues = self.host.serving().map_or(0, |serving| serving.machine.update_charges());
+        self.charge.set(usage.state_bytes - of_queues);
     }
 
     fn is_unused(&self, now: Monotonic) -> bool {
-        self.used_at + UNUSED <= now && !self.host.is_busy() && self.host.machine().is_at_rest()
+        let queues = self.host.machine();
+        let is_overdue = self.used_at + UNUSED <= now
+            || self.used_at + UNUSED_BEYOND_SHARE <= now
+                && queues.is_idle_beyond_share(now, &self.charge);
+        is_overdue && !self.host.is_busy() && queues.is_at_rest()
     }
 }
 
@@ -249,7 +266,7 @@ fn load<'a>(
     lane: &mut Lane,
     partition: PartitionId,
     leadership: Leadership,
-    total: Usage,
+    account: &Account,
 ) -> &'a mut HostedPartition {
     let now = cx.now.monotonic;
     let hosted = hosted.entry(partition).or_insert_with(|| {
@@ -258,11 +275,12 @@ fn load<'a>(
         let host = Box::new(Host::new(state, leadership, ReadOwner::Queues(partition)));
         let next_run = Run { at: now, partition };
         schedule.insert(next_run);
-        HostedPartition { host, next_run, used_at: now, usage: Usage::default() }
+        let charge = cx.ledgers.stored.charge(account, Use::Queues);
+        HostedPartition { host, next_run, used_at: now, usage: Usage::default(), charge }
     });
     hosted.used_at = now;
     // A short state is replayed at once, so that the first request need not be repeated.
-    hosted.continue_load(cx, lane, total);
+    hosted.continue_load(cx, lane);
     hosted
 }
 
@@ -303,7 +321,7 @@ impl QueuesHandler<'_> {
         }
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
 
-        let Queues { hosted, schedule, worker_connections, usage } = &mut *self.queues;
+        let Queues { hosted, schedule, worker_connections, usage, .. } = &mut *self.queues;
         if matches!(&request, QueueRequest::Fetch(fetch) if fetch.worker != 0) {
             worker_connections.extend(connection_of(cx, caller));
         }
@@ -315,18 +333,25 @@ impl QueuesHandler<'_> {
             return Err(OVERLOADED);
         }
 
-        // The limit on state stops only new hosts and configurations. Workers must go on, since finished jobs free
-        // memory.
-        let adds_state =
-            || !hosted.contains_key(&partition) || matches!(request, QueueRequest::Configure(_));
-        if usage.state_bytes >= cx.config.memory_bytes / 4 && adds_state() {
+        // A full share stops only new queues and further hosts. Workers must go on, since finished jobs free memory.
+        let account = subject.account();
+        let needs_room = match (hosted.get(&partition), &request) {
+            (Some(loaded), QueueRequest::Configure(configure)) => {
+                !loaded.host.machine().queues.contains_key(&*configure.queue)
+            }
+            (Some(_), _) | (None, QueueRequest::Delete(_)) => false,
+            // Groups may have taken all room, and existing queues must still return after a failover.
+            (None, _) => usage.state_bytes >= cx.ledgers.stored.capacity() / 8,
+        };
+        if needs_room && cx.ledgers.stored.room(&account) == 0 {
             return Err(NO_ROOM);
         }
 
-        let hosted = load(hosted, schedule, cx, lane, partition, leadership, *usage);
-        let result = match hosted.handler(cx, lane, *usage) {
+        let hosted = load(hosted, schedule, cx, lane, partition, leadership, &account);
+        let result = match hosted.handler(cx, lane) {
             Some(mut handler) => {
-                handler.execute(cx, caller, subject, request, usage.has_room_for_watches(cx))
+                handler.state.payer = subject.account();
+                handler.execute(cx, caller, subject, request)
             }
             None => Err(LOADING),
         };
@@ -347,8 +372,8 @@ impl QueuesHandler<'_> {
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
         let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
         let lane = &mut self.lanes[leadership.lane];
-        let hosted = load(hosted, schedule, cx, lane, partition, leadership, *usage);
-        let mut handler = hosted.handler(cx, lane, *usage).ok_or(LOADING)?;
+        let hosted = load(hosted, schedule, cx, lane, partition, leadership, &Account::Reserve);
+        let mut handler = hosted.handler(cx, lane).ok_or(LOADING)?;
         if !is_required {
             handler.appender.refusal(handler.context.journal).map_or(Ok(()), Err)?;
             // An acceptance must not find a lease that has expired since the last run.
@@ -387,12 +412,24 @@ impl QueuesHandler<'_> {
 
     /// Runs some of the partitions that are due, each once. The rest waits for the next turn.
     pub fn run_due(&mut self, cx: &mut Cx<'_>) -> FollowUp {
-        let due = self.queues.schedule.iter().take_while(|run| run.at <= cx.now.monotonic);
-        let due: Vec<_> = due.take(RUNS_PER_TURN).map(|run| run.partition).collect();
+        let Queues { schedule, due, .. } = &mut *self.queues;
+        for _ in 0..DUE_PER_TURN {
+            let Some(&run) = schedule.first().filter(|run| run.at <= cx.now.monotonic) else {
+                break;
+            };
+            schedule.remove(&run);
+            due.push_back(run.partition);
+        }
+
         let mut follow_up = FollowUp::default();
-        for partition in due {
+        while let Queues { hosted, due, .. } = &mut *self.queues
+            && let Some((turn, partition)) =
+                due.begin(cx, |partition| Some(hosted.get(partition)?.host.machine().payer.clone()))
+        {
+            cx.work.add(cost::QUEUE_RUN);
             self.follow_leadership(cx, partition);
             self.run(cx, partition, &mut follow_up);
+            self.queues.due.end(cx, turn);
         }
         follow_up
     }
@@ -402,21 +439,19 @@ impl QueuesHandler<'_> {
         let Some(hosted) = hosted.get_mut(&partition) else { return };
         let (lane_index, now) = (hosted.host.leadership().lane, cx.now.monotonic);
         let lane = &mut self.lanes[lane_index];
-        hosted.continue_load(cx, lane, *usage);
+        hosted.continue_load(cx, lane);
         let mut is_damaged = hosted.host.take_damage(now);
         // A reply that cannot be sent gives its records back, and the fetches of this run should get them.
         hosted.host.send_replies(cx, self.connections, lane);
-        if let Some(mut handler) = hosted.handler(cx, lane, *usage) {
-            // Large records reach beyond the limits of their windows.
-            let may_grow = usage.cached_bytes < cx.config.memory_bytes / 4;
-            handler.run(cx, self.connections, lane, may_grow);
+        if let Some(mut handler) = hosted.handler(cx, lane) {
+            handler.run(cx, self.connections, lane);
             follow_up.changes.append(&mut handler.state.dead_letters.changes);
             follow_up.changes.extend(handler.key_order_change(cx));
             is_damaged |= handler.state.reader.take_damage(now);
         }
         // The journal is appended last: one batch then has the acknowledgments and the new leases.
         hosted.host.advance(cx, self.connections, lane);
-        if let Some(mut handler) = hosted.handler(cx, lane, *usage) {
+        if let Some(mut handler) = hosted.handler(cx, lane) {
             follow_up.changes.extend(handler.free_finished(cx, lane));
         }
         if is_damaged {

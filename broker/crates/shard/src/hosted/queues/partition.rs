@@ -1,28 +1,27 @@
 //! The queues of one partition as a hosted state machine, and their work between requests.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_api::{Refusal, Reply, Rights, Subject, queue_reply_bytes};
-use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
-use corelog_base::planted::{Bug, is_planted};
+use corelog_base::account::{Account, Charge, Use};
+use corelog_base::io::task::Pending;
+use corelog_base::io::time::{Monotonic, Nanos, Now};
+use corelog_base::planted::Bug;
 use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
     Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
     Removal, Replay, WantedRead,
 };
 use corelog_health::report::Fault;
-use corelog_log::Transactions;
-use corelog_protocol::batch::{BatchFlags, BatchView, Compression};
-use corelog_protocol::compression::unpack_batch;
-use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply, QueueSettings,
 };
 
+use super::charges::QueueCharges;
 use super::dead_letters::{DeadLetters, Stall};
+use super::feed::{BatchPart, NotFed, feed};
 use super::key_order::KeyOrder;
 use super::problems::Problems;
 use super::requests::hide_dead_letter_topics;
@@ -37,6 +36,8 @@ use crate::hosted::host::StateMachine;
 use crate::hosted::reader::{Found, Reader};
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::step::counters::ShardCounters;
+use crate::step::loan::Loan;
+use crate::step::offload::TaskOwner;
 use crate::wire::Connections;
 
 /// Bounds of one read of a queue's records.
@@ -44,6 +45,8 @@ const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// Runs are 200 ms apart at most. A longer pause means that the process was stopped, or that the journal took no changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
+/// The first cluster version whose brokers can decode a report that names a worker.
+const FAILING_WORKERS_VERSION: u16 = 3;
 
 #[derive(Debug, Default)]
 pub struct PartitionQueues {
@@ -61,6 +64,10 @@ pub struct PartitionQueues {
     pub reader: Reader,
     /// Name of the queue that started the latest read.
     reading: Arc<str>,
+    /// That read has met a costly batch, which the helper thread opens.
+    opening: Option<Pending<BatchPart>>,
+    /// The account of the latest request. It pays for the runs.
+    pub payer: Account,
     pub dead_letters: DeadLetters,
     pub key_order: KeyOrder,
 }
@@ -70,6 +77,7 @@ pub struct ActiveQueue {
     pub queue: Queue,
     pub waiters: Waiters,
     pub workers: Workers,
+    pub charges: QueueCharges,
     stall: Stall,
     problems: Problems,
     /// Version of the metadata whose group configs the queue has. `None`: they must be applied again.
@@ -77,16 +85,22 @@ pub struct ActiveQueue {
 }
 
 impl ActiveQueue {
-    pub fn new(queue: Queue) -> Self {
+    pub fn new(cx: &Cx<'_>, queue: Queue, owner: &Subject) -> Self {
         let (waiters, workers, stall) = Default::default();
         Self {
             problems: Problems::new(&queue),
+            charges: QueueCharges::new(cx, owner),
             queue,
             waiters,
             workers,
             stall,
             configs_version: None,
         }
+    }
+
+    /// Estimate of the heap bytes, without records and requests.
+    fn state_bytes(&self) -> usize {
+        self.queue.charged_bytes() + self.workers.bytes() + self.queue.roster().bytes()
     }
 
     /// Applies the configs of the share group with the queue's name, if they may have changed.
@@ -136,7 +150,7 @@ impl StateMachine for PartitionQueues {
     const NAME: &'static str = "work queues";
     const REPLY_BEFORE_COMMIT: Bug = Bug::QueueAnswerBeforeCommit;
 
-    fn replay(&mut self, name: &str, record: Record) {
+    fn replay(&mut self, _: &Cx<'_>, name: &str, record: Record) {
         self.replayed.apply(name, record);
     }
 
@@ -217,18 +231,49 @@ impl PartitionQueues {
         })
     }
 
+    /// Whether no queue has workers, and the account of a queue or of the `host` has no room.
+    pub fn is_idle_beyond_share(&self, now: Monotonic, host: &Charge) -> bool {
+        self.queues.values().all(|active| !active.waiters.interest(now).has_workers)
+            && (host.room() == 0
+                || self.queues.values().any(|active| active.charges.is_share_full()))
+    }
+
+    /// Charges each queue with its present size. Returns the sum of their states.
+    pub fn update_charges(&mut self) -> usize {
+        let mut sum = 0;
+        for active in self.queues.values_mut() {
+            let state_bytes = active.state_bytes();
+            active.charges.set(state_bytes, active.queue.cached_bytes());
+            sum += state_bytes;
+        }
+        sum
+    }
+
     pub fn has_problems(&self) -> bool {
         self.queues.values().any(|active| active.problems.has_any())
     }
 
     /// The problems of the queues, for the health. `index` is the number of their partition in its topic.
-    pub fn faults(&self, now: Monotonic, topic: &Topic, index: u32) -> Vec<Fault> {
+    pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32) -> Vec<Fault> {
+        let now = cx.now.monotonic;
         let mut faults = Vec::new();
-        for (name, ActiveQueue { stall, problems, .. }) in &self.queues {
+        for (name, ActiveQueue { queue, stall, problems, .. }) in &self.queues {
             faults.extend(problems.faults(now, topic, index, name));
             if stall.is_reported() {
                 let (name, topic) = (Box::from(&**name), topic.name.clone());
                 faults.push(Fault::DeadLettersStalled { name, topic, index });
+            }
+
+            if cx.view.state().settings().version >= FAILING_WORKERS_VERSION
+                && let Some(worker) = queue.roster().worst(now)
+            {
+                faults.push(Fault::WorkerFailing {
+                    name: Box::from(&**name),
+                    topic: topic.name.clone(),
+                    worker: worker.id,
+                    account: worker.account.to_string().into(),
+                    records: worker.records,
+                });
             }
         }
         faults
@@ -243,9 +288,9 @@ impl PartitionQueues {
             cached_bytes: self.reader.bytes(),
             ..Usage::default()
         };
-        for ActiveQueue { queue, waiters, workers, stall, .. } in self.queues.values() {
+        for active @ ActiveQueue { queue, waiters, stall, .. } in self.queues.values() {
             usage.stalled_queues += usize::from(stall.is_reported());
-            usage.state_bytes += queue.charged_bytes() + workers.bytes();
+            usage.state_bytes += active.state_bytes();
             usage.cached_bytes += queue.cached_bytes();
             usage.request_bytes += waiters.bytes();
         }
@@ -276,7 +321,7 @@ pub struct PartitionQueuesHandler<'a> {
 
 impl PartitionQueuesHandler<'_> {
     /// The replay is complete: turns the durable states into queues.
-    pub fn resume(&mut self) {
+    pub fn resume(&mut self, cx: &Cx<'_>) {
         let Replay { queues, removal } = std::mem::take(&mut self.state.replayed);
         self.state.removal = removal;
         for (name, progress) in queues {
@@ -286,28 +331,23 @@ impl PartitionQueuesHandler<'_> {
             }
             let queue = Queue::resume(&mut self.context, Arc::clone(&name), progress);
             self.state.key_order.note(queue.settings().order_by_key);
-            self.state.queues.insert(name, ActiveQueue::new(queue));
+            let owner = queue.owner().clone();
+            self.state.queues.insert(name, ActiveQueue::new(cx, queue, &owner));
         }
     }
 
-    /// Does the work that is possible now. `may_grow`: the shard has memory for further records.
-    pub fn run(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        lane: &mut Lane,
-        may_grow: bool,
-    ) {
+    /// Does the work that is possible now.
+    pub fn run(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &mut Lane) {
         // A journal that cannot be appended must not grow. A completed read is dropped then, and repeated later.
         let is_writable = self.appender.refusal(self.context.journal).is_none();
         let found = self.state.reader.take();
+        let part = self.state.opening.as_mut().and_then(Pending::take);
+        self.state.opening.take_if(|_| part.is_some());
 
         // Expired leases, the completed read and finished rejections can all make records available. So they go first.
         if is_writable {
             self.refresh(cx);
-            if let Some(found) = found {
-                self.on_found(cx, lane, found);
-            }
+            self.on_found(cx, lane, found, part);
             for ActiveQueue { queue, workers, stall, .. } in self.state.queues.values_mut() {
                 workers.end_graces(&mut self.context, queue);
                 self.state.dead_letters.write(
@@ -327,8 +367,11 @@ impl PartitionQueuesHandler<'_> {
         }
 
         // The next read comes last, since the new leases have made room in the windows.
-        if is_writable && self.state.reader.is_free(cx.now.monotonic) {
-            self.start_read(cx, lane, may_grow);
+        if is_writable
+            && self.state.opening.is_none()
+            && self.state.reader.is_free(cx.now.monotonic)
+        {
+            self.start_read(cx, lane);
         }
     }
 
@@ -352,28 +395,58 @@ impl PartitionQueuesHandler<'_> {
         let pause = self.state.refreshed_at.replace(now).map_or(Nanos(0), |before| now - before);
         for active in self.state.queues.values_mut() {
             active.follow_group_configs(cx.view.state(), self.context.partition);
-            let ActiveQueue { queue, waiters, workers, .. } = active;
+            let ActiveQueue { queue, waiters, workers, charges, .. } = active;
             // No worker could renew its leases during the pause, and that must not count against their jobs.
             if pause > PAUSE_MAX {
                 let lost = Nanos(pause.0 - PAUSE_MAX.0);
                 queue.prolong_leases(lost);
                 workers.prolong_graces(lost);
             }
+
+            queue.limit_state(charges.state_bytes_max());
+            self.context.budget.window_bytes = charges.window_bytes_max(cx);
             queue.refresh(&mut self.context, waiters.interest(now));
         }
     }
 
-    /// Passes a completed read to the queue that asked for it.
-    fn on_found(&mut self, cx: &mut Cx<'_>, lane: &Lane, found: Found) {
+    /// Passes a completed read, or a part of its costly batch, to the queue that asked for it.
+    fn on_found(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &Lane,
+        found: Option<Found>,
+        part: Option<BatchPart>,
+    ) {
         let (name, context) = (&self.state.reading, &mut self.context);
         let Some(ActiveQueue { queue, .. }) = self.state.queues.get_mut(name) else { return };
-        let unreadable = match found {
-            Found::Entries { from, bytes } => {
-                feed(context, queue, lane.log().transactions(), from, &bytes).err()
+        let fed = match (found, part) {
+            (Some(Found::Entries { from, bytes }), _) => {
+                feed(cx, context, queue, lane.log().transactions(), from, &bytes)
             }
-            Found::Lost(offsets) => Some(offsets.start..offsets.end.min(context.readable.end)),
+            (Some(Found::Lost(offsets)), _) => {
+                Err(NotFed::Unreadable(offsets.start..offsets.end.min(context.readable.end)))
+            }
+            (None, Some(part)) => part.feed(cx, context, queue),
+            (None, None) => return,
         };
-        let Some(offsets) = unreadable else { return };
+
+        let offsets = match fed {
+            Ok(()) => return,
+            Err(NotFed::Unreadable(offsets)) => offsets,
+            // The copy takes the room of the read, which is dropped here.
+            Err(NotFed::Costly(batch)) => {
+                let bytes = batch.bytes();
+                let (task, opening) = batch.into_task(context.budget.record_bytes);
+                self.state.opening = Some(opening);
+                return cx.offload(
+                    &self.state.payer,
+                    TaskOwner::Queues(context.partition),
+                    bytes,
+                    task,
+                );
+            }
+        };
+
         let topic = cx.view.state().topic_of(context.partition);
         tracing::error!(
             topic = topic.map(|topic| &*topic.name),
@@ -389,7 +462,7 @@ impl PartitionQueuesHandler<'_> {
     /// Leases records to the waiting fetches, and tells watches about the records that are left.
     fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
         let context = &mut self.context;
-        for (name, ActiveQueue { queue, waiters, workers, .. }) in &mut self.state.queues {
+        for (name, ActiveQueue { queue, waiters, workers, charges, .. }) in &mut self.state.queues {
             queue.advance_window(context.now.wall);
             while let Some((fetch, grant)) = waiters.serve_fetch(context, queue, may_lease) {
                 let Fetch { caller, connection, fetcher, refused, arrived_at, .. } = fetch;
@@ -400,7 +473,12 @@ impl PartitionQueuesHandler<'_> {
                 let queue = Arc::clone(name);
                 let reply = PendingReply::Lease { queue, grant, refused, has_more, arrived_at };
                 let bytes = reply.bytes();
+
+                // The records leave the window, and count for its account until they are sent.
+                let payer = Loan::of_account(&cx.ledgers.borrowed, charges.account(), Use::Replies);
+                cx.set_payer(Some(payer));
                 self.replies.hold(cx, context.journal.end(), writer_of(caller), Ok(reply), bytes);
+                cx.set_payer(None);
             }
 
             while let Some(description) = waiters.pop_description(context, queue) {
@@ -421,10 +499,10 @@ impl PartitionQueuesHandler<'_> {
     }
 
     /// Starts the read of the next queue that needs one. Queues take turns in the order of their names.
-    fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, may_grow: bool) {
+    fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
         let wanted = queues.iter_mut().filter_map(|(name, active)| {
-            Some((name, active.queue.next_read(&self.context, may_grow)?))
+            Some((name, active.queue.next_read(&self.context, active.charges.may_read(cx))?))
         });
         // False sorts first: names behind the latest reader win, and then the turn starts again at the first name.
         let Some((name, WantedRead { from, bytes })) =
@@ -453,47 +531,4 @@ impl PartitionQueuesHandler<'_> {
         let bytes = result.as_ref().map_or(0, PendingReply::bytes);
         self.replies.hold(cx, self.context.journal.end(), recipient, result, bytes);
     }
-}
-
-/// Passes the entries of a read to a queue. Stops at a batch that cannot be decoded, and returns its offsets.
-fn feed(
-    context: &mut Context<'_>,
-    queue: &mut Queue,
-    transactions: &Transactions,
-    mut next: Offset,
-    entries: &[u8],
-) -> Result<(), Range<Offset>> {
-    let mut unpacked_bytes = 0;
-    for (header, body) in Entries::new(entries).map_while(Result::ok) {
-        // A read of the log goes on behind the last stable offset.
-        if header.base_offset >= context.readable.end {
-            break;
-        }
-
-        let covered = next..header.next_offset();
-        let is_aborted =
-            || transactions.aborted_range(context.partition, header.base_offset, body).is_some();
-        if (BatchFlags::of(body).is_control() || is_aborted())
-            && !is_planted(Bug::MarkerDeliveredAsJob)
-        {
-            next = covered.end;
-            queue.on_void_batch(context, covered, header.base_offset, Wall(header.append_time));
-            continue;
-        }
-
-        let plain;
-        let mut batch = BatchView::check_header(body).map_err(|_| covered.clone())?;
-        if batch.header().compression != Compression::None {
-            plain = unpack_batch(body).map_err(|_| covered.clone())?;
-            batch = BatchView::check_header(&plain).map_err(|_| covered.clone())?;
-            unpacked_bytes += plain.len();
-        }
-        next = covered.end;
-        queue.on_batch(context, covered, header.base_offset, Wall(header.append_time), &batch);
-        // Bounds the work of one step. The queue asks for the rest again.
-        if unpacked_bytes > 4 * READ_BYTES_MAX {
-            break;
-        }
-    }
-    Ok(())
 }

@@ -1,10 +1,12 @@
 //! Executes the requests about the queues of one partition.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, Refusal, Rights, Subject};
+use corelog_base::account::share;
 use corelog_coordinator::queue::{Availability, Fetcher, Queue, Refused};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, ResourceKind};
@@ -14,15 +16,18 @@ use corelog_protocol::message::{
     QueueStatus, QueueWatch,
 };
 
-use super::dead_letters;
 use super::partition::{ActiveQueue, PartitionQueuesHandler};
 use super::waiters::{Description, Fetch, reader_of, writer_of};
+use super::{charges, dead_letters, storage};
 use crate::Cx;
 use crate::hosted::connection_of;
 
 const UNKNOWN_QUEUE: Refusal =
     Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
-const TOO_MANY: Refusal = Refusal::new(ErrorCode::LimitReached, "a topic has at most 64 queues");
+const TOO_MANY: Refusal = Refusal::new(
+    ErrorCode::LimitReached,
+    "a topic has at most 64 queues, and one account at most 42 of them: remove some with `corelog queue delete`",
+);
 const OWN_TOPIC: Refusal =
     Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot take its dead letters");
 const HIDDEN_TARGET: Refusal = Refusal::new(
@@ -53,33 +58,42 @@ const OVERRIDDEN: Refusal = Refusal::new(
     "a config of the share group with the queue's name overrides this setting: change or delete it with `kafka-configs \
      --entity-type groups`",
 );
-const TOO_MANY_WATCHES: Refusal =
-    Refusal { message: "the shard's memory for watches of queues is used up", ..OVERLOADED };
+const TOO_MANY_WATCHES: Refusal = Refusal {
+    message: "the account's watches fill its share of the shard's memory: run fewer idle workers",
+    ..OVERLOADED
+};
 
 /// The result of a request. `Ok(None)`: the request has joined the waiters of its queue.
 type Executed = Result<Option<QueueReply>, Refusal>;
 
 impl PartitionQueuesHandler<'_> {
     /// Executes a request, whose reply follows in a later run. Returns an error if the request was not admitted.
-    /// `may_wait`: the shard has memory for one more watch.
     pub fn execute(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         subject: Subject,
         request: QueueRequest,
-        may_wait: bool,
     ) -> Result<(), Refusal> {
         if let Some(refusal) = self.appender.refusal(self.context.journal) {
             return Err(refusal);
         }
 
+        if let QueueRequest::Fetch(QueueFetch { queue, .. })
+        | QueueRequest::Watch(QueueWatch { queue, .. }) = &request
+            && let Some(active) = self.state.queues.get_mut(queue.as_str())
+        {
+            active.charges.on_worker(&subject);
+        }
+
         // An acknowledgment must not find a lease that has expired since the last run.
         self.refresh(cx);
         let (recipient, executed) = match request {
-            QueueRequest::Fetch(fetch) => (writer_of(caller), self.fetch(cx, caller, &fetch)),
+            QueueRequest::Fetch(fetch) => {
+                (writer_of(caller), self.fetch(cx, caller, &subject, &fetch))
+            }
             QueueRequest::Watch(watch) => {
-                (reader_of(caller), self.watch(caller, &watch, may_wait)?)
+                (reader_of(caller), self.watch(cx, caller, &subject, &watch)?)
             }
             QueueRequest::Configure(configure) => {
                 (writer_of(caller), self.configure(cx, &subject, configure))
@@ -111,14 +125,24 @@ impl PartitionQueuesHandler<'_> {
     }
 
     /// Applies the acknowledgments at once. The records are leased in the next run.
-    fn fetch(&mut self, cx: &mut Cx<'_>, caller: Caller, fetch: &QueueFetch) -> Executed {
+    fn fetch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        subject: &Subject,
+        fetch: &QueueFetch,
+    ) -> Executed {
         let ActiveQueue { queue, waiters, workers, .. } =
             self.state.queues.get_mut(&*fetch.queue).ok_or(UNKNOWN_QUEUE)?;
         let worker = (fetch.worker != 0).then_some(fetch.worker);
+        let connection = connection_of(cx, caller);
+        if let Some((worker, connection)) = worker.zip(connection) {
+            queue.roster_mut().on_fetch(cx.now.monotonic, worker, connection, subject);
+        }
+
         let refused = queue.acknowledge(&mut self.context, worker, &fetch.acks);
         cx.counters.queue_acks_refused += refused.positions.len() as u64;
 
-        let connection = connection_of(cx, caller);
         let lost = fetch.lost_start..fetch.lost_end;
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
@@ -161,9 +185,10 @@ impl PartitionQueuesHandler<'_> {
     /// The outer error means that the watch is not admitted.
     fn watch(
         &mut self,
+        cx: &Cx<'_>,
         caller: Caller,
+        subject: &Subject,
         watch: &QueueWatch,
-        may_wait: bool,
     ) -> Result<Executed, Refusal> {
         let Some(active) = self.state.queues.get_mut(&*watch.queue) else {
             return Ok(Err(UNKNOWN_QUEUE));
@@ -172,8 +197,8 @@ impl PartitionQueuesHandler<'_> {
         if self.state.queues_changed_end > self.context.committed_end {
             return Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply::default()))));
         }
-        if may_wait {
-            active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms);
+        if let Some(charge) = charges::admit_watch(cx, subject) {
+            active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms, charge);
             return Ok(Ok(None));
         }
         // An idle worker fetches only after a watch has told it to, so a watch that need not wait is always answered.
@@ -252,12 +277,14 @@ impl PartitionQueuesHandler<'_> {
             return changed(active.queue.status(context, 0));
         }
 
-        if queues.len() >= QUEUES_PER_TOPIC_MAX {
+        if !has_place_for_queue(queues, subject, is_copy) {
             return Err(TOO_MANY);
         }
         if let Some(topic) =
             topic.filter(|topic| topic.settings.cleanup.policy == CleanupPolicy::Queue)
         {
+            let existing = queues.keys().map(|name| &**name);
+            storage::check_creator(cx, subject, topic, is_first_partition, existing)?;
             if start > log_start && queues.is_empty() && !request.restart {
                 return Err(BACKLOG_SKIPPED);
             }
@@ -274,7 +301,7 @@ impl PartitionQueuesHandler<'_> {
         let owner = subject.clone();
         let mut queue = Queue::create(context, Arc::clone(&name), earlier, settings, owner, start);
         queue.skip_removed(context.journal, &self.state.removal);
-        let mut active = ActiveQueue::new(queue);
+        let mut active = ActiveQueue::new(cx, queue, subject);
         active.follow_group_configs(cx.view.state(), context.partition);
         let status = active.queue.status(context, 0);
         queues.insert(name, active);
@@ -329,6 +356,24 @@ impl PartitionQueuesHandler<'_> {
         active.waiters.add_description(Description { caller, subject, oldest_max, arrived_at });
         Ok(None)
     }
+}
+
+/// Whether a partition takes one more queue of this subject. The readers of a topic share its places.
+fn has_place_for_queue(
+    queues: &BTreeMap<Arc<str>, ActiveQueue>,
+    subject: &Subject,
+    is_copy: bool,
+) -> bool {
+    let account = subject.account();
+    let own = queues.values().filter(|active| *active.charges.account() == account).count();
+    let own_max = match subject {
+        Subject::Superuser => QUEUES_PER_TOPIC_MAX,
+        // Existing queues must reach a new partition in any order. But a user could call any queue a copy.
+        Subject::Unsecured(_) if is_copy => QUEUES_PER_TOPIC_MAX,
+        _ if is_copy => QUEUES_PER_TOPIC_MAX - QUEUES_PER_TOPIC_MAX / 8,
+        _ => share::ceiling(QUEUES_PER_TOPIC_MAX, queues.len() - own),
+    };
+    own < own_max && queues.len() < QUEUES_PER_TOPIC_MAX
 }
 
 /// Replaces the names of the dead-letter topics that the client may not describe.

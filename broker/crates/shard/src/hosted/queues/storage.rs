@@ -4,10 +4,12 @@
 //! of partition 0, which has every queue, keeps a digest of their names in the metadata. Another partition frees space only
 //! while its own queues have that digest. The digest is cleared before a queue is created.
 
-use corelog_api::Refusal;
-use corelog_api::refusal::RECOVERING;
+use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
+use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::KEYED_QUEUE_DIGEST_VERSION;
 use corelog_controller::{Change, Topic};
+use corelog_protocol::access::Operation;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::message::CleanupPolicy;
 
@@ -26,6 +28,49 @@ const NOT_CLEARED_YET: Refusal = Refusal {
     message: "the controller has not stopped the removal of the topic's finished jobs yet",
     ..RECOVERING
 };
+
+/// Not final: the digest of a queue that was just created may still be on its way.
+const NO_ORIGINAL: Refusal = Refusal {
+    message: "partition 0 is not known to have this queue, and creating one needs Delete on the topic",
+    ..RECOVERING
+};
+
+/// Checks the right to create a queue in a partition that has the `existing` ones.
+///
+/// Under this policy the queues decide when records are deleted, so a new one needs Delete on the topic. A worker without
+/// that right may only copy a queue from partition 0 to a partition that lacks some.
+pub fn check_creator<'a>(
+    cx: &Cx<'_>,
+    subject: &Subject,
+    topic: &Topic,
+    is_first_partition: bool,
+    existing: impl Iterator<Item = &'a str>,
+) -> Result<(), Refusal> {
+    if Rights::new(subject, cx.view.state()).on_topic(Operation::Delete, &topic.name) {
+        return Ok(());
+    }
+    if is_first_partition {
+        return Err(QUEUE_CREATION_DENIED);
+    }
+
+    let names: Vec<_> = existing.collect();
+    let lacks_queues = topic.queues_digest != 0 && topic.queues_digest != digest_of(cx, &names);
+    if lacks_queues { Ok(()) } else { Err(NO_ORIGINAL) }
+}
+
+/// Never 0, which stands for no digest.
+///
+/// With a cluster key, a reader cannot compute it. It could otherwise give a new partition a queue whose name has the
+/// digest of the real ones, and so delete the jobs there.
+fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
+    let names = sorted_names.join("/");
+    let is_keyed = cx.view.state().settings().version >= KEYED_QUEUE_DIGEST_VERSION;
+    let digest = match cx.config.security.as_ref().filter(|_| is_keyed) {
+        Some(security) => crc32c(&security.cluster_secret.derive(&[b"queues", names.as_bytes()])),
+        None => crc32c(names.as_bytes()),
+    };
+    digest.max(1)
+}
 
 /// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
 #[derive(Debug, Default)]
@@ -75,9 +120,8 @@ impl PartitionQueuesHandler<'_> {
             lane.log_mut().on_jobs_removed(partition, std::mem::take(&mut storage.removed_jobs));
         }
 
-        // The digest 0 stands for none.
         let names: Vec<&str> = queues.keys().map(|name| &**name).collect();
-        let digest = crc32c(names.join("/").as_bytes()).max(1);
+        let digest = digest_of(cx, &names);
         let is_first = topic.index_of(partition) == Some(0);
         if is_first || digest == topic.queues_digest {
             let queues = || queues.values().map(|active| &active.queue);

@@ -1,4 +1,4 @@
-//! The memory that queues use, and the share that each of them gets.
+//! The memory that queues use in all.
 
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_coordinator::queue::Budget;
@@ -7,6 +7,8 @@ use crate::Cx;
 
 /// A copy of a record counts more bytes than its batch has. This covers the largest batch with one record and 256 headers.
 const RECORD_OVERHEAD_BYTES: usize = 16 << 10;
+/// The state of one queue in one partition. A snapshot takes it in one step, so it must not grow with the shard's memory.
+const STATE_BYTES_MAX: usize = 32 << 20;
 
 /// The number of loaded queues, and estimates of their heap bytes. For one partition, or for the whole shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,19 +39,10 @@ impl Usage {
         self.cached_bytes = self.cached_bytes + new.cached_bytes - old.cached_bytes;
         self.request_bytes = self.request_bytes + new.request_bytes - old.request_bytes;
     }
+}
 
-    /// The waiting requests of all connections together get an eighth of the shard's memory.
-    pub fn has_room_for_watches(&self, cx: &Cx<'_>) -> bool {
-        self.request_bytes < cx.config.memory_bytes / 8
-    }
-
-    /// Windows share an eighth of the shard's memory. Once states have filled another eighth, only those below half their
-    /// share may grow.
-    pub fn budget(&self, memory_bytes: usize) -> Budget {
-        let eighth = memory_bytes / 8;
-        let share = eighth / self.queues.max(1);
-        let state_bytes = if self.state_bytes < eighth { eighth } else { share / 2 };
-        let record_bytes = eighth.min(BODY_BYTES_HARD) + RECORD_OVERHEAD_BYTES;
-        Budget { window_bytes: share, state_bytes, record_bytes }
-    }
+/// The limits of any queue. Its account may lower the first two, see `charges`.
+pub fn budget(memory_bytes: usize) -> Budget {
+    let record_bytes = (memory_bytes / 8).min(BODY_BYTES_HARD) + RECORD_OVERHEAD_BYTES;
+    Budget { window_bytes: usize::MAX, state_bytes: STATE_BYTES_MAX, record_bytes }
 }

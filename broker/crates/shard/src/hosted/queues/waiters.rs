@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER};
 use corelog_api::{Caller, Callers, Refusal, Subject};
+use corelog_base::account::Charge;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::group::ConnectionId;
 use corelog_coordinator::queue::{Availability, Context, Fetcher, Grant, Interest, Queue, Refused};
@@ -50,7 +51,7 @@ pub struct Waiters {
     refused_bytes: usize,
     /// Oldest first.
     descriptions: VecDeque<Description>,
-    watches: BTreeMap<WatchKey, Caller>,
+    watches: BTreeMap<WatchKey, Watch>,
     /// The keys of `watches`, by their numbers. Waits differ, so the latest deadline need not be the newest watch.
     arrivals: BTreeMap<u64, WatchKey>,
     /// Number of watches so far.
@@ -94,6 +95,12 @@ pub struct Description {
     pub arrived_at: Monotonic,
 }
 
+#[derive(Debug)]
+struct Watch {
+    caller: Caller,
+    _charge: Charge,
+}
+
 /// Orders watches by deadline, and then by arrival.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct WatchKey {
@@ -130,12 +137,13 @@ impl Waiters {
         })
     }
 
-    pub fn add_watch(&mut self, now: Monotonic, caller: Caller, wait_ms: u32) {
+    pub fn add_watch(&mut self, now: Monotonic, caller: Caller, wait_ms: u32, mut charge: Charge) {
+        charge.set(WAITER_BYTES);
         self.idle_at = now + IDLE;
         self.watch_count += 1;
         let deadline = now + Nanos::from_millis(wait_ms.min(WATCH_MS_MAX).into());
         let key = WatchKey { deadline, number: self.watch_count };
-        self.watches.insert(key, caller);
+        self.watches.insert(key, Watch { caller, _charge: charge });
         self.arrivals.insert(key.number, key);
     }
 
@@ -180,7 +188,7 @@ impl Waiters {
             && watch.key().deadline <= now
         {
             self.arrivals.remove(&watch.key().number);
-            send(watch.remove(), reply());
+            send(watch.remove().caller, reply());
         }
         if !more || now < self.wake_at {
             return;
@@ -189,7 +197,10 @@ impl Waiters {
         // work in another partition.
         for _ in queue.available(context.now.wall) {
             let newest = self.arrivals.pop_last();
-            let Some(caller) = newest.and_then(|(_, key)| self.watches.remove(&key)) else { break };
+            let Some(Watch { caller, .. }) = newest.and_then(|(_, key)| self.watches.remove(&key))
+            else {
+                break;
+            };
             self.wake_at = now + WAKE_PAUSE;
             send(caller, reply());
         }
@@ -197,9 +208,9 @@ impl Waiters {
 
     /// Takes the waiting requests of these callers.
     pub fn take(&mut self, callers: Callers) -> Vec<Recipient> {
-        let watches = self.watches.extract_if(.., |_, caller| callers.contains(*caller));
+        let watches = self.watches.extract_if(.., |_, watch| callers.contains(watch.caller));
         let mut taken = Vec::new();
-        for (key, caller) in watches {
+        for (key, Watch { caller, .. }) in watches {
             self.arrivals.remove(&key.number);
             taken.push(Recipient { caller, if_uncommitted: &CANCELED });
         }
@@ -224,12 +235,14 @@ impl Waiters {
     pub fn into_recipients(self) -> impl Iterator<Item = Recipient> {
         let fetches = self.fetches.into_iter().map(|fetch| writer_of(fetch.caller));
         let describers = self.descriptions.into_iter().map(|description| description.caller);
-        fetches.chain(self.watches.into_values().chain(describers).map(reader_of))
+        let watchers = self.watches.into_values().map(|watch| watch.caller);
+        fetches.chain(watchers.chain(describers).map(reader_of))
     }
 
     pub fn interest(&self, now: Monotonic) -> Interest {
-        let has_workers = now < self.idle_at || !self.watches.is_empty();
-        Interest { has_workers, is_observed: now < self.observed_until }
+        let has_idle_workers = !self.watches.is_empty();
+        let has_workers = now < self.idle_at || has_idle_workers;
+        Interest { has_workers, has_idle_workers, is_observed: now < self.observed_until }
     }
 
     /// When a request expires, or the next watches may be woken.

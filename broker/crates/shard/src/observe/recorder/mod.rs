@@ -41,6 +41,8 @@ pub(crate) struct Recorder {
     rolls: Spans,
     zero_fills: Spans,
     cleanings: Spans,
+    /// Times in which a connection has waited for memory.
+    memory_waits: Spans,
     /// Time of the latest acknowledgment.
     answered_at: Option<Monotonic>,
     /// First and last refusal for lack of memory since then.
@@ -79,12 +81,13 @@ impl Recorder {
     }
 
     /// Notes the background work that a step leaves in flight.
-    pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes) {
+    pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes, is_memory_awaited: bool) {
         if !cx.config.records_requests {
             return;
         }
         let now = cx.now.monotonic;
         self.core.on_step(now);
+        self.memory_waits.set(now, is_memory_awaited);
         self.rolls.set(now, lanes.iter().any(|lane| lane.log().is_roll_waiting()));
         self.zero_fills.set(now, lanes.iter().any(|lane| lane.log().is_zero_filling()));
         self.cleanings.set(now, lanes.iter().any(|lane| lane.log().is_cleaning()));
@@ -125,6 +128,9 @@ impl Recorder {
             (Some(pending.partition), pending.bytes, stages);
         let arrived_at = Monotonic(now.0.saturating_sub(in_broker));
         entry.add(Disturbance::Election, leaderless);
+        // A batch waits for memory in its socket.
+        let paced = self.memory_waits.overlap(arrived_at, now).min(Nanos(pending.socket_ns.into()));
+        entry.add(Disturbance::MemoryPressure, paced);
         entry.add(Disturbance::SegmentRoll, self.rolls.overlap(arrived_at, now));
         entry.add(Disturbance::ZeroFilling, self.zero_fills.overlap(arrived_at, now));
         entry.add(Disturbance::Cleaning, self.cleanings.overlap(arrived_at, now));

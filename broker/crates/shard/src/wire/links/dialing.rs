@@ -139,8 +139,7 @@ impl Connections {
         };
         link.state = LinkState::Handshake { conn };
         let (broker, shard) = place;
-        let mut session =
-            Session::new(conn, peer_of(link.address), Transport::Plain, cx.now.monotonic);
+        let mut session = Session::new(cx, conn, peer_of(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
         self.sessions.insert(session);
         self.send_hello(cx, conn);

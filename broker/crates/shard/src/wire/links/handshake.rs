@@ -223,6 +223,7 @@ impl Connections {
             self.close(cx, older, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
+        self.forget_stranger(conn);
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
         }

@@ -40,6 +40,7 @@ use self::mechanisms::{Authenticator, Failure, Identity, Input, Progress, Stage}
 use self::strangers::Strangers;
 use super::Connections;
 use super::connections::spare_connections;
+use super::places::silent_connections_max;
 use super::session::{Phase, Session};
 use crate::Cx;
 use crate::step::effect::Effect;
@@ -150,6 +151,22 @@ impl Connections {
         let places = cx.config.connections_max.saturating_add(spare_connections(cx));
         let free = places.saturating_sub(self.sessions.client_count()) as usize;
         let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
+        self.add_stranger(cx, conn, address, count_max);
+    }
+
+    /// The same for a client that needs no login. Only its first request names its account.
+    pub(super) fn await_first_request(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr) {
+        let count_max = silent_connections_max(cx);
+        self.add_stranger(cx, conn, address, count_max);
+    }
+
+    pub(super) fn forget_stranger(&mut self, conn: Conn) {
+        if let Some(session) = self.sessions.get(conn) {
+            self.logins.strangers.remove(session.peer.socket_address().ip(), conn);
+        }
+    }
+
+    fn add_stranger(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr, count_max: usize) {
         if let Some(evicted) = self.logins.strangers.insert(address, conn, count_max) {
             cx.counters.connections_refused += 1;
             self.close(cx, evicted, false);
@@ -309,7 +326,7 @@ impl Connections {
             return Err(Failure::wrong("the credential has expired or was removed"));
         }
         if let Some(principal) = &identity.principal
-            && !self.quotas.on_login(cx, session, principal)
+            && !self.quotas.admit_login(cx, session, principal)
         {
             if self.warnings.quota.is_due(cx.now.monotonic) {
                 let principal = principal.as_str();
@@ -324,14 +341,22 @@ impl Connections {
                 None => Subject::Superuser,
             };
             session.grants = self.grant_memory.new_grants(cx, subject);
+            session.follow_subject();
+            self.quotas.review(cx, session);
         }
         cx.counters.logins += 1;
         tracing::debug!(client = %address, principal = ?identity.name(), "logged in");
         session.login.identity = Some(Box::new(identity));
-        cx.effects.audit(AuditEvent::new(session.actor(), "login", AuditResult::Allowed, ""));
+        session.audit_login(cx);
         self.logins.strangers.remove(session.peer.socket_address().ip(), conn);
         self.logins.set_expiry(session, expires_at);
+        let is_kafka = session.kafka.is_some();
         self.sessions.count_as_client(conn);
+
+        // A native client takes its place with the end of its hello.
+        if is_kafka {
+            self.take_place(cx, conn, false).or(Err(Failure::Busy))?;
+        }
         Ok(())
     }
 

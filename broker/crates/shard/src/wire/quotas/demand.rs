@@ -1,23 +1,30 @@
 //! [`Demand`]: the quotas that a request needs. It follows from the declared [`Cost`] of the request.
 
+use corelog_api::transaction::{Admission, TransactionRequest, Write};
 use corelog_api::{Batch, Cost, Dialect, ProduceRequest, Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::translations;
 use corelog_log::ProducerInfo;
+use corelog_protocol::batch::BatchFlags;
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{QueueRecord, QueueReply, QueueRequest};
 
-use super::accounts::{Account, BURST, Rate};
-use super::last_producer::{LastProducer, ProducerPair};
+use super::allowances::{BURST, Rate};
+use super::paid_pairs::{PaidPairs, ProducerPair};
+use super::payers::Balance;
 use crate::Cx;
 
+/// An atomic write without batches pays for its outcome, as for a pair with this partition.
+const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
+
 /// The use that a request will cause.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
     /// Units by [`Rate`]. The request waits for each rate that has an entry. Bytes out are 0 until the reply is known.
     pub(super) units: [Option<u64>; Rate::ALL.len()],
-    /// The pair that a Kafka client's batch pays for, and that its connection will remember.
-    pub(super) new_pair: Option<ProducerPair>,
+    /// The pairs that the request pays for, and that its connection will remember.
+    pub(super) new_pairs: Vec<ProducerPair>,
 }
 
 impl Demand {
@@ -38,60 +45,92 @@ impl Demand {
         }
     }
 
-    /// The demand of a native request, or of a batch in either protocol. A read is cut down to what the account allows.
+    /// The demand of a native request, or of a batch in either protocol. A read is cut down to what the balance allows.
     #[inline]
     pub(super) fn limit_and_measure(
         cx: &Cx<'_>,
-        account: &Account,
-        last_producer: &LastProducer,
+        balance: &Balance<'_>,
+        paid_pairs: &PaidPairs,
         request: &mut Request,
     ) -> Self {
-        limit_fetch(account, request);
+        limit_fetch(balance, request);
 
         // The acknowledgments of a worker in debt go through, but it gets no new records with them.
         if let Request::Queue(request) = request
             && let QueueRequest::Fetch(fetch) = &mut **request
             && !fetch.acks.is_empty()
-            && Self::of(Cost::Read).debt(account, cx.now.monotonic).is_some()
+            && Self::of(Cost::Read).debt(balance, cx.now.monotonic).is_some()
         {
             fetch.records_max = 0;
         }
 
         let demand = Self::of(request.cost());
+        if balance.limit(Rate::ProducerIds).is_none() {
+            return demand;
+        }
+
+        // No arm has a wildcard, so that each new kind of request must say whether it brings producers into a lane.
         match request {
-            Request::Produce(produce) => {
-                demand.with_producer_id(cx, account, last_producer, produce)
-            }
-            _ => demand,
+            Request::Produce(produce) => demand.with_pair_of_batch(cx, paid_pairs, produce),
+            Request::Transaction(request) => match &**request {
+                TransactionRequest::Write(write) => demand.with_pairs_of_write(paid_pairs, write),
+                TransactionRequest::Coordinate(_)
+                | TransactionRequest::List(_)
+                | TransactionRequest::Producers(_) => demand,
+            },
+            Request::Fetch(..)
+            | Request::Watch(_)
+            | Request::Offsets(_)
+            | Request::DeleteRecords(_)
+            | Request::Group(_)
+            | Request::KafkaGroup(_)
+            | Request::Queue(_)
+            | Request::Admin(_) => demand,
         }
     }
 
     /// Adds a producer id if the batch may bring a new one. That depends on what its connection has sent before.
     #[inline]
-    fn with_producer_id(
+    fn with_pair_of_batch(
         mut self,
         cx: &Cx<'_>,
-        account: &Account,
-        last_producer: &LastProducer,
+        paid_pairs: &PaidPairs,
         produce: &ProduceRequest,
     ) -> Self {
         let Batch::Received { piece, .. } = produce.batch else { return self };
-        if account.limit(Rate::ProducerIds).is_some()
-            && !produce.is_query
-            && let Some(batch) =
-                ProducerInfo::read(produce.header.partition, cx.memory.piece(piece))
+        let bytes = cx.memory.piece(piece);
+        let batch = ProducerInfo::read(produce.header.partition, bytes);
+        let Some(batch) = batch.filter(|_| !produce.is_query) else { return self };
+
+        // A lane takes an unknown producer at sequence 0, and from a Kafka client at any sequence. But each transaction
+        // may begin at 0 again, without a new pair.
+        let is_transactional = BatchFlags::of(bytes).is_transactional();
+        let pair = ProducerPair { producer: batch.producer, partition: batch.partition };
+        if (is_transactional || produce.dialect != Dialect::Native)
+            && !paid_pairs.has_paid_for(pair)
         {
-            // A lane takes an unknown producer at sequence 0. From a Kafka client it takes one at any sequence.
-            let pair =
-                ProducerPair { producer: batch.producer, partition: produce.header.partition };
-            if produce.dialect != Dialect::Native && !last_producer.has_paid_for(pair) {
-                self.new_pair = Some(pair);
-            }
-            if batch.sequence == 0 || self.new_pair.is_some() {
-                self = self.and(Rate::ProducerIds, 1);
-            }
+            self.new_pairs.push(pair);
         }
-        self
+
+        let is_first = batch.sequence == 0 && !is_transactional;
+        if is_first || !self.new_pairs.is_empty() { self.and(Rate::ProducerIds, 1) } else { self }
+    }
+
+    /// Adds the pairs that the connection has not paid for. Sequences say nothing here: a lane ignores those of an atomic write.
+    fn with_pairs_of_write(mut self, paid_pairs: &PaidPairs, write: &Write) -> Self {
+        let is_atomic = matches!(write.admission, Admission::Atomic(_));
+        let outcome = (is_atomic && write.batches.is_empty()).then_some(OUTCOME_ONLY);
+        let partitions = write.batches.iter().map(|batch| batch.partition).chain(outcome);
+        let pairs =
+            partitions.map(|partition| ProducerPair { producer: write.producer.id, partition });
+
+        self.new_pairs = pairs.filter(|pair| !paid_pairs.has_paid_for(*pair)).collect();
+        self.new_pairs.sort_unstable();
+        self.new_pairs.dedup();
+        match self.new_pairs.len() {
+            0 => self,
+            count => self.and(Rate::ProducerIds, count as u64),
+        }
     }
 
     /// The demand of a Kafka request with this API key. A Produce request has none: each of its batches has its own.
@@ -110,16 +149,16 @@ impl Demand {
 
     /// The needed rate whose debt is paid last, with that time. `None` if the request may run now.
     #[inline]
-    pub(super) fn debt(&self, account: &Account, now: Monotonic) -> Option<(Rate, Monotonic)> {
+    pub(super) fn debt(&self, balance: &Balance<'_>, now: Monotonic) -> Option<(Rate, Monotonic)> {
         let needed = Rate::ALL.into_iter().filter(|rate| self.units[*rate as usize].is_some());
-        let debts = needed.map(|rate| (rate, account.paid_at(rate)));
+        let debts = needed.map(|rate| (rate, balance.paid_at(rate)));
         debts.filter(|(_, paid_at)| *paid_at > now).max_by_key(|(_, paid_at)| *paid_at)
     }
 }
 
 /// Limits a fetch to one burst. One large reply would otherwise be followed by a long silence.
-pub(super) fn limit_fetch(account: &Account, request: &mut Request) {
-    if let (Request::Fetch(fetch, _), Some(limit)) = (request, account.limit(Rate::BytesOut)) {
+pub(super) fn limit_fetch(balance: &Balance<'_>, request: &mut Request) {
+    if let (Request::Fetch(fetch, _), Some(limit)) = (request, balance.limit(Rate::BytesOut)) {
         let burst_bytes = limit.div_ceil(Nanos::from_secs(1).0 / BURST.0);
         fetch.bytes_max = fetch.bytes_max.min(u32::try_from(burst_bytes).unwrap_or(u32::MAX));
         fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max);

@@ -1,8 +1,8 @@
-//! Quotas: limits on the load of each principal, for the whole broker.
+//! Quotas: limits on the load of each user and client id, for the whole broker.
 //!
-//! Every shard has an *account* for the principal, with the whole of each rate. It charges its own use at once, and reports
+//! Every shard has an *allowance* for each of them, with the whole of each rate. It charges its own use at once, and reports
 //! that use to the other shards, which charge it too. So the limit holds however the load is spread. A request runs unless
-//! the account is *in debt*, and is charged afterwards. A session whose principal has a quota has a *meter*.
+//! the allowance is *in debt*, and is charged afterwards. A session with a quota has a *meter*.
 //!
 //! | In debt, the request | |
 //! | --- | --- |
@@ -12,28 +12,30 @@
 //! | of another Kafka kind | pauses its connection for at most 1 s. Then it runs and is charged, as in Kafka |
 //! | with a batch of level `none` | pauses its connection for any time, since the client would not send it again |
 //!
-//! `bucket` has the arithmetic, `accounts` the reports, and `demand` the quotas that each request needs.
+//! `bucket` has the arithmetic, `allowances` the reports, `payers` the quotas that hold for a session,
+//! and `demand` the quotas that each request needs.
 
-mod accounts;
+mod allowances;
 mod bucket;
 mod demand;
-mod last_producer;
+mod paid_pairs;
+mod payers;
 
 use std::collections::BTreeSet;
 
-use corelog_api::{Batch, Caller, Dialect, Refusal, Reply, Request};
+use corelog_api::{Batch, Caller, Dialect, Refusal, Reply, Request, Subject};
 use corelog_base::io::connection::Conn;
-use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_kafka::message::{Api, FetchRequest, ShareFetchRequest};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Principal, QuotaKind};
 
-use self::accounts::{Accounts, Rate};
+use self::allowances::{Allowances, Rate};
 use self::demand::Demand;
-use self::last_producer::LastProducer;
-use super::session::{Session, Wait};
+use self::paid_pairs::PaidPairs;
+use self::payers::Payers;
+use super::session::{Phase, Role, Session, Wait};
 use super::{Connections, Flow};
 use crate::Cx;
 use crate::step::message::QuotaUse;
@@ -52,10 +54,13 @@ const PAUSE_SLACK: Nanos = Nanos::from_millis(5);
 /// No client is told to wait longer, so that it soon notices a raised quota.
 const ADVISED_WAIT_MS_MAX: u64 = 10_000;
 
+/// The client id of a broker's admin port. Without a key it has no quotas, so that no default slows the metrics down.
+const ADMIN_PORT_CLIENT_ID: &str = "corelog-admin";
+
 /// The quotas' state on one shard.
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
-    accounts: Accounts,
+    allowances: Allowances,
     paused: BTreeSet<Pause>,
     /// The next report, or the end of the first pause. May be too early.
     wake_at: Option<Monotonic>,
@@ -80,7 +85,7 @@ pub(super) enum KafkaAdmission {
 /// The quota state of one session.
 #[derive(Debug)]
 pub struct Meter {
-    account: JobId,
+    payers: Payers,
     /// When the session's last request was charged.
     served_at: Monotonic,
     /// Native clients: the end of the latest period in which the connection may pause.
@@ -89,10 +94,21 @@ pub struct Meter {
     kafka_deadline: Option<Monotonic>,
     /// The session's entry in [`Quotas::paused`].
     pause: Option<Pause>,
-    last_producer: LastProducer,
+    paid_pairs: PaidPairs,
 }
 
 impl Meter {
+    fn new(payers: Payers) -> Self {
+        Self {
+            payers,
+            served_at: Monotonic(0),
+            may_pause_until: None,
+            kafka_deadline: None,
+            pause: None,
+            paid_pairs: PaidPairs::default(),
+        }
+    }
+
     /// Returns the time until which a request may wait in its buffer.
     ///
     /// A native connection alternates between up to 250 ms in which it may pause, and 250 ms in which requests in debt
@@ -116,58 +132,63 @@ impl Meter {
 impl Quotas {
     fn plan_wake(&mut self) {
         let first_end = self.paused.first().map(|pause| pause.until);
-        self.wake_at = [first_end, self.accounts.report_at()].into_iter().flatten().min();
+        self.wake_at = [first_end, self.allowances.report_at()].into_iter().flatten().min();
     }
 
-    fn attach(&mut self, cx: &Cx<'_>, session: &mut Session, account: JobId) {
-        self.accounts.count_connection(cx, account, 1);
-        session.meter = Some(Box::new(Meter {
-            account,
-            served_at: Monotonic(0),
-            may_pause_until: None,
-            kafka_deadline: None,
-            pause: None,
-            last_producer: LastProducer::default(),
-        }));
+    /// Gives a session the quotas that hold for it now. A holder of the cluster key has none, and nor has another broker.
+    #[inline(never)]
+    pub fn review(&mut self, cx: &Cx<'_>, session: &mut Session) {
+        session.is_meter_outdated = false;
+        let is_open_client = session.role == Role::Client && session.phase == Phase::Open;
+        let is_admin_port = *session.usage.name == *ADMIN_PORT_CLIENT_ID;
+        let user = match session.grants.subject() {
+            Some(Subject::User { principal, .. }) => Some(principal),
+            Some(Subject::Unsecured(_)) if is_open_client && !is_admin_port => None,
+            _ => return,
+        };
+
+        let payers = Payers::acquire(cx, &mut self.allowances, user, &session.usage.name);
+        match &mut session.meter {
+            _ if payers.is_unlimited() => self.detach(cx, session),
+            Some(meter) => {
+                std::mem::replace(&mut meter.payers, payers).release(cx, &mut self.allowances)
+            }
+            None => session.meter = Some(Box::new(Meter::new(payers))),
+        }
         self.plan_wake();
     }
 
-    /// Ends the metering of a session that is closed, or whose principal has no quota any more.
+    /// Ends the metering of a session that is closed, or has no quota any more.
     pub fn detach(&mut self, cx: &Cx<'_>, session: &mut Session) {
         let Some(meter) = session.meter.take() else { return };
         if let Some(pause) = meter.pause {
             self.paused.remove(&pause);
         }
-        self.accounts.count_connection(cx, meter.account, -1);
+        meter.payers.release(cx, &mut self.allowances);
         self.plan_wake();
     }
 
-    /// Returns the account of a principal, if a quota limits its sessions.
-    fn account_of(&mut self, cx: &Cx<'_>, principal: &Principal) -> Option<JobId> {
-        let mut kinds = Rate::ALL.map(Rate::kind).into_iter().chain([QuotaKind::Connections]);
-        let is_limited = kinds.any(|kind| cx.view.access().limit(principal, kind).is_some());
-        is_limited.then(|| self.accounts.open(cx, principal))
-    }
-
-    /// Meters a session from its first login on. Returns false if its principal has too many connections.
-    pub fn on_login(
+    /// Returns false if the first login of a session would give its principal too many connections.
+    pub fn admit_login(
         &mut self,
         cx: &mut Cx<'_>,
-        session: &mut Session,
+        session: &Session,
         principal: &Principal,
     ) -> bool {
-        let Some(id) = self.account_of(cx, principal).filter(|_| session.meter.is_none()) else {
+        let is_first = session.grants.subject().is_none();
+        if !is_first || cx.view.access().limit(principal, QuotaKind::Connections).is_none() {
             return true;
-        };
+        }
+
+        let id = self.allowances.open(cx, &principal.clone().into());
         // A replacement connection may exceed the limit by one, since the connection that it replaces still counts.
         let added = i64::from(session.greeting.replaces == 0);
-        let account = self.accounts.get_mut(id);
-        if account.excess_connections(added) > 0 {
+        let allowance = self.allowances.get_mut(id);
+        if allowance.excess_connections(added) > 0 {
             cx.counters.quota_connections_refused += 1;
             return false;
         }
-        account.add_recent_login(cx.now.monotonic, session.conn);
-        self.attach(cx, session, id);
+        allowance.add_recent_login(cx.now.monotonic, session.conn);
         true
     }
 
@@ -185,17 +206,17 @@ impl Quotas {
     #[inline]
     pub fn charge(&mut self, cx: &Cx<'_>, session: &mut Session, demand: &Demand) {
         let Some(meter) = &mut session.meter else { return };
-        let report_at = self.accounts.report_at();
+        let report_at = self.allowances.report_at();
         for rate in Rate::ALL {
             if let Some(units) = demand.units[rate as usize] {
-                self.accounts.charge(cx, meter.account, rate, units);
+                meter.payers.charge(cx, &mut self.allowances, rate, units);
                 meter.served_at = cx.now.monotonic;
             }
         }
-        if let Some(pair) = demand.new_pair {
-            meter.last_producer.insert(pair);
+        for &pair in &demand.new_pairs {
+            meter.paid_pairs.insert(pair);
         }
-        if self.accounts.report_at() != report_at {
+        if self.allowances.report_at() != report_at {
             self.plan_wake();
         }
     }
@@ -209,7 +230,7 @@ impl Quotas {
     ) -> KafkaAdmission {
         let (demand, now) = (Demand::of_kafka(key), cx.now.monotonic);
         if let Some(meter) = &mut session.meter
-            && let Some((_, paid_at)) = demand.debt(self.accounts.get(meter.account), now)
+            && let Some((_, paid_at)) = demand.debt(&meter.payers.balance(&self.allowances), now)
         {
             let deadline = *meter.kafka_deadline.get_or_insert(now + KAFKA_PAUSE_MAX);
             if now < deadline {
@@ -248,7 +269,7 @@ impl Quotas {
     /// Cuts down a fetch that a Kafka client's request has become.
     pub fn limit_fetch(&self, session: &Session, request: &mut Request) {
         if let Some(meter) = &session.meter {
-            demand::limit_fetch(self.accounts.get(meter.account), request);
+            demand::limit_fetch(&meter.payers.balance(&self.allowances), request);
         }
     }
 
@@ -267,8 +288,8 @@ impl Quotas {
     #[inline]
     fn throttle_ms(&self, now: Monotonic, session: &Session, bytes: Rate) -> i32 {
         let Some(meter) = &session.meter else { return 0 };
-        let account = self.accounts.get(meter.account);
-        let paid_at = account.paid_at(bytes).max(account.paid_at(Rate::Requests));
+        let balance = meter.payers.balance(&self.allowances);
+        let paid_at = balance.paid_at(bytes).max(balance.paid_at(Rate::Requests));
         advised_wait_ms(now, paid_at).cast_signed()
     }
 }
@@ -290,12 +311,14 @@ impl Connections {
         let Some(Session { conn, meter: Some(meter), .. }) = session else {
             return Ok(Demand::default());
         };
-        let (account, now) = (self.quotas.accounts.get(meter.account), cx.now.monotonic);
-        let demand = Demand::limit_and_measure(cx, account, &meter.last_producer, request);
-        let Some((rate, paid_at)) = demand.debt(account, now) else { return Ok(demand) };
+        let balance = &meter.payers.balance(&self.quotas.allowances);
+        let now = cx.now.monotonic;
+        let demand = Demand::limit_and_measure(cx, balance, &meter.paid_pairs, request);
+        let Some((rate, paid_at)) = demand.debt(balance, now) else { return Ok(demand) };
         if self.warnings.quota.is_due(now) {
-            let (principal, quota) = (account.principal().as_str(), rate.kind().name());
-            tracing::info!(?principal, quota, "slowing down a client: it exceeds its quota");
+            let entity = balance.entity(rate).map(ToString::to_string).unwrap_or_default();
+            let quota = rate.kind().name();
+            tracing::info!(?entity, quota, "slowing down a client: it exceeds its quota");
         }
         if paid_at <= meter.pause_deadline(now, request) {
             self.quotas.pause(cx, *conn, meter, paid_at);
@@ -319,9 +342,9 @@ impl Connections {
     /// Counts the records of a reply as bytes out.
     pub(super) fn charge_reply(&mut self, cx: &Cx<'_>, conn: Conn, reply: &Reply) {
         if let Some(meter) = self.sessions.get(conn).and_then(|session| session.meter.as_ref()) {
-            self.quotas.accounts.charge(
+            meter.payers.charge(
                 cx,
-                meter.account,
+                &mut self.quotas.allowances,
                 Rate::BytesOut,
                 demand::record_bytes(reply),
             );
@@ -332,7 +355,7 @@ impl Connections {
     /// Counts the use of another shard.
     pub fn on_quota_uses(&mut self, cx: &mut Cx<'_>, uses: &[QuotaUse]) {
         for used in uses {
-            for conn in self.quotas.accounts.on_report(cx, used) {
+            for conn in self.quotas.allowances.on_report(cx, used) {
                 cx.counters.quota_connections_refused += 1;
                 self.close(cx, conn, true);
             }
@@ -343,12 +366,7 @@ impl Connections {
     pub(super) fn review_quotas(&mut self, cx: &Cx<'_>, conn: Conn) {
         self.end_pause(conn);
         let Some(session) = self.sessions.answerable(conn) else { return };
-        let principal = session.grants.subject().and_then(|subject| subject.principal());
-        match principal.and_then(|principal| self.quotas.account_of(cx, principal)) {
-            Some(account) if session.meter.is_none() => self.quotas.attach(cx, session, account),
-            Some(_) => {}
-            None => self.quotas.detach(cx, session),
-        }
+        self.quotas.review(cx, session);
     }
 
     #[inline]
@@ -358,7 +376,7 @@ impl Connections {
 
     /// Sends the report that is due, and continues the connections whose pause is over.
     pub fn wake_quotas(&mut self, cx: &mut Cx<'_>) {
-        self.quotas.accounts.report(cx);
+        self.quotas.allowances.report(cx);
         while let Some(&Pause { until, conn, .. }) = self.quotas.paused.first()
             && until <= cx.now.monotonic
         {
@@ -387,11 +405,11 @@ fn advised_wait_ms(now: Monotonic, paid_at: Monotonic) -> u32 {
 
 fn refusal_of(rate: Rate) -> Refusal {
     let message = match rate {
-        Rate::BytesIn => "the user exceeds its quota bytes-in on this broker",
-        Rate::BytesOut => "the user exceeds its quota bytes-out on this broker",
-        Rate::Requests => "the user exceeds its quota requests on this broker",
+        Rate::BytesIn => "the client exceeds its quota bytes-in on this broker",
+        Rate::BytesOut => "the client exceeds its quota bytes-out on this broker",
+        Rate::Requests => "the client exceeds its quota requests on this broker",
         Rate::ProducerIds => {
-            "the user exceeds its quota producer-ids on this broker: reuse its clients"
+            "the client exceeds its quota producer-ids on this broker: reuse producers"
         }
     };
     Refusal::new(ErrorCode::QuotaExceeded, message)

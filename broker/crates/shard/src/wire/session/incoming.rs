@@ -9,7 +9,7 @@
 //! The buffer grows with the bytes that have arrived, never by a declared length alone: to four times what is there, or
 //! to the largest frame that this connection has completed before.
 
-use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{RECEIVE_BYTES, SLOT_BYTES_MIN};
 use corelog_protocol::frame::FRAME_HEADER_BYTES;
@@ -84,6 +84,17 @@ impl Incoming {
         }
     }
 
+    /// Moves the unconsumed bytes into the smallest buffer that holds them. No read into the old one may be ordered.
+    pub fn shrink(&mut self, memory: &mut dyn Memory) {
+        let Some(held) = self.held() else { return };
+        if memory.capacity(held.slot) > slot_bytes(self.held_bytes()) {
+            self.own = None;
+            self.start = self.end;
+            self.hold(memory, held);
+            memory.release(held.slot);
+        }
+    }
+
     pub fn release(&mut self, memory: &mut dyn Memory) {
         if let Some(slot) = self.own.take() {
             memory.release(slot);
@@ -93,7 +104,7 @@ impl Incoming {
     }
 
     /// Buffer size that a frame of `frame_bytes` may claim when `have` of its bytes have arrived.
-    pub fn grant(&self, have: usize, frame_bytes: usize) -> usize {
+    fn grant(&self, have: usize, frame_bytes: usize) -> usize {
         // Includes the next frame's header, so that the rest of that frame can be read directly into its buffer.
         let whole = frame_bytes + FRAME_HEADER_BYTES;
         let earned = (4 * have).max(self.frame_bytes_seen_max + FRAME_HEADER_BYTES);

@@ -3,11 +3,14 @@
 //!
 //! Invariant: a session knows frames and buffers. It knows nothing of topics, lanes or other sessions.
 
+pub mod borrowed;
 pub mod incoming;
 pub mod outgoing;
 pub mod table;
 
-use corelog_api::{Grants, RequestClass};
+use borrowed::Borrowed;
+use corelog_api::{Grants, RequestClass, Subject};
+use corelog_base::account::Charge;
 use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -18,7 +21,8 @@ use outgoing::Outgoing;
 use super::kafka::KafkaSession;
 use super::login::SessionLogin;
 use super::quotas::Meter;
-use crate::LaneIndex;
+use super::turns::SessionWork;
+use crate::{Cx, LaneIndex};
 
 /// Phase of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,12 +84,16 @@ pub enum Wait {
     Turn,
     /// A lane's log has no space.
     Lane(LaneIndex),
+    /// The helper thread inspects the next batch.
+    Inspection,
     /// The remote side has too many unread replies.
     Sends,
     /// A Kafka client's next request must wait for the results of its earlier ones.
     Results,
-    /// The client's principal exceeds a quota.
+    /// The client exceeds a quota.
     Quota,
+    /// The next request has no room in the share of the client's account.
+    Memory,
 }
 
 #[derive(Debug)]
@@ -99,8 +107,10 @@ pub struct Session {
     is_counted: bool,
     /// The client's subject, and the rights that it has used.
     pub grants: Grants,
-    /// Present while a quota limits the client's principal.
+    /// Present while a quota limits the client.
     pub meter: Option<Box<Meter>>,
+    /// The quotas have not been looked up for the present client id. A Kafka client sends no hello at which to do that.
+    pub is_meter_outdated: bool,
     /// Present if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
     pub phase: Phase,
@@ -110,8 +120,12 @@ pub struct Session {
     pub wait: Wait,
     pub incoming: Incoming,
     pub outgoing: Outgoing,
-    /// Bytes that the session may consume before other sessions have their turn. Negative after a large frame.
-    pub credit: i64,
+    pub borrowed: Borrowed,
+    /// Counts the connection for its account, once that is known.
+    pub place: Option<Charge>,
+    /// The client has used a queue, so closing the connection may end leases.
+    pub may_hold_leases: bool,
+    pub work: SessionWork,
     pub bad_frames: BadFrames,
     pub open_requests: OpenRequests,
     pub timeouts: Timeouts,
@@ -140,6 +154,10 @@ impl OpenRequests {
 
     pub fn has(&self, class: RequestClass) -> bool {
         self.0[class as usize] > 0
+    }
+
+    pub fn count(&self, class: RequestClass) -> u32 {
+        self.0[class as usize]
     }
 
     pub fn total(&self) -> u32 {
@@ -185,7 +203,18 @@ pub fn label(text: &str) -> Box<str> {
 }
 
 impl Session {
-    pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport, now: Monotonic) -> Self {
+    /// Notes the name that a client gives itself. Without a login, that name chooses its account.
+    pub fn set_client_id(&mut self, client_id: &str) {
+        self.usage.name = label(client_id);
+        self.is_meter_outdated = true;
+        if let Some(Subject::Unsecured(_)) = self.grants.subject() {
+            self.grants =
+                Grants::new(Subject::unsecured(self.peer.socket_address().ip(), client_id));
+            self.follow_subject();
+        }
+    }
+
+    pub fn new(cx: &Cx<'_>, conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
         Self {
             conn,
             peer,
@@ -194,6 +223,7 @@ impl Session {
             is_counted: false,
             grants: Grants::default(),
             meter: None,
+            is_meter_outdated: true,
             kafka: None,
             phase: Phase::BeforeHello,
             greeting: Greeting::default(),
@@ -202,21 +232,24 @@ impl Session {
             wait: Wait::No,
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
-            credit: 0,
+            borrowed: Borrowed::new(&cx.ledgers.borrowed),
+            place: None,
+            may_hold_leases: false,
+            work: SessionWork::default(),
             bad_frames: BadFrames::default(),
             open_requests: OpenRequests::default(),
             timeouts: Timeouts::default(),
-            usage: Usage { opened_at: now, ..Usage::default() },
+            usage: Usage { opened_at: cx.now.monotonic, ..Usage::default() },
             is_dirty: false,
         }
     }
 
     /// The session of a Kafka client, which sends no hello.
-    pub fn for_kafka(conn: Conn, peer: RemoteAddr, transport: Transport, now: Monotonic) -> Self {
+    pub fn for_kafka(cx: &Cx<'_>, conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
         Self {
             kafka: Some(Box::default()),
             phase: Phase::Open,
-            ..Self::new(conn, peer, transport, now)
+            ..Self::new(cx, conn, peer, transport)
         }
     }
 

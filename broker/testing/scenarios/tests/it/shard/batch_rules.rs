@@ -239,10 +239,10 @@ fn batches_that_wait_for_a_busy_lane_or_are_forwarded_are_decompressed_once() {
     let packed = pack_batch(Compression::Lz4, batch_at(&[1, 2]));
     world.is_disk_held = true;
     let mut clients = Vec::new();
-    for _ in 0..8 {
-        for index in 0..places.len() {
-            clients.push(send_kafka(&mut world, index, &batch_of_len(600_000)));
-            clients.push(send_kafka(&mut world, index, &packed));
+    // Behind a small batch, the large ones would leave room in the lane.
+    for batch in [batch_of_len(600_000), packed] {
+        for index in 0..8 * places.len() {
+            clients.push(send_kafka(&mut world, index % places.len(), &batch));
         }
     }
     assert!(world.counter(0, "lane_busy") > 0);
@@ -280,7 +280,7 @@ fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
     let is_reported = |world: &mut World| {
         let node = &mut world.nodes[0];
         let faults = node.shard.observe(world.now, &mut node.memory, Depth::Lanes).faults;
-        faults.iter().any(|fault| matches!(fault, Fault::ProducersEvicted { .. }))
+        faults.iter().any(|fault| matches!(fault, Fault::ProducersOfAccountEvicted { .. }))
     };
     for producer in 1..=50 {
         assert_eq!(is_reported(&mut world), producer > 40, "{producer}");

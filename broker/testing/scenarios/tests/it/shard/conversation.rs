@@ -179,14 +179,13 @@ fn stream_of_small_frames_is_read_in_large_chunks() {
     for correlation in 0..10_000 {
         TopicDescribe { name: "nothing".into() }.encode(correlation, &mut bytes);
     }
-    let reads = world.counter(0, "steps");
+    let reads = world.link(client).reads;
     world.send(client, &bytes);
-    let reads = world.counter(0, "steps") - reads;
+    let reads = world.link(client).reads - reads;
     let order: Vec<u64> = world.take(client).iter().map(|frame| frame.correlation).collect();
     assert_eq!(order, (0..10_000).collect::<Vec<_>>());
-    // Each read is followed by the completion of a send.
-    let least = 2 * bytes.len().div_ceil(64 << 10) as u64;
-    assert!((least..3 * least).contains(&reads), "{reads} steps for {} bytes", bytes.len());
+    let least = bytes.len().div_ceil(64 << 10) as u64;
+    assert!((least..3 * least).contains(&reads), "{reads} reads for {} bytes", bytes.len());
     assert_eq!(world.nodes[0].memory.used_bytes(), used);
 }
 

@@ -62,7 +62,7 @@ impl Consumer {
         Self { client, next }
     }
 
-    fn of_all(world: &mut World, partitions: i32) -> Self {
+    pub fn of_all(world: &mut World, partitions: i32) -> Self {
         let client = world.connect_kafka(0);
         Self::open(world, client, from_start(partitions))
     }
@@ -216,14 +216,14 @@ fn idle_consumers_stay_connected_and_those_beyond_the_budget_of_sessions_get_non
     let mut world = small_world();
     let (producer, partitions) = world.orders(1_000);
     let mut consumers = Vec::new();
-    for _ in 0..50 {
+    for _ in 0..70 {
         let mut consumer = Consumer::of_all(&mut world, 1_000);
         if consumer.next.session_id != 0 {
             consumer.ask(&mut world, &[]);
             consumers.push(consumer);
         }
     }
-    assert!((32..50).contains(&consumers.len()), "{}", consumers.len());
+    assert!((32..70).contains(&consumers.len()), "{}", consumers.len());
 
     world.commit(producer, partitions[999], &batch("x", 1));
     for consumer in &consumers {
@@ -240,12 +240,12 @@ fn idle_consumers_stay_connected_and_those_beyond_the_budget_of_sessions_get_non
 fn session_whose_watches_find_no_room_waits_in_a_long_poll() {
     let mut world = small_world();
     let (producer, partitions) = world.orders(1_000);
+    let mut consumer = Consumer::of_all(&mut world, 1_000);
     while world.counter(0, "watch_resets") == 0 {
         let hoarder = world.client(0);
         world.call(hoarder, 1, &watch(&partitions, 0, 0));
     }
 
-    let mut consumer = Consumer::of_all(&mut world, 1_000);
     consumer.ask(&mut world, &[]);
     assert_eq!(world.counter(0, "watch_resets"), 2);
     world.commit(producer, partitions[999], &batch("x", 1));

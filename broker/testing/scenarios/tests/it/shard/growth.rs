@@ -9,8 +9,9 @@ use corelog::cluster::{
 };
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{BROKERS_MAX, PARTITIONS_MAX};
+use corelog_base::limits::BROKERS_MAX;
 use corelog_base::planted::{self, Bug};
+use corelog_controller::state::Resource;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
     ClusterStatus, ClusterStatusReply, FailedPrecondition, FetchReply, Operation,
@@ -239,7 +240,8 @@ fn largest_cluster_goes_through_a_failure_and_a_balance() {
     });
     cluster.timer_slack = Nanos::from_millis(10);
     let mut story = Story::with(cluster, 480);
-    let mut left = PARTITIONS_MAX - 480;
+    // All partitions that one account may have.
+    let mut left = Resource::Partitions.ceiling(480) as u32 - 480;
     for number in 0..left.div_ceil(1_000) {
         story.cluster.create_topic(
             &format!("topic-{number}"),

@@ -163,7 +163,7 @@ fn closed_connection_leaves_nothing_of_its_open_requests() {
 }
 
 #[test]
-fn connections_that_hoard_memory_are_closed_and_an_ordinary_producer_goes_on() {
+fn connections_that_hoard_memory_are_paused_and_an_ordinary_producer_goes_on() {
     // Each unknown partition takes 8 bytes in the request, and hundreds in the response that waits for the request's end.
     let mut swollen = produce_to(0..0, 10);
     let unknown = ProduceRequestPartition { index: 7, records: Records::Bytes(Vec::new()) };
@@ -171,13 +171,13 @@ fn connections_that_hoard_memory_are_closed_and_an_ordinary_producer_goes_on() {
     let large_batch = produce_to(0..1, 1_000_000);
     let mut long_metadata = vec![0; 3 << 20];
     long_metadata[..6].copy_from_slice(&[0, 0x30, 0, 0, 0, 3]);
-    for hostile in [encode_request(&swollen, 3, 1, "test"), long_metadata] {
+    for hostile in [encode_request(&swollen, 3, 1, "hoarder"), long_metadata] {
         let (mut world, producer) = begun(1);
         let hoarders: Vec<_> = (0..12).map(|_| world.connect_kafka(0)).collect();
         for &hoarder in &hoarders {
             world.send(hoarder, &hostile[..hostile.len() - 1]);
         }
-        assert!(hoarders.iter().any(|hoarder| !world.is_closed(*hoarder)));
+        assert!(hoarders.iter().all(|hoarder| !world.is_closed(*hoarder)));
         world.kafka_ask(producer, 9, 1, &large_batch);
         world.pass(MOMENT);
         assert_eq!(produced(&mut world, producer, 9), [(KafkaError::NONE, 0)]);

@@ -35,6 +35,7 @@ mod lost_files;
 mod lost_votes;
 mod many_producers;
 mod members;
+mod neighbours;
 mod out_of_date;
 mod peers;
 mod polling;

@@ -57,7 +57,8 @@ fn stalled_disk_leaves_no_request_unanswered_and_stays_within_the_memory_budget(
             world.send(client, &produce(partition, Durability::QuorumDurable, n, &bytes));
         }
     }
-    assert!(world.counter(0, "lane_busy") > 0, "connections had to wait");
+    let waits = world.counter(0, "lane_busy") + world.counter(0, "bulk_waits");
+    assert!(waits > 0, "connections had to wait");
     let used = world.nodes[0].memory.used_bytes_max();
     assert!(used <= budget, "{used} bytes of {budget}");
     world.release_disk();
@@ -146,9 +147,9 @@ fn client_that_reads_late_gets_all_replies() {
 }
 
 #[test]
-fn large_frames_beyond_the_memory_budget_are_refused_and_skipped() {
-    let (mut world, clients, partition) = world(8 << 20, 30);
-    // Each client sends part of a large frame. Together these parts would exceed the budget.
+fn large_frames_beyond_the_memory_budget_wait_and_are_all_stored() {
+    let (mut world, clients, partition) = world(8 << 20, 28);
+    // Each client sends part of a large frame. Together these parts would exceed their share.
     let bytes = produce(partition, Durability::QuorumDurable, 1, &batch(&"z".repeat(250 << 10), 1));
     for &client in &clients {
         world.send(client, &bytes[..200 << 10]);
@@ -157,13 +158,10 @@ fn large_frames_beyond_the_memory_budget_are_refused_and_skipped() {
     for &client in &clients {
         world.send(client, &bytes[200 << 10..]);
     }
-    let mut sum = (0, 0);
     for &client in &clients {
-        let (acks, refusals) = count_replies(&mut world, client);
-        assert_eq!(acks + refusals, 1);
-        sum = (sum.0 + acks, sum.1 + refusals);
+        assert_eq!(count_replies(&mut world, client), (1, 0));
     }
-    assert!(sum.0 > 0 && sum.1 > 0, "{sum:?}");
+    assert!(world.counter(0, "memory_waits") > 0);
 }
 
 #[test]

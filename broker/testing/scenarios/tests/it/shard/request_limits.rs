@@ -1,5 +1,6 @@
 //! The open requests of a connection: each kind counts, each gets one reply, and none outlives the connection.
 
+use corelog_base::account::share;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FORWARDS_MAX, small_requests_per_session_max};
@@ -126,7 +127,7 @@ fn watch_learns_of_a_ready_job_while_the_memory_for_watches_is_used_up() {
     let (mut world, worker, idle) = world_with_queue(1);
     let busy = world.create_topic(worker, "busy", 1).places[0].partition;
     create_queue(&mut world, worker, busy);
-    for _ in 0..2 {
+    for _ in 0..7 {
         let greedy = world.client(0);
         park_watches(&mut world, greedy, idle, small_requests_per_session_max(MEMORY_BYTES));
     }
@@ -140,7 +141,10 @@ fn watch_learns_of_a_ready_job_while_the_memory_for_watches_is_used_up() {
 fn forwarded_watches_leave_room_for_other_forwarded_requests() {
     let (mut world, _, partition) = world_with_queue(2);
     let greedy = world.client(0);
-    assert_eq!(park_watches(&mut world, greedy, partition, FORWARDS_MAX), FORWARDS_MAX / 2);
+    assert_eq!(
+        park_watches(&mut world, greedy, partition, FORWARDS_MAX),
+        share::ceiling(FORWARDS_MAX, 0)
+    );
     assert_eq!(world.call(greedy, u64::MAX, &fetch(partition)).kind, FrameKind::QueueFetchReply);
 }
 

@@ -266,6 +266,25 @@ fn released_record_comes_again_at_once_and_answered_ones_do_not() {
 }
 
 #[test]
+fn member_that_releases_every_record_leaves_the_last_delivery_to_a_healthy_member() {
+    let mut scene = Scene::from_earliest();
+    let [mut healthy, mut broken] = ["a", "b"].map(|member| scene.session(member, 4));
+    assert_eq!(scene.fetch(&mut healthy).len(), 3);
+    scene.produce(4, 2);
+
+    for _ in 0..20 {
+        for (offset, _) in scene.fetch(&mut broken) {
+            assert_eq!(scene.answer(&mut broken, &[(offset, RELEASE)]), NONE);
+        }
+        scene.cluster.pass(Nanos::from_millis(500));
+    }
+
+    // The second record may have to be read again first.
+    let fetched = [scene.fetch(&mut healthy), scene.fetch(&mut healthy)];
+    assert_eq!(fetched.concat(), [(3, 5), (4, 5)]);
+}
+
+#[test]
 fn waiting_fetch_gets_a_record_as_soon_as_it_is_appended() {
     let mut scene = Scene::new();
     let mut session = scene.session("a", 1);

@@ -18,8 +18,12 @@ struct Broker {
 
 impl Broker {
     fn start(lends: bool) -> Self {
+        Self::with_budget(32 * MIB, lends)
+    }
+
+    fn with_budget(memory_bytes: usize, lends: bool) -> Self {
         let mut world = World::with(1, move |config| {
-            config.memory_bytes = 32 * MIB;
+            config.memory_bytes = memory_bytes;
             config.lanes_per_shard = 2;
             config.lends_idle_memory = lends;
         });
@@ -108,4 +112,14 @@ fn caches_are_small_while_a_second_of_writes_would_not_fit() {
 
     broker.write(0, 40, 100);
     assert!(broker.is_read_from_memory(0, 180));
+}
+
+#[test]
+fn burst_of_writes_touches_little_of_a_large_budget() {
+    let mut broker = Broker::with_budget(3_072 * MIB, true);
+    broker.write(0, 440, 1);
+    assert!(broker.used_bytes() <= 100 * MIB);
+
+    broker.world.pass(Nanos::from_secs(7));
+    assert!(broker.used_bytes() <= 8 * MIB);
 }

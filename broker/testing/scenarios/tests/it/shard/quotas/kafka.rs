@@ -3,10 +3,11 @@
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::*;
+use corelog_protocol::ErrorCode;
 use corelog_protocol::access::QuotaKind;
 use corelog_sim::scene::{ADMIN, batch, kafka_fetch, kafka_produce};
 
-use super::{Client, World, batch_of, broker, certificate, set};
+use super::{Client, MOMENT, World, batch_of, broker, certificate, send, set};
 
 fn alter(
     world: &mut World,
@@ -53,7 +54,7 @@ fn describe(world: &mut World, client: Client, match_type: i8, name: Option<&str
 }
 
 #[test]
-fn kafka_tools_set_find_and_remove_quotas_of_users_only() {
+fn kafka_tools_set_find_and_remove_quotas_of_users() {
     const RATE: &str = "producer_byte_rate";
     let mut world = World::secured(2);
     let admin = world.kafka_user(1, ADMIN);
@@ -68,7 +69,7 @@ fn kafka_tools_set_find_and_remove_quotas_of_users_only() {
     assert_eq!(describe(&mut world, admin, 1, None), [of_default]);
 
     for (entity, key, value) in [
-        (&[shop, ("client-id", Some("a"))][..], RATE, 1.0),
+        (&[shop, ("client-id", Some("a"))][..], "connection_count", 1.0),
         (&[("ip", None)], RATE, 1.0),
         (&[("user", Some("*"))], RATE, 1.0),
         (&[shop], "request_percentage", 1.0),
@@ -194,4 +195,61 @@ fn kafka_producer_pays_once_for_each_partition_at_any_sequence() {
     assert_eq!([0, 1, 2].map(|partition| send(partition, 1)), [KafkaError::NONE; 3]);
     assert_eq!(send(3, 1), KafkaError::NOT_ENOUGH_REPLICAS);
     assert_eq!([0, 1, 2].map(|partition| send(partition, 2)), [KafkaError::NONE; 3]);
+}
+
+#[test]
+fn client_id_is_slowed_without_a_key_on_all_shards_and_after_a_restart() {
+    const RATE: &str = "producer_byte_rate";
+    let mut world = World::new(2);
+    let (_, partitions) = world.orders(1);
+    let admin = world.connect_kafka(0);
+    let mut set_rate = |part| alter(&mut world, admin, &[part], RATE, Some(10_000.0));
+    assert_eq!(set_rate(("client-id", Some("test"))), KafkaError::NONE);
+    assert_eq!(set_rate(("user", None)), KafkaError::SECURITY_DISABLED);
+
+    let state = world.nodes[0].shard.view().state();
+    assert_eq!(corelog_controller::State::from_image(&state.image()).as_ref(), Ok(state));
+    assert!(!state.access().is_initialized(), "a later key must still bring the first admin");
+    world.crash_and_restart(2);
+
+    let large = batch(&"x".repeat(30_000), 1);
+    let request = kafka_produce("orders", 0, &large);
+    for (client_id, is_slowed) in [("test", true), ("other", false)] {
+        let client = world.connect_kafka(0);
+        world.send(client, &encode_request(&request, 9, 1, client_id));
+        let (_, response) = world.kafka_take::<ProduceRequest>(client, 9).unwrap();
+        assert_eq!(response.throttle_time_ms > 2_000, is_slowed, "{client_id}");
+    }
+
+    // A native client of the same name shares the debt.
+    world.pass(MOMENT);
+    let native = world.client(1);
+    assert_eq!(send(&mut world, native, partitions[0], &large), Err(ErrorCode::QuotaExceeded));
+}
+
+#[test]
+fn strict_filter_finds_only_entities_with_exactly_its_types() {
+    let mut world = World::secured(1);
+    let admin = world.kafka_user(0, ADMIN);
+    let user = ("user", Some("shop"));
+    let any_client = ("client-id", None);
+    for entity in [&[user][..], &[any_client], &[any_client, user]] {
+        assert_eq!(
+            alter(&mut world, admin, entity, "consumer_byte_rate", Some(5.0)),
+            KafkaError::NONE
+        );
+    }
+
+    for (strict, part_counts) in [(true, vec![1]), (false, vec![1, 2])] {
+        let components = vec![DescribeClientQuotasRequestComponent {
+            entity_type: "client-id".into(),
+            match_type: 1,
+            match_name: None,
+        }];
+        let response =
+            world.kafka_call(admin, 1, &DescribeClientQuotasRequest { components, strict });
+        let found: Vec<_> =
+            response.entries.unwrap().iter().map(|entry| entry.entity.len()).collect();
+        assert_eq!(found, part_counts);
+    }
 }

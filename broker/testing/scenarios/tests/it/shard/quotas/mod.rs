@@ -1,4 +1,4 @@
-//! Quotas of a user: rates, connections and partitions.
+//! Quotas of users and client ids: rates, connections and partitions.
 
 mod engine;
 mod kafka;
@@ -6,13 +6,14 @@ mod kafka;
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_protocol::access::{
-    Membership, Operation, Pattern, Principal, Quota, QuotaKind, ResourceKind, Rule,
+    Membership, Operation, Pattern, Principal, Quota, QuotaEntity, QuotaKind, ResourceKind, Rule,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessChange, AccessEdit, Hello, QueueAck, QueueConfigure, QueueFetch, QueueFetchReply,
-    QueueSettings, TopicAlter, TopicChanges, TopicDelete,
+    AccessChange, AccessDescribe, AccessDescribeReply, AccessEdit, AccessSubject, Hello, QueueAck,
+    QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, TopicAlter, TopicChanges,
+    TopicDelete,
 };
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -30,11 +31,11 @@ fn certificate() -> Transport {
 }
 
 fn set(kind: QuotaKind, limit: u64) -> AccessEdit {
-    AccessEdit::SetQuota(Quota { principal: shop(), kind, limit })
+    AccessEdit::SetQuota(Quota { entity: shop().into(), kind, limit })
 }
 
 fn remove(kind: QuotaKind) -> AccessEdit {
-    AccessEdit::RemoveQuota { principal: shop(), kind }
+    AccessEdit::RemoveQuota { entity: shop().into(), kind }
 }
 
 /// A broker with the topic `orders`, on which `shop` may do everything to topics and groups.
@@ -75,13 +76,13 @@ fn debt_holds_on_other_shards_and_new_connections_until_the_quota_changes() {
     // The session is older than the default.
     let first = log_in(&mut world, 0).unwrap();
     let default =
-        Quota { principal: Principal::everyone(), kind: QuotaKind::BytesIn, limit: 1_000 };
+        Quota { entity: Principal::everyone().into(), kind: QuotaKind::BytesIn, limit: 1_000 };
     world.change_access(&[AccessEdit::SetQuota(default)]);
     assert_eq!(send(&mut world, first, partitions[0], &large), Ok(Offset(0)));
     world.hang_up(first);
     world.pass(MOMENT);
 
-    // Another user has the default for itself. Its login also drops the unused accounts.
+    // Another user has the default for itself. Its login also drops the unused allowances.
     world.add_user(
         "other",
         &[AccessEdit::AddMember(
@@ -223,4 +224,48 @@ fn operator_changes_quotas_but_cannot_add_a_rule_beside_them() {
     assert_eq!(world.call(client, 2, &change).kind, FrameKind::AccessChangeReply);
     let mixed = AccessChange { edits: vec![remove(QuotaKind::Requests), join("admin")] };
     assert_eq!(world.call(client, 3, &mixed).error().code, ErrorCode::AccessDenied);
+}
+
+#[test]
+fn most_specific_quota_of_each_kind_holds_and_decides_which_clients_share_it() {
+    let (mut world, partitions) = broker(1, 1);
+    let clients = ["loader", "web", "app"].map(|name| {
+        let client = world.connect_with(0, certificate());
+        world.call(client, 1, &Hello::new(name)).login().unwrap();
+        client
+    });
+    let large = batch(&"x".repeat(5_000), 1);
+    let accepted = |world: &mut World| {
+        clients.map(|client| send(world, client, partitions[0], &large).is_ok())
+    };
+    let of_client = |user, id: &str, kind, limit| {
+        AccessEdit::SetQuota(Quota {
+            entity: QuotaEntity::Client { user, id: id.into() },
+            kind,
+            limit,
+        })
+    };
+
+    // Each client id has the default for itself.
+    world.change_access(&[of_client(None, "*", QuotaKind::BytesIn, 1_000)]);
+    assert_eq!(accepted(&mut world), [true; 3]);
+    assert_eq!(accepted(&mut world), [false; 3]);
+
+    // The user's quota comes first, and its clients share it.
+    world.change_access(&[set(QuotaKind::BytesIn, 1_000)]);
+    assert_eq!(accepted(&mut world), [true, false, false]);
+
+    // A quota of another kind does not free a client from it.
+    world.change_access(&[
+        of_client(Some(shop()), "web", QuotaKind::BytesIn, 1 << 20),
+        of_client(Some(shop()), "app", QuotaKind::BytesOut, 1 << 20),
+    ]);
+    assert_eq!(accepted(&mut world), [false, true, false]);
+
+    // An older client gets only the quotas that it can decode.
+    let admin = world.superuser(0);
+    for (subject, count) in [(AccessSubject::UserQuotas, 1), (AccessSubject::Quotas, 4)] {
+        let frame = world.call(admin, 1, &AccessDescribe { subject, skip: 0 });
+        assert_eq!(AccessDescribeReply::decode(&frame.control).unwrap().quotas.len(), count);
+    }
 }

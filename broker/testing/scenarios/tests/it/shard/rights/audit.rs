@@ -55,7 +55,7 @@ fn logins_and_revocations_are_audited_and_an_unknown_name_is_left_out() {
             "kafka | User:shop | SCRAM-SHA-256 | session | - | revoked | -",
             "native | - | SCRAM-SHA-512 | login | - | failed | -",
             "native | User:shop | SCRAM-SHA-512 | login | - | failed | -",
-            "native | superuser | certificate | delete user \"shop\" | - | done | -",
+            "native | superuser | certificate | delete user | User:shop | done | -",
             "native | superuser | certificate | login | - | allowed | -",
         ]
     );
@@ -163,4 +163,34 @@ fn broker_without_a_key_has_no_audit_log() {
     world.create_topic(client, "orders", 1);
     let reply = world.call(client, 1, &TopicDescribe { name: AUDIT_TOPIC.into() });
     assert_eq!((refusal(&reply), world.audit.len()), (Some(UnknownTopic), 0));
+}
+
+#[test]
+fn reads_writes_and_changes_with_the_cluster_key_name_their_resource() {
+    let mut scene = Scene::new();
+    let partition = scene.secret[0];
+    let client = scene.world.superuser(0);
+    assert_eq!(scene.world.audit.last().unwrap().details["client"], "test");
+    scene.world.audit.clear();
+
+    for _ in 0..2 {
+        assert_eq!(scene.fetch(client, &[partition]), [Ok(true)]);
+        scene.world.commit(client, partition, &batch("record", 1));
+    }
+    let changes = with!(TopicChanges { retention_ms: Some(7_000) });
+    scene.call(
+        client,
+        &TopicAlter { name: "secret".into(), changes, configs: Vec::new(), timeout_ms: 0 },
+    );
+
+    let details = &scene.world.audit.last().unwrap().details;
+    assert_eq!(*details, [("retention_ms".to_owned(), "7000".to_owned())].into());
+    assert_eq!(
+        take_events(&mut scene.world),
+        [
+            "native | superuser | certificate | Read | Topic:secret | allowed | -",
+            "native | superuser | certificate | Write | Topic:secret | allowed | -",
+            "native | superuser | certificate | alter topic | Topic:secret | done | -",
+        ]
+    );
 }

@@ -157,6 +157,10 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
         FrameKind::GroupCommit => sample!(with!(GroupCommit { group: queue, offsets }), &member),
         FrameKind::GroupReset => sample!(GroupReset { group: queue, offsets }, &member),
         FrameKind::GroupDelete => sample!(GroupDelete { group: queue }, &[(Delete, Group, group)]),
+        FrameKind::GroupPrune => sample!(
+            GroupPrune { group: queue, topic: name, idle_ms_min: 0 },
+            &[(Delete, Group, group), (Read, Topic, topic)]
+        ),
         FrameKind::GroupRemoveMember => {
             sample!(GroupRemoveMember { group: queue, member: "one".into() }, &member[..1])
         }

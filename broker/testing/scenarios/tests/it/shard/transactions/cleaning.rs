@@ -1,5 +1,6 @@
 //! Compaction, checkpoints and the purge of aborted records (T2, T6).
 
+use corelog_base::account::share;
 use corelog_base::io::time::Nanos;
 use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
@@ -51,7 +52,7 @@ impl Scene {
             .inventory
             .unwrap()
             .consumer_faults;
-        faults.contains(&Fault::LaneFullOfTransactions { lane: LaneId(2) })
+        faults.iter().any(|fault| matches!(fault, Fault::TransactionsCrowd { lane: LaneId(2), .. }))
     }
 }
 
@@ -185,7 +186,8 @@ fn check_storm_of_aborts(topic: TopicSettings) -> Scene {
         count += abort_until_refused(&mut scene, &mut producer, 100);
         scene.pass(CLEANING);
     }
-    assert!((LANE_ITEMS_MAX - 2..=LANE_ITEMS_MAX).contains(&count), "{count} aborts");
+    let share = share::ceiling(LANE_ITEMS_MAX, 0);
+    assert!((share - 2..=share).contains(&count), "{count} aborts");
     assert!(scene.is_lane_reported_as_full());
     scene.produce(partition, "1=plain");
     let values = ["0=committed", "1=plain", "2=committed"];
@@ -230,7 +232,7 @@ fn storm_of_aborts_in_a_topic_of_jobs_stops_until_an_absent_replica_has_purged()
 #[test]
 fn lane_that_is_full_of_open_transactions_refuses_new_ones_and_lets_those_end() {
     let mut scene =
-        Scene::with(TopicSettings::unlimited(3), |config| config.transactions.lane_items_max = 4);
+        Scene::with(TopicSettings::unlimited(3), |config| config.transactions.lane_items_max = 5);
     let partition = scene.partitions[1];
     let [mut first, mut second, mut third] = ["a", "b", "c"].map(|name| scene.init(name, 60_000));
     scene.write(&mut first, partition, "first");

@@ -1,5 +1,7 @@
 //! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
 
+mod shares;
+
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -89,6 +91,26 @@ fn lost_link_is_found_in_the_next_round_and_its_replicas_after_ten_seconds() {
     rig.facts.linked.push(BrokerId(3));
     assert_eq!(rig.after(1), "");
     assert_eq!(rig.changes, 6);
+}
+
+#[test]
+fn account_near_its_share_of_the_partitions_is_named() {
+    let mut rig = Rig::new(1, 1);
+    let mut state = rig.facts.view.state().clone();
+    for number in 0..12 {
+        assert_eq!(rig.after(1), "");
+        let command =
+            state.topic_create(&format!("wide{number}"), TopicSettings::unlimited(10_000)).unwrap();
+        let account = corelog_base::account::Account::of_client([10, 0, 0, 1].into(), "shop");
+        state.apply(&Command::Charged { account, command: Box::new(command) });
+        rig.facts.view = Arc::new(View::new(rig.facts.me, state.clone(), 0, Vec::new()));
+    }
+    assert_eq!(rig.after(1), "share_nearly_full");
+    assert!(
+        rig.evaluator.reply().findings[0]
+            .summary
+            .contains(r#""shop@10.0.0.1" has 120000 partitions"#)
+    );
 }
 
 #[test]
@@ -318,6 +340,8 @@ fn reports_of_earlier_releases_decode_without_their_missing_fields() {
     let mut missing = corelog_base::codec::Writer::new(1, 0);
     let header_bytes = missing.written_bytes();
     missing.put(&report.io_backend);
+    missing.put(&report.shortages);
+    missing.put(&report.led_bytes);
     let missing_in_0_3 = missing.written_bytes() - header_bytes;
     missing.put(&Activity::default());
     let missing_in_0_2 = missing.written_bytes() - header_bytes;

@@ -1,4 +1,4 @@
-//! [`Accounts`]: the use of each principal that has a quota, and its exchange between the shards of a broker.
+//! [`Allowances`]: the use of each user and client id with a quota, and its exchange between the shards.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::AccessTable;
-use corelog_protocol::access::{Principal, QuotaKind};
+use corelog_protocol::access::{QuotaEntity, QuotaKind};
 
 use super::bucket::Bucket;
 use crate::Cx;
 use crate::step::message::{QuotaUse, ShardMessage};
 
-/// An idle principal saves up the bytes and requests of this time.
+/// An idle client saves up the bytes and requests of this time.
 pub(super) const BURST: Nanos = Nanos::from_millis(250);
 
 /// A shard reports a use this long after it, together with all uses since then.
@@ -22,7 +22,10 @@ const REPORT_DELAY: Nanos = Nanos::from_millis(50);
 /// A connection of at most this age may have been admitted before the report of another shard's connection arrived.
 const LOGIN_RACE_WINDOW: Nanos = Nanos::from_millis(250);
 
-/// The quotas that are rates. Each is an index into the arrays of an account and of [`QuotaUse`].
+/// From this many allowances on, the debt of a client id ends with its last connection. Clients can invent ids at will.
+const ALLOWANCES_CROWDED: usize = 4_096;
+
+/// The quotas that are rates. Each is an index into the arrays of an allowance and of [`QuotaUse`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rate {
     BytesIn,
@@ -53,38 +56,41 @@ impl Rate {
     }
 }
 
-/// The use of one principal on the whole broker, as far as this shard knows.
+/// The use of one entity on the whole broker, as far as this shard knows. Under a default, each entity has its own.
 #[derive(Debug)]
-pub(super) struct Account {
-    /// The principal, and this shard's use since its last report.
+pub(super) struct Allowance {
+    /// The entity, and this shard's use since its last report.
     unreported: QuotaUse,
-    /// The account is in [`Accounts::changed`].
+    /// The allowance is in [`Allowances::changed`].
     is_changed: bool,
     /// The limits are those of this version of the access table.
     security_version: u64,
     buckets: [Option<Bucket>; Rate::ALL.len()],
     connections_max: Option<u64>,
-    /// Connections on all shards.
+    /// References from the meters of this shard.
+    references: usize,
+    /// Connections on all shards. Counted only with a limit.
     connections: i64,
     /// This shard's latest logins, the oldest first. Only with a limit of connections.
     recent_logins: VecDeque<(Monotonic, Conn)>,
 }
 
-impl Account {
-    fn new(principal: Principal) -> Self {
+impl Allowance {
+    fn new(entity: QuotaEntity) -> Self {
         Self {
-            unreported: QuotaUse { principal, amounts: [0; Rate::ALL.len()], connections: 0 },
+            unreported: QuotaUse { entity, amounts: [0; Rate::ALL.len()], connections: 0 },
             is_changed: false,
             security_version: 0,
             buckets: [None; Rate::ALL.len()],
             connections_max: None,
+            references: 0,
             connections: 0,
             recent_logins: VecDeque::new(),
         }
     }
 
-    pub fn principal(&self) -> &Principal {
-        &self.unreported.principal
+    pub fn entity(&self) -> &QuotaEntity {
+        &self.unreported.entity
     }
 
     /// Takes over changed limits. A new limit forgives the debt, so that an operator can end a long wait.
@@ -92,13 +98,24 @@ impl Account {
         if std::mem::replace(&mut self.security_version, table.version()) == table.version() {
             return;
         }
+
+        // The quota of a user is in the user's own allowance, not in that of one of its client ids.
+        let user = self.entity().user();
+        let client_id = self.entity().client_id();
+        let mut candidates = QuotaEntity::candidates(user, client_id);
+        candidates.retain(|other| {
+            other.user().is_some() == user.is_some()
+                && other.client_id().is_some() == client_id.is_some()
+        });
+        let limit_of = |kind| candidates.iter().find_map(|entity| table.limit_of(entity, kind));
+
         for rate in Rate::ALL {
-            let limit = table.limit(self.principal(), rate.kind());
+            let limit = limit_of(rate.kind());
             if limit != self.limit(rate) {
                 self.buckets[rate as usize] = limit.map(|limit| rate.bucket(limit));
             }
         }
-        self.connections_max = table.limit(self.principal(), QuotaKind::Connections);
+        self.connections_max = limit_of(QuotaKind::Connections);
     }
 
     #[inline]
@@ -133,37 +150,50 @@ impl Account {
         {}
     }
 
-    /// Whether a new account would be the same. An account outlives its connections, so that reconnecting does not
-    /// clear a debt.
-    fn is_unused(&self, now: Monotonic) -> bool {
-        self.connections == 0
+    /// Whether the allowance may be dropped. It outlives its connections, so that reconnecting does not clear a debt.
+    fn is_unused(&self, now: Monotonic, is_crowded: bool) -> bool {
+        let is_forgiven = is_crowded && self.entity().client_id().is_some();
+        let is_paid = self.buckets.iter().flatten().all(|bucket| bucket.is_full(now));
+        self.references == 0
+            && self.connections == 0
             && !self.is_changed
-            && self.buckets.iter().flatten().all(|bucket| bucket.is_full(now))
+            && (is_paid || is_forgiven)
     }
 }
 
-/// The accounts of a shard. The id of an account stays valid while the account has a connection.
+/// The allowances of a shard. The id of an allowance stays valid while a meter refers to it.
 #[derive(Debug, Default)]
-pub(super) struct Accounts {
-    accounts: Jobs<Account>,
-    by_principal: BTreeMap<Principal, JobId>,
-    /// Accounts with a use that the other shards do not know yet.
+pub(super) struct Allowances {
+    allowances: Jobs<Allowance>,
+    by_entity: BTreeMap<QuotaEntity, JobId>,
+    /// Allowances with a use that the other shards do not know yet.
     changed: Vec<JobId>,
-    /// When the changed accounts are reported.
+    /// When the changed allowances are reported.
     report_at: Option<Monotonic>,
-    /// Unused accounts are dropped when there are this many in all.
+    /// Unused allowances are dropped when there are this many in all.
     sweep_at_count: usize,
 }
 
-impl Accounts {
-    /// Returns the account of a principal, with its current limits. Creates it if necessary.
-    pub fn open(&mut self, cx: &Cx<'_>, principal: &Principal) -> JobId {
-        let id = match self.by_principal.get(principal) {
+impl Allowances {
+    /// Like [`Self::open`], for a meter. The allowance stays until [`Self::release`].
+    pub fn acquire(&mut self, cx: &Cx<'_>, entity: &QuotaEntity) -> JobId {
+        let id = self.open(cx, entity);
+        self.get_mut(id).references += 1;
+        id
+    }
+
+    pub fn release(&mut self, id: JobId) {
+        self.get_mut(id).references -= 1;
+    }
+
+    /// Returns the allowance of an entity, with its current limits. Creates it if necessary.
+    pub fn open(&mut self, cx: &Cx<'_>, entity: &QuotaEntity) -> JobId {
+        let id = match self.by_entity.get(entity) {
             Some(id) => *id,
             None => {
                 self.sweep(cx.now.monotonic);
-                let id = self.accounts.insert(Account::new(principal.clone()));
-                self.by_principal.insert(principal.clone(), id);
+                let id = self.allowances.insert(Allowance::new(entity.clone()));
+                self.by_entity.insert(entity.clone(), id);
                 id
             }
         };
@@ -171,52 +201,56 @@ impl Accounts {
         id
     }
 
-    /// Drops the unused accounts whenever the number of accounts has doubled.
+    /// Drops the unused allowances whenever the number of allowances has doubled.
     fn sweep(&mut self, now: Monotonic) {
-        if self.by_principal.len() < self.sweep_at_count {
+        if self.by_entity.len() < self.sweep_at_count {
             return;
         }
-        self.by_principal.retain(|_, id| {
-            let is_unused = self.accounts.get(*id).is_none_or(|account| account.is_unused(now));
+        let is_crowded = self.by_entity.len() >= ALLOWANCES_CROWDED;
+        self.by_entity.retain(|_, id| {
+            let is_unused = self
+                .allowances
+                .get(*id)
+                .is_none_or(|allowance| allowance.is_unused(now, is_crowded));
             if is_unused {
-                self.accounts.remove(*id);
+                self.allowances.remove(*id);
             }
             !is_unused
         });
-        self.sweep_at_count = 2 * self.by_principal.len();
+        self.sweep_at_count = 2 * self.by_entity.len();
     }
 
     #[inline]
-    pub fn get(&self, id: JobId) -> &Account {
-        self.accounts.get(id).expect("an account in use is never dropped")
+    pub fn get(&self, id: JobId) -> &Allowance {
+        self.allowances.get(id).expect("an allowance in use is never dropped")
     }
 
     #[inline]
-    pub fn get_mut(&mut self, id: JobId) -> &mut Account {
-        self.accounts.get_mut(id).expect("an account in use is never dropped")
+    pub fn get_mut(&mut self, id: JobId) -> &mut Allowance {
+        self.allowances.get_mut(id).expect("an allowance in use is never dropped")
     }
 
     /// Counts a use on this shard.
     #[inline]
     pub fn charge(&mut self, cx: &Cx<'_>, id: JobId, rate: Rate, units: u64) {
-        let account = self.get_mut(id);
-        let Some(bucket) = account.buckets[rate as usize].as_mut().filter(|_| units > 0) else {
+        let allowance = self.get_mut(id);
+        let Some(bucket) = allowance.buckets[rate as usize].as_mut().filter(|_| units > 0) else {
             return;
         };
         bucket.charge(cx.now.monotonic, units);
-        let unreported = &mut account.unreported.amounts[rate as usize];
+        let unreported = &mut allowance.unreported.amounts[rate as usize];
         *unreported = unreported.saturating_add(units);
-        if !account.is_changed {
+        if !allowance.is_changed {
             self.report_by(cx, id, cx.now.monotonic + REPORT_DELAY);
         }
     }
 
     /// Counts a connection of this shard that comes (1) or goes (-1). With a limit, the other shards learn of it at once.
     pub fn count_connection(&mut self, cx: &Cx<'_>, id: JobId, change: i64) {
-        let account = self.get_mut(id);
-        account.connections += change;
-        account.unreported.connections += change;
-        let delay = if account.connections_max.is_some() { Nanos(0) } else { REPORT_DELAY };
+        let allowance = self.get_mut(id);
+        allowance.connections += change;
+        allowance.unreported.connections += change;
+        let delay = if allowance.connections_max.is_some() { Nanos(0) } else { REPORT_DELAY };
         self.report_by(cx, id, cx.now.monotonic + delay);
     }
 
@@ -242,11 +276,11 @@ impl Accounts {
         }
         let mut uses = Vec::with_capacity(self.changed.len());
         while let Some(id) = self.changed.pop() {
-            let account = self.get_mut(id);
-            uses.push(account.unreported.clone());
-            account.unreported.amounts.fill(0);
-            account.unreported.connections = 0;
-            account.is_changed = false;
+            let allowance = self.get_mut(id);
+            uses.push(allowance.unreported.clone());
+            allowance.unreported.amounts.fill(0);
+            allowance.unreported.connections = 0;
+            allowance.is_changed = false;
         }
         let uses: Arc<[QuotaUse]> = uses.into();
         for shard in cx.other_shards() {
@@ -256,17 +290,17 @@ impl Accounts {
 
     /// Counts the use of another shard. Returns the newest connections of this shard if they prove to be above the limit.
     pub fn on_report(&mut self, cx: &Cx<'_>, used: &QuotaUse) -> Vec<Conn> {
-        let (id, now) = (self.open(cx, &used.principal), cx.now.monotonic);
-        let account = self.get_mut(id);
-        for (bucket, units) in account.buckets.iter_mut().zip(used.amounts) {
+        let (id, now) = (self.open(cx, &used.entity), cx.now.monotonic);
+        let allowance = self.get_mut(id);
+        for (bucket, units) in allowance.buckets.iter_mut().zip(used.amounts) {
             if let Some(bucket) = bucket {
                 bucket.charge(now, units);
             }
         }
-        account.connections += used.connections;
-        account.forget_old_logins(now);
-        let excess = if used.connections > 0 { account.excess_connections(0) } else { 0 };
-        let first = account.recent_logins.len().saturating_sub(excess);
-        account.recent_logins.drain(first..).map(|(_, conn)| conn).collect()
+        allowance.connections += used.connections;
+        allowance.forget_old_logins(now);
+        let excess = if used.connections > 0 { allowance.excess_connections(0) } else { 0 };
+        let first = allowance.recent_logins.len().saturating_sub(excess);
+        allowance.recent_logins.drain(first..).map(|(_, conn)| conn).collect()
     }
 }

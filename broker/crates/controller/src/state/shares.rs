@@ -1,0 +1,290 @@
+//! Keeps one account from using up the cluster's topics, partitions or configs.
+//!
+//! A topic, or the configs of a group, count for the first account that creates or enlarges them: their *holder*. Changes of
+//! admins and brokers name no account. No share limits them, and the last 64th of each limit is theirs alone.
+
+use std::collections::BTreeMap;
+
+use corelog_base::account::{Account, share};
+use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::limits::{CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
+use corelog_protocol::ids::TopicId;
+use rpds::RedBlackTreeMapSync;
+
+use super::{Outcome, State};
+use crate::access::encoded_bytes;
+use crate::command::{Command, read_group};
+
+/// A bounded part of the metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource {
+    Topics,
+    Partitions,
+    /// Includes the list of holders, so that the largest image does not grow by it.
+    ConfigBytes,
+}
+
+impl Resource {
+    const ALL: [Self; 3] = [Self::Topics, Self::Partitions, Self::ConfigBytes];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Topics => "topics",
+            Self::Partitions => "partitions",
+            Self::ConfigBytes => "bytes of configs",
+        }
+    }
+
+    /// The most that one account may hold. The outcome of commands depends on it, so a change needs a new cluster version.
+    pub fn ceiling(self, held_by_others: usize) -> usize {
+        let limit = match self {
+            Self::Topics => TOPICS_MAX,
+            Self::Partitions => PARTITIONS_MAX as usize,
+            Self::ConfigBytes => CONFIG_BYTES_MAX,
+        };
+        share::ceiling(limit - limit / 64, held_by_others)
+    }
+}
+
+/// The part of one resource that an account holds, and may hold.
+#[derive(Clone, Copy, Debug)]
+pub struct Share<'a> {
+    pub account: &'a Account,
+    pub resource: Resource,
+    pub held: usize,
+    pub ceiling: usize,
+}
+
+/// A part of the metadata that can have a holder.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Item {
+    Topic(TopicId),
+    GroupConfigs(Box<str>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Holders {
+    items: RedBlackTreeMapSync<Item, Held>,
+    /// The sum over the items of each holder.
+    accounts: RedBlackTreeMapSync<Account, Amounts>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Held {
+    account: Account,
+    amounts: Amounts,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Amounts {
+    topics: usize,
+    partitions: usize,
+    config_bytes: usize,
+}
+
+impl State {
+    /// Applies a command, unless it takes the holder of its topic or group beyond a share.
+    pub(super) fn apply_charged(&mut self, sender: &Account, command: &Command) -> Outcome {
+        let mut next = self.clone();
+        let outcome = next.apply(command);
+        // The two commands count as one.
+        next.version = self.version;
+        let item = match (command, outcome) {
+            (_, Outcome::Done(topic)) => Item::Topic(topic),
+            (Command::GroupAlter { group, .. }, Outcome::Applied) => {
+                Item::GroupConfigs(group.clone())
+            }
+            _ => return outcome,
+        };
+
+        let before = self.totals();
+        let has_grown = |state: &Self, resource| state.totals().of(resource) > before.of(resource);
+        if !next.holders.items.contains_key(&item)
+            && Resource::ALL.into_iter().any(|resource| has_grown(&next, resource))
+        {
+            next.add_holder(item.clone(), sender);
+        }
+
+        // Only growth is refused. Other accounts may have lowered a ceiling, and the holder must be able to shrink.
+        if let Some(held) = next.holders.items.get(&item)
+            && next
+                .shares_of(&held.account)
+                .iter()
+                .any(|share| share.held > share.ceiling && has_grown(&next, share.resource))
+        {
+            return Outcome::ShareUsedUp;
+        }
+        *self = next;
+        outcome
+    }
+
+    /// The shares of all holders.
+    pub fn shares(&self) -> impl Iterator<Item = Share<'_>> {
+        self.holders.accounts.keys().flat_map(|account| self.shares_of(account))
+    }
+
+    fn shares_of<'a>(&self, account: &'a Account) -> [Share<'a>; 3] {
+        let totals = self.totals();
+        let own = self.holders.accounts.get(account).copied().unwrap_or_default();
+        Resource::ALL.map(|resource| {
+            let held = own.of(resource);
+            Share { account, resource, held, ceiling: resource.ceiling(totals.of(resource) - held) }
+        })
+    }
+
+    fn totals(&self) -> Amounts {
+        Amounts {
+            topics: self.topics.size(),
+            partitions: self.partition_count() as usize,
+            config_bytes: self.config_bytes,
+        }
+    }
+
+    /// `None` if the item does not exist.
+    fn amounts_of(&self, item: &Item) -> Option<Amounts> {
+        let mut amounts = Amounts { config_bytes: item.stored_bytes(), ..Amounts::default() };
+        match item {
+            Item::Topic(id) => {
+                let topic = self.topics.get(id)?;
+                amounts.topics = 1;
+                amounts.partitions = topic.assignments.len();
+                amounts.config_bytes += topic.configs.stored_bytes();
+            }
+            Item::GroupConfigs(group) => {
+                amounts.config_bytes += self.group_configs(group)?.stored_bytes(group)
+            }
+        }
+        Some(amounts)
+    }
+
+    /// Gives an item without a holder to this account, if the item exists.
+    fn add_holder(&mut self, item: Item, account: &Account) {
+        let Some(amounts) = self.amounts_of(&item) else { return };
+        let sum = self.holders.accounts.get(account).copied();
+        self.config_bytes += item.stored_bytes();
+        if sum.is_none() {
+            self.config_bytes += holder_bytes(account);
+        }
+
+        self.holders.accounts.insert_mut(account.clone(), sum.unwrap_or_default().plus(amounts));
+        self.holders.items.insert_mut(item, Held { account: account.clone(), amounts });
+    }
+
+    /// Counts an item again for its holder. Must follow each change or deletion of the item.
+    pub(super) fn recount(&mut self, item: Item) {
+        let Some(Held { account, amounts }) = self.holders.items.get(&item).cloned() else {
+            return;
+        };
+        self.holders.items.remove_mut(&item);
+        self.config_bytes -= item.stored_bytes();
+
+        match self.holders.accounts.get(&account).copied().filter(|sum| *sum != amounts) {
+            Some(sum) => self.holders.accounts.insert_mut(account.clone(), sum.minus(amounts)),
+            None => {
+                self.holders.accounts.remove_mut(&account);
+                self.config_bytes -= holder_bytes(&account);
+            }
+        }
+        self.add_holder(item, &account);
+    }
+
+    /// Reads the holders of an image. Its topics and the configs of its groups must be read already.
+    pub(super) fn read_holders(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let holders =
+            reader.list(|reader| Ok((reader.get::<Account>()?, reader.list(Item::read)?)))?;
+        if holders.is_empty() || !holders.is_sorted_by(|(one, _), (next, _)| one < next) {
+            return Err(DecodeError);
+        }
+
+        for (account, items) in holders {
+            if items.is_empty() || !items.is_sorted() {
+                return Err(DecodeError);
+            }
+            for item in items {
+                if self.holders.items.contains_key(&item) || self.amounts_of(&item).is_none() {
+                    return Err(DecodeError);
+                }
+                self.add_holder(item, &account);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Size of an account in an image, with the number of its items.
+fn holder_bytes(account: &Account) -> usize {
+    encoded_bytes(account) + size_of::<u32>()
+}
+
+impl Holders {
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub fn write(&self, writer: &mut Writer) {
+        let mut by_account: BTreeMap<&Account, Vec<&Item>> = BTreeMap::new();
+        for (item, held) in &self.items {
+            by_account.entry(&held.account).or_default().push(item);
+        }
+
+        writer.u32(by_account.len() as u32);
+        for (account, items) in by_account {
+            writer.put(account);
+            writer.u32(items.len() as u32);
+            items.into_iter().for_each(|item| item.write(writer));
+        }
+    }
+}
+
+/// No topic has the id 0, so that announces the name of a group.
+impl Item {
+    fn write(&self, writer: &mut Writer) {
+        match self {
+            Self::Topic(id) => writer.u32(id.0),
+            Self::GroupConfigs(group) => {
+                writer.u32(0);
+                writer.text(group);
+            }
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.u32()? {
+            0 => read_group(reader).map(Self::GroupConfigs),
+            id => Ok(Self::Topic(TopicId(id))),
+        }
+    }
+
+    fn stored_bytes(&self) -> usize {
+        match self {
+            Self::Topic(_) => size_of::<u32>(),
+            Self::GroupConfigs(group) => size_of::<u32>() + size_of::<u16>() + group.len(),
+        }
+    }
+}
+
+impl Amounts {
+    fn of(self, resource: Resource) -> usize {
+        match resource {
+            Resource::Topics => self.topics,
+            Resource::Partitions => self.partitions,
+            Resource::ConfigBytes => self.config_bytes,
+        }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            topics: self.topics + other.topics,
+            partitions: self.partitions + other.partitions,
+            config_bytes: self.config_bytes + other.config_bytes,
+        }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self {
+            topics: self.topics - other.topics,
+            partitions: self.partitions - other.partitions,
+            config_bytes: self.config_bytes - other.config_bytes,
+        }
+    }
+}

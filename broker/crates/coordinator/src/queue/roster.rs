@@ -1,0 +1,263 @@
+//! How the workers of a queue have fared, so that a broken worker makes no dead letters of healthy records.
+//!
+//! A broken worker fails within milliseconds, while healthy workers are busy. It would get most records, and all their
+//! retries. The queue cannot tell whether a worker or a record is to blame for one failure, so it compares the workers.
+//! A worker is *outranked* if another present worker has failed less often since its last acceptance.
+//!
+//! - A retry waits a moment for a better worker, and a last delivery waits much longer.
+//! - A worker that fails several records in a row pauses after each further failure.
+//!
+//! Some worker is never outranked. So a record that fails everywhere still uses up its deliveries.
+//! The roster is not durable: a new leader learns it again from the next answers.
+
+use std::collections::BTreeMap;
+
+use corelog_api::Subject;
+use corelog_base::account::Account;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::Offset;
+
+use super::leases::Leases;
+use crate::group::ConnectionId;
+
+/// Bounds the memory, and the search for a better worker. A further worker replaces the one that was silent longest.
+const WORKERS_MAX: usize = 256;
+/// Estimate of the heap bytes of one worker.
+const WORKER_BYTES: usize = 192;
+/// A worker without a lease counts as present for the lease time after its last fetch, but no longer than this.
+const SILENCE_MAX: Nanos = Nanos::from_secs(30);
+
+/// Time in which idle workers can wake up and take a retry. Their watches have no names, so the roster cannot rank them.
+const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
+/// Time for which a retry waits for a better worker. It is short, since a mended worker needs a record to prove itself.
+const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
+/// Time for which a last delivery waits for a better worker that is busy.
+const LAST_HEAD_START: Nanos = Nanos::from_secs(600);
+
+/// A worker pauses once it has failed so many different records in a row.
+const PAUSED_FROM_RECORDS: u32 = 3;
+/// The first pause. It grows only beside a healthy worker: otherwise a run of bad records would hold up the good ones.
+const PAUSE_MIN: Nanos = Nanos::from_millis(100);
+const PAUSE_MAX: Nanos = Nanos::from_secs(10);
+/// A worker counts as broken from so many pauses on. With one record at a time, that is its eighth failure in a row.
+const BROKEN_FROM_PAUSES: u32 = 6;
+/// The health names a broken worker for this time after its last failure.
+const REPORTED_FOR: Nanos = Nanos::from_secs(60);
+
+/// The workers that have fetched from one queue over connections that are still open.
+#[derive(Debug, Default)]
+pub struct Roster {
+    workers: BTreeMap<u64, Worker>,
+}
+
+#[derive(Debug)]
+struct Worker {
+    account: Account,
+    connection: ConnectionId,
+    fetched_at: Monotonic,
+    standing: Standing,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Standing {
+    /// The worker's latest answer was an acceptance.
+    Proven,
+    /// The worker has neither accepted nor failed a record.
+    New,
+    Failing(Streak),
+}
+
+/// The failures of a worker since its last acceptance.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    deliveries: u32,
+    /// Lower bound of the different records among them: a record counts if its offset is the highest so far.
+    records: u32,
+    highest: Option<Offset>,
+    pause_count: u32,
+    /// Start and length of the latest pause.
+    paused_at: Monotonic,
+    pause: Nanos,
+    /// A watch was open at the latest failure.
+    had_idle_workers: bool,
+}
+
+/// A delivery that has ended without an acceptance, and counts against its record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failure {
+    pub offset: Offset,
+    /// The worker has chosen the delay of the retry. That may be its ordinary work, so it causes no pause.
+    pub is_postponement: bool,
+    pub has_idle_workers: bool,
+}
+
+/// The records that one fetch may get.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    pub records_max: u32,
+    /// Time for which a retry must have been due.
+    pub retry_wait: Nanos,
+    /// Replaces `retry_wait` for the last delivery of a record. `None`: the worker is not outranked.
+    pub last_wait: Option<Nanos>,
+}
+
+impl Allowance {
+    pub const FULL: Self = Self { records_max: u32::MAX, retry_wait: Nanos(0), last_wait: None };
+}
+
+/// A worker that fails every record.
+#[derive(Clone, Copy, Debug)]
+pub struct FailingWorker<'a> {
+    pub id: u64,
+    pub account: &'a Account,
+    pub records: u32,
+}
+
+impl Standing {
+    /// The failures of a broken worker. `None` for any other worker.
+    fn if_broken(&self) -> Option<&Streak> {
+        let Self::Failing(streak) = self else { return None };
+        (streak.pause_count >= BROKEN_FROM_PAUSES).then_some(streak)
+    }
+
+    /// Lower is better. A worker that crashes at each record is always new, so a proven worker goes before a new one.
+    fn rank(&self) -> u64 {
+        match self {
+            Self::Proven => 0,
+            Self::New => 1,
+            Self::Failing(streak) => 1 + u64::from(streak.deliveries),
+        }
+    }
+}
+
+impl Roster {
+    /// Notes a request of a worker. Call it before the request's answers are applied.
+    pub fn on_fetch(
+        &mut self,
+        now: Monotonic,
+        id: u64,
+        connection: ConnectionId,
+        subject: &Subject,
+    ) {
+        if let Some(worker) = self.workers.get_mut(&id) {
+            worker.connection = connection;
+            worker.fetched_at = now;
+            return;
+        }
+
+        if self.workers.len() >= WORKERS_MAX
+            && let Some((&silent, _)) =
+                self.workers.iter().min_by_key(|(_, worker)| worker.fetched_at)
+        {
+            self.workers.remove(&silent);
+        }
+        let account = subject.account();
+        self.workers
+            .insert(id, Worker { account, connection, fetched_at: now, standing: Standing::New });
+    }
+
+    pub(super) fn on_accepted(&mut self, id: Option<u64>) {
+        if let Some(worker) = id.and_then(|id| self.workers.get_mut(&id)) {
+            worker.standing = Standing::Proven;
+        }
+    }
+
+    pub(super) fn on_failed(&mut self, now: Monotonic, id: Option<u64>, failure: Failure) {
+        let Some(worker) = id.and_then(|id| self.workers.get_mut(&id)) else { return };
+        let mut streak = match worker.standing {
+            Standing::Failing(streak) => streak,
+            Standing::Proven | Standing::New => Streak::default(),
+        };
+        streak.deliveries = streak.deliveries.saturating_add(1);
+        streak.had_idle_workers = failure.has_idle_workers;
+
+        if !failure.is_postponement && streak.highest < Some(failure.offset) {
+            streak.highest = Some(failure.offset);
+            streak.records = streak.records.saturating_add(1);
+        }
+
+        // Records that fail together, as in one batch, cause only one pause.
+        if !failure.is_postponement && streak.records >= PAUSED_FROM_RECORDS {
+            if streak.paused_at + PAUSE_MIN <= now {
+                streak.pause_count = streak.pause_count.saturating_add(1);
+            }
+            if streak.paused_at + streak.pause <= now {
+                streak.pause = Nanos(2 * streak.pause.0).clamp(PAUSE_MIN, PAUSE_MAX);
+            }
+            streak.paused_at = now;
+        }
+        worker.standing = Standing::Failing(streak);
+    }
+
+    pub(super) fn on_gone(&mut self, id: u64) {
+        self.workers.remove(&id);
+    }
+
+    pub fn on_connection_closed(&mut self, closed: ConnectionId) {
+        self.workers.retain(|_, worker| worker.connection != closed);
+    }
+
+    /// Decides which records a worker may get now. `lease_time` is the queue's setting.
+    pub(super) fn allowance(
+        &self,
+        now: Monotonic,
+        id: u64,
+        leases: &Leases,
+        lease_time: Nanos,
+    ) -> Allowance {
+        let Some(Worker { standing, .. }) = self.workers.get(&id) else { return Allowance::FULL };
+        if matches!(standing, Standing::Proven) {
+            return Allowance::FULL;
+        }
+
+        // A silent worker may be busy in another partition. That chance is better than a broken worker.
+        let is_broken = standing.if_broken().is_some();
+        let silence_max = if is_broken { LAST_HEAD_START } else { lease_time.min(SILENCE_MAX) };
+        let has_worker_better_than = |rank: u64| {
+            let mut better = self.workers.iter().filter(|(_, other)| other.standing.rank() < rank);
+            better.any(|(id, other)| now < other.fetched_at + silence_max || leases.is_holder(*id))
+        };
+        let is_outranked = has_worker_better_than(standing.rank());
+        let Standing::Failing(streak) = standing else {
+            // A new worker is probably healthy, and a waiting retry holds up those behind it.
+            let last_wait = is_outranked.then_some(RETRY_HEAD_START);
+            return Allowance { last_wait, ..Allowance::FULL };
+        };
+
+        let last_wait = is_outranked.then_some(LAST_HEAD_START);
+        let retry_wait = if is_outranked {
+            RETRY_HEAD_START
+        } else if streak.had_idle_workers {
+            IDLE_HEAD_START
+        } else {
+            Nanos(0)
+        };
+
+        let records_max = if streak.records < PAUSED_FROM_RECORDS {
+            u32::MAX
+        } else if now < streak.paused_at + PAUSE_MIN {
+            0
+        } else if has_worker_better_than(Standing::New.rank() + 1) {
+            // Beside a healthy worker, one record after each pause shows whether this worker is mended.
+            u32::from(streak.paused_at + streak.pause <= now && !leases.is_holder(id))
+        } else {
+            u32::MAX
+        };
+        Allowance { records_max, retry_wait, last_wait }
+    }
+
+    /// The worker that has failed the most records in a row, if the health should name it.
+    pub fn worst(&self, now: Monotonic) -> Option<FailingWorker<'_>> {
+        let failing = self.workers.iter().filter_map(|(&id, worker)| {
+            let &Streak { records, paused_at, .. } = worker.standing.if_broken()?;
+            let is_reported = now < paused_at + REPORTED_FOR;
+            is_reported.then_some(FailingWorker { id, account: &worker.account, records })
+        });
+        failing.max_by_key(|worker| worker.records)
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        WORKER_BYTES * self.workers.len()
+    }
+}

@@ -1,0 +1,37 @@
+//! The helper thread of a shard. It runs the tasks of `Effect::Offload`, in their order.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+
+use corelog_base::io::task::Task;
+
+use super::command::{Command, ShardHandle};
+
+/// On a core that the thread shares with a busy shard, it gets a tenth of the time.
+const NICENESS: i32 = 10;
+
+/// The thread ends when its sender is dropped.
+pub struct Helper {
+    pub tasks: mpsc::Sender<Task>,
+    pub thread: JoinHandle<()>,
+}
+
+impl Helper {
+    /// Must be called outside the shard's executor, whose core the thread would inherit.
+    pub fn start(index: usize, shard: ShardHandle) -> io::Result<Self> {
+        let (tasks, queue) = mpsc::channel::<Task>();
+        let work = move || {
+            // SAFETY: the call takes no pointer. On Linux it concerns only this thread, which also works if it fails.
+            unsafe { libc::nice(NICENESS) };
+
+            for task in queue {
+                let has_panicked = catch_unwind(AssertUnwindSafe(|| task.run())).is_err();
+                shard.send(Command::Offloaded { has_panicked });
+            }
+        };
+        let thread = std::thread::Builder::new().name(format!("helper-{index}")).spawn(work)?;
+        Ok(Self { tasks, thread })
+    }
+}

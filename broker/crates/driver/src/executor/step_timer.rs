@@ -1,0 +1,85 @@
+//! Measures the processor time of the longest steps. Wall time would also count the time that other processes take.
+//!
+//! Reading the processor time is a system call, too slow for every step. So a step is measured from a recent reading,
+//! and only if its wall time could make it the longest.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+
+use super::counters::DriverCounters;
+
+/// A step begins with a new reading if the last one is older. A result is too high by at most this much.
+const READING_AGE_MAX: Nanos = Nanos(500_000);
+/// The counter of the longest step covers the current period, and the one before it.
+const PERIOD: Nanos = Nanos::from_secs(30);
+const LONG_STEP: Nanos = Nanos::from_millis(5);
+
+#[derive(Debug, Default)]
+pub struct StepTimer {
+    began_at: Monotonic,
+    read_at: Monotonic,
+    read_cpu_ns: u64,
+    period_end: Monotonic,
+    longest_in_period: Nanos,
+}
+
+impl StepTimer {
+    #[inline]
+    pub fn begin(&mut self, now: Monotonic, cpu_time_ns: impl FnOnce() -> u64) {
+        self.began_at = now;
+        if now - self.read_at > READING_AGE_MAX {
+            self.read_at = now;
+            self.read_cpu_ns = cpu_time_ns();
+        }
+    }
+
+    /// `cause` names the step in the log.
+    #[inline]
+    pub fn end(
+        &mut self,
+        now: Monotonic,
+        cpu_time_ns: impl FnOnce() -> u64,
+        cause: &str,
+        counters: &mut DriverCounters,
+    ) {
+        if now >= self.period_end {
+            self.period_end = now + PERIOD;
+            counters.step_longest_us = std::mem::take(&mut self.longest_in_period).0 / 1_000;
+        }
+
+        let elapsed = now - self.began_at;
+        if elapsed <= self.longest_in_period.min(LONG_STEP) {
+            return;
+        }
+
+        let busy = elapsed.min(Nanos(cpu_time_ns().saturating_sub(self.read_cpu_ns)));
+        self.longest_in_period = self.longest_in_period.max(busy);
+        counters.step_longest_us = counters.step_longest_us.max(busy.0 / 1_000);
+        if busy > LONG_STEP {
+            counters.steps_long += 1;
+            tracing::debug!(cause, us = busy.0 / 1_000, "a step of the shard was long");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longest_step_leaves_out_stolen_time_and_is_forgotten_after_two_periods() {
+        let mut timer = StepTimer::default();
+        let mut counters = DriverCounters::default();
+        let mut step = |second, wall_ms, busy_ms| {
+            let start = Monotonic(0) + Nanos::from_secs(second);
+            timer.begin(start, || 0);
+            let end = start + Nanos::from_millis(wall_ms);
+            timer.end(end, || Nanos::from_millis(busy_ms).0, "test", &mut counters);
+            (counters.step_longest_us, counters.steps_long)
+        };
+
+        assert_eq!(step(1, 100, 2), (2_000, 0));
+        assert_eq!(step(2, 7, 7), (7_000, 1));
+        assert_eq!(step(40, 1, 1), (7_000, 1));
+        assert_eq!(step(80, 1, 1), (1_000, 1));
+    }
+}

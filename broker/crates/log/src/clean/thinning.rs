@@ -1,0 +1,132 @@
+//! Removes superseded records from batches. Compressed and large batches are thinned on the helper thread.
+//!
+//! A rewrite stops in front of such a batch, and offloads copies of all such batches in its read. When the results are
+//! there, it repeats the read. So it holds no buffer of the pool meanwhile.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use corelog_base::io::task::{Pending, Task};
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_protocol::batch::{BatchHeader, Compression};
+use corelog_protocol::compression::Codec;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::Lsn;
+use roaring::RoaringTreemap;
+
+/// Largest uncompressed batch that is thinned within a step.
+const STEP_BYTES_MAX: usize = 128 << 10;
+/// A task ends with the batch at which its records reach this size, uncompressed. That bounds its time and its result.
+const TASK_BYTES: usize = 2 << 20;
+
+#[derive(Debug, Default)]
+pub struct Thinner {
+    pending: Option<Pending<BTreeMap<Lsn, Thinned>>>,
+    finished: BTreeMap<Lsn, Thinned>,
+}
+
+#[derive(Debug)]
+pub enum Thinned {
+    Unchanged,
+    Changed { body: Vec<u8>, removed: u64 },
+}
+
+/// The input of a task.
+pub struct CostlyBatch {
+    header: EntryHeader,
+    body: Vec<u8>,
+    superseded: RoaringTreemap,
+}
+
+impl Thinner {
+    /// Whether a task is running. Takes over the results of one that has ended.
+    pub fn is_waiting(&mut self) -> bool {
+        if let Some(finished) = self.pending.as_mut().and_then(Pending::take) {
+            *self = Self { pending: None, finished };
+        }
+        self.pending.is_some()
+    }
+
+    /// `None`: the batch needs [`Self::offload`].
+    pub fn thin(
+        &mut self,
+        header: &EntryHeader,
+        body: &[u8],
+        superseded: &RoaringTreemap,
+    ) -> Option<Thinned> {
+        if !is_costly(body) {
+            return Some(thin(&mut Codec::default(), header, body, superseded, &mut 0));
+        }
+        if superseded_in(header, superseded).is_empty() {
+            return Some(Thinned::Unchanged);
+        }
+        self.finished.remove(&header.lsn)
+    }
+
+    /// Returns a task that thins at least the first of these batches.
+    pub fn offload(&mut self, batches: Vec<CostlyBatch>) -> Task {
+        let (task, pending) = Task::new(move |_| {
+            let mut codec = Codec::default();
+            let mut finished = BTreeMap::new();
+            let mut bytes = 0;
+            for CostlyBatch { header, body, superseded } in batches {
+                finished
+                    .insert(header.lsn, thin(&mut codec, &header, &body, &superseded, &mut bytes));
+                if bytes >= TASK_BYTES {
+                    break;
+                }
+            }
+            finished
+        });
+        self.pending = Some(pending);
+        task
+    }
+}
+
+impl CostlyBatch {
+    /// `None` if the batch needs no task.
+    pub fn copy(header: EntryHeader, body: &[u8], superseded: &RoaringTreemap) -> Option<Self> {
+        let superseded = is_costly(body).then(|| superseded_in(&header, superseded))?;
+        (!superseded.is_empty()).then(|| Self { header, body: body.to_vec(), superseded })
+    }
+}
+
+fn is_costly(body: &[u8]) -> bool {
+    body.len() > STEP_BYTES_MAX
+        || BatchHeader::decode(body).is_ok_and(|batch| batch.compression != Compression::None)
+}
+
+fn superseded_in(header: &EntryHeader, superseded: &RoaringTreemap) -> RoaringTreemap {
+    let mut offsets = RoaringTreemap::new();
+    offsets.insert_range(header.base_offset.0..header.next_offset().0);
+    offsets &= superseded;
+    offsets
+}
+
+/// Adds about the uncompressed size of the batch to `bytes`.
+fn thin(
+    codec: &mut Codec,
+    header: &EntryHeader,
+    body: &[u8],
+    superseded: &RoaringTreemap,
+    bytes: &mut usize,
+) -> Thinned {
+    let mut removed = 0;
+    let kept = codec.retain(body, |record| {
+        *bytes += record.content_bytes() + 8;
+        let is_superseded =
+            superseded.contains(header.base_offset.0 + u64::from(record.offset_delta));
+        removed += u64::from(is_superseded);
+        !is_superseded
+    });
+
+    match kept {
+        Ok(Cow::Owned(body)) if body.len() <= BODY_BYTES_HARD => Thinned::Changed { body, removed },
+        Ok(_) => Thinned::Unchanged,
+        Err(_) => {
+            // The fault may have shown only in the last byte.
+            *bytes += TASK_BYTES;
+            Thinned::Unchanged
+        }
+    }
+}

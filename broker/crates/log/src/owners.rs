@@ -1,0 +1,95 @@
+//! [`Owners`]: counts the items in one table of a lane by account.
+//!
+//! The *owner* of an item is the account whose write has created it. Unlike a shard's ledgers, these counts follow from
+//! the log alone. So all replicas have the same ones, also after a restart.
+
+use std::collections::BTreeMap;
+
+use corelog_base::account::{Account, Tenant};
+use corelog_base::producer::is_proved;
+
+use crate::format::owners::name_bytes_bound;
+
+/// Bytes for the names of one table's owners in a checkpoint: about 5,000 users. Applications without a login get half.
+const NAME_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub struct Owners {
+    accounts: BTreeMap<Account, usize>,
+    tenants: BTreeMap<Tenant, usize>,
+    name_bytes: usize,
+}
+
+impl Owners {
+    pub fn add(&mut self, owner: &Account, count: usize) {
+        let held = self.accounts.entry(owner.clone()).or_default();
+        if *held == 0 {
+            self.name_bytes += name_bytes_bound(owner);
+        }
+        *held += count;
+        *self.tenants.entry(owner.tenant()).or_default() += count;
+    }
+
+    pub fn remove_one(&mut self, owner: &Account) {
+        if decrement(&mut self.accounts, owner) {
+            self.name_bytes -= name_bytes_bound(owner);
+        }
+        decrement(&mut self.tenants, &owner.tenant());
+    }
+
+    pub fn held_by(&self, owner: &Account) -> usize {
+        self.accounts.get(owner).copied().unwrap_or(0)
+    }
+
+    pub fn held_by_tenant(&self, tenant: &Tenant) -> usize {
+        self.tenants.get(tenant).copied().unwrap_or(0)
+    }
+
+    pub fn largest(&self) -> Option<&Account> {
+        self.accounts.iter().max_by_key(|(_, held)| **held).map(|(owner, _)| owner)
+    }
+
+    /// Upper bound for the names in a checkpoint. 0 if no owner is known.
+    pub fn name_bytes(&self) -> usize {
+        self.name_bytes
+    }
+
+    /// Whether a checkpoint has room for the name of this account. Otherwise its items get the unknown owner.
+    pub fn can_name(&self, account: &Account) -> bool {
+        let bytes_max = if is_proved(account) { NAME_BYTES_MAX } else { NAME_BYTES_MAX / 2 };
+        self.name_bytes < bytes_max || self.accounts.contains_key(account)
+    }
+
+    /// The account that loses an item when `writer` adds one to a full table.
+    ///
+    /// That is the writer itself, unless another account holds more than twice as much, and so has only borrowed its excess.
+    /// Tenants are compared first, so that more client ids displace no more.
+    pub fn displaced_by(&self, writer: &Account) -> Account {
+        let own_tenant = writer.tenant();
+        let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
+        let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
+
+        let address = match tenant.unwrap_or(&own_tenant) {
+            Tenant::Whole(account) => return account.clone(),
+            address @ Tenant::Address(_) => address,
+        };
+        let applications = self.accounts.iter().filter(|(account, _)| account.tenant() == *address);
+        much_larger(applications, own_count).unwrap_or(writer).clone()
+    }
+}
+
+/// The largest holder, if it has more than twice `own_count`.
+fn much_larger<'a, K>(
+    holders: impl Iterator<Item = (&'a K, &'a usize)>,
+    own_count: usize,
+) -> Option<&'a K> {
+    let (largest, count) = holders.max_by_key(|(_, count)| **count)?;
+    (*count > 2 * own_count).then_some(largest)
+}
+
+/// Lowers a count, and removes it at zero. Returns whether it was removed.
+pub fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
+    let Some(count) = counts.get_mut(key) else { return false };
+    *count -= 1;
+    *count == 0 && counts.remove(key).is_some()
+}

@@ -1,0 +1,94 @@
+//! The memory of a fetch, which its client's account pays for: the request while it waits, and then its records.
+
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Caller, FetchDialect, Refusal};
+use corelog_base::account::Use;
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
+use corelog_log::PartitionBounds;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::Fetch;
+
+use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, cold};
+use crate::Cx;
+use crate::lanes::lane::ReadRole;
+
+/// Heap bytes of a fetch without its records.
+fn held_bytes(fetch: &Fetch) -> usize {
+    512 + fetch.partitions.len() * 96
+}
+
+impl Fetches {
+    /// Checks that the payer has room for one more fetch.
+    pub fn admit(cx: &Cx<'_>, fetch: &Fetch) -> Result<(), Refusal> {
+        if cx.can_hold(held_bytes(fetch)) { Ok(()) } else { Err(OVERLOADED) }
+    }
+
+    /// Queues a fetch to run. Clamps its limits to those of the broker.
+    pub fn start(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        mut fetch: Fetch,
+        dialect: FetchDialect,
+    ) -> Result<(), Refusal> {
+        let loan = cx.loan(Use::Requests, held_bytes(&fetch));
+        let place = self.places.take(&loan)?;
+        cx.hold(loan.bytes());
+
+        fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
+        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
+        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
+
+        let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
+        let job = FetchJob {
+            caller,
+            deadline: cx.now.monotonic + wait,
+            waiting: FetchWait::No,
+            wait_number: 0,
+            read_role: ReadRole::Leader,
+            found: Vec::with_capacity(fetch.partitions.len()),
+            pieces: Vec::new(),
+            range_bytes: 0,
+            bytes: 0,
+            has_error: false,
+            is_full: false,
+            is_stale: false,
+            missing_bytes: 0,
+            is_forced: wait == Nanos(0),
+            loan,
+            _place: place,
+            reserve_bytes: None,
+            read_bytes: 0,
+            cold: cold::ColdReads::default(),
+            fetch,
+            dialect,
+        };
+        let id = self.jobs.insert(job);
+        self.by_caller.insert(caller, id);
+        self.ready.push_back(id);
+        Ok(())
+    }
+}
+
+impl FetchJob {
+    /// Bytes that the next read may add to the reply. They stay in memory until the client has read them.
+    pub(super) fn room_for_read(&mut self, cx: &Cx<'_>, is_cold: impl FnOnce() -> bool) -> usize {
+        let room = cx.room_for(&self.loan);
+        let has_only_reserve = room <= READ_BYTES_MIN.max(cx.small_bytes());
+        self.reserve_bytes = has_only_reserve.then_some(room);
+
+        // The size of a batch on the disk shows only when it is read, and one batch can exceed the whole reserve.
+        if has_only_reserve && is_cold() { 0 } else { room.saturating_sub(self.bytes) }
+    }
+
+    /// The result for a partition whose records have no room. The fetch answers with the records found so far.
+    pub(super) fn without_room(
+        &mut self,
+        bounds: PartitionBounds,
+    ) -> Result<PartitionBounds, ErrorCode> {
+        self.is_forced = true;
+        if self.bytes == 0 { Err(ErrorCode::Overloaded) } else { Ok(bounds) }
+    }
+}

@@ -1,0 +1,77 @@
+//! The room of an account in a lane's table of transactions, and the health's report when it runs out.
+
+use std::collections::BTreeMap;
+
+use corelog_api::Refusal;
+use corelog_base::account::Account;
+use corelog_health::report::{CrowdingCause, Fault};
+use corelog_log::Log;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::PartitionId;
+
+use crate::Cx;
+use crate::lanes::lane::Lane;
+
+/// A new transaction needs an item for itself, and one for its first partition.
+pub(super) const JOIN_ITEMS: usize = 2;
+
+const NO_ROOM: Refusal = Refusal::retry_soon(
+    ErrorCode::TransactionBusy,
+    "the open and aborted transactions of this account fill its share of the lane: `corelog \
+     cluster status` names the topic and the cause",
+);
+
+/// The owner that the log can store for a new transaction of this account.
+pub(super) fn owner_for(cx: &Cx<'_>, log: &Log, account: Account) -> Account {
+    if cx.view.has_producer_owners() { log.transaction_owner(account) } else { Account::Unknown }
+}
+
+/// Checks whether `owner` may add so many items for a write to this partition.
+pub(in crate::data) fn require_room(
+    cx: &Cx<'_>,
+    log: &Log,
+    owner: &Account,
+    partition: PartitionId,
+    count: usize,
+) -> Result<(), Refusal> {
+    let ranges = cx.view.state().topic_of(partition).into_iter().flat_map(|topic| &topic.ranges);
+    let topic =
+        ranges.map(|range| range.first..PartitionId(range.first.0.saturating_add(range.count)));
+    if log.has_room_for_transaction_items(owner, topic, count) { Ok(()) } else { Err(NO_ROOM) }
+}
+
+/// Names the account that has nearly used its share of a lane, with its largest topic.
+pub(super) fn fault(cx: &Cx<'_>, lane: &Lane) -> Option<Fault> {
+    let log = lane.log();
+    let (owner, held) = log.crowding_transaction_owner()?;
+    if !cx.view.has_producer_owners() {
+        return Some(Fault::LaneFullOfTransactions { lane: lane.id() });
+    }
+
+    let mut by_topic = BTreeMap::new();
+    for (partition, count) in log.transaction_items_of(owner, PartitionId(0)..PartitionId(u32::MAX))
+    {
+        if let Some(topic) = cx.view.state().topic_of(partition) {
+            let (_, sum) = by_topic.entry(topic.id).or_insert((topic, 0));
+            *sum += count;
+        }
+    }
+    let topic = by_topic.into_values().max_by_key(|(_, sum)| *sum).map(|(topic, _)| topic);
+
+    let unfinished = log.transactions().unfinished().filter(|open| open.owner == *owner);
+    let open_items: usize = unfinished.map(|open| 1 + open.spans.len() + open.states.len()).sum();
+    let cause = if 2 * open_items > held {
+        CrowdingCause::Open
+    } else if topic?.settings.cleanup.lag_ms_min > 0 {
+        CrowdingCause::CompactionLag
+    } else {
+        CrowdingCause::Purge
+    };
+
+    Some(Fault::TransactionsCrowd {
+        lane: lane.id(),
+        account: owner.to_string().into(),
+        topic: topic.map(|topic| topic.name.clone()).unwrap_or_default(),
+        cause,
+    })
+}

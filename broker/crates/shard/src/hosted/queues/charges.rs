@@ -1,0 +1,97 @@
+//! Charges each queue to an account, and divides that account's share among its queues.
+//!
+//! A queue takes memory only while its partition is loaded. At a load, it counts for the owner that its records name. The
+//! first worker then takes it over, since workers cause its retries and an admin may have created the queues of all teams.
+//!
+//! A queue may have as much as its account still has free. So the largest queue of an account stops first.
+
+use corelog_api::Subject;
+use corelog_base::account::{Account, Charge, Use, share};
+
+use crate::Cx;
+
+/// A window is never smaller than this, so that its queue makes progress.
+const WINDOW_BYTES_MIN: usize = 16 << 10;
+
+#[derive(Debug)]
+pub struct QueueCharges {
+    /// Leases, retries, delays and keys, as stored state.
+    state: Charge,
+    /// Records that could be read again, as borrowed memory.
+    cache: Charge,
+    payer: Payer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Payer {
+    Owner,
+    FirstWorker,
+}
+
+impl QueueCharges {
+    pub fn new(cx: &Cx<'_>, owner: &Subject) -> Self {
+        let account = owner.account();
+        Self {
+            state: cx.ledgers.stored.charge(&account, Use::Queues),
+            cache: cx.ledgers.borrowed.charge(&account, Use::Queues),
+            payer: Payer::Owner,
+        }
+    }
+
+    /// A worker asks for jobs. The reserve takes no queue over, since no share would limit the other workers then.
+    pub fn on_worker(&mut self, worker: &Subject) {
+        if self.payer == Payer::FirstWorker || *worker == Subject::Superuser {
+            return;
+        }
+        let account = worker.account();
+        self.state.transfer(&account);
+        self.cache.transfer(&account);
+        self.payer = Payer::FirstWorker;
+    }
+
+    pub fn set(&mut self, state_bytes: usize, cached_bytes: usize) {
+        self.state.set(state_bytes);
+        self.cache.set(cached_bytes);
+    }
+
+    pub fn account(&self) -> &Account {
+        self.state.account()
+    }
+
+    pub fn is_share_full(&self) -> bool {
+        self.state.room() == 0
+    }
+
+    pub fn state_bytes_max(&self) -> usize {
+        self.state.amount().midpoint(self.state.room())
+    }
+
+    /// Windows leave half of the account's share to its requests.
+    pub fn window_bytes_max(&self, cx: &Cx<'_>) -> usize {
+        let spare = room_beyond(cx, &self.cache, 2);
+        let bytes = self.cache.amount().midpoint(spare).max(WINDOW_BYTES_MIN);
+
+        // A limit that followed every request of the account would evict records, and read them again.
+        1 << bytes.ilog2()
+    }
+
+    /// Whether the queue may read further records. Large ones reach beyond the limit of their window.
+    pub fn may_read(&self, cx: &Cx<'_>) -> bool {
+        let is_modest = self.cache.held_by_account() <= cx.ledgers.borrowed.capacity() / 32;
+        is_modest || room_beyond(cx, &self.cache, 8) > 0
+    }
+}
+
+/// Opens the charge for a watch that has to wait. `None` if the account has too many.
+pub fn admit_watch(cx: &Cx<'_>, worker: &Subject) -> Option<Charge> {
+    let charge = cx.ledgers.borrowed.charge(&worker.account(), Use::Sessions);
+    (room_beyond(cx, &charge, 4) > 0).then_some(charge)
+}
+
+/// The memory that an account may still borrow, if one of so many equal parts of its share is to stay free.
+fn room_beyond(cx: &Cx<'_>, charge: &Charge, parts: usize) -> usize {
+    let held = charge.held_by_account();
+    let ceiling =
+        share::ceiling(cx.ledgers.borrowed.capacity(), cx.used_bytes().saturating_sub(held));
+    (ceiling - ceiling / parts).saturating_sub(held)
+}

@@ -1,0 +1,148 @@
+//! Passes the entries of a read to a queue, as far as one step may open them. The queue asks for the rest again.
+//!
+//! The helper thread cuts an excerpt out of a costly batch. To the queue that looks as if the log had several short batches.
+
+use std::ops::Range;
+
+use corelog_base::io::task::{Pending, Task};
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_coordinator::queue::{Context, Queue};
+use corelog_log::Transactions;
+use corelog_protocol::batch::{BatchFlags, BatchView};
+use corelog_protocol::compression::{Codec, Excerpt};
+use corelog_protocol::entry::{Entries, EntryHeader};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::QueueRecord;
+
+use crate::Cx;
+
+/// Why a queue has not got the next batch.
+pub enum NotFed {
+    /// These offsets cannot be decoded, or their record is too large for a queue.
+    Unreadable(Range<Offset>),
+    Costly(CostlyBatch),
+}
+
+pub struct CostlyBatch {
+    /// The first offset that the queue wants.
+    from: Offset,
+    entry: EntryHeader,
+    body: Vec<u8>,
+}
+
+/// The wanted part of a costly batch.
+#[derive(Debug)]
+pub struct BatchPart {
+    covered: Range<Offset>,
+    entry: EntryHeader,
+    /// `None` if the part is unreadable.
+    batch: Option<Vec<u8>>,
+    /// The work of copying its records: their size in memory.
+    work: u64,
+}
+
+pub fn feed(
+    cx: &mut Cx<'_>,
+    context: &mut Context<'_>,
+    queue: &mut Queue,
+    transactions: &Transactions,
+    from: Offset,
+    entries: &[u8],
+) -> Result<(), NotFed> {
+    let mut codec = Codec::default();
+    let mut effort = cx.batch_effort().with_copies();
+    let mut next = from;
+    for (entry, body) in Entries::new(entries).map_while(Result::ok) {
+        // A read of the log goes on behind the last stable offset.
+        if entry.base_offset >= context.readable.end {
+            break;
+        }
+
+        let covered = next..entry.next_offset();
+        next = covered.end;
+        let is_aborted =
+            || transactions.aborted_range(context.partition, entry.base_offset, body).is_some();
+        if (BatchFlags::of(body).is_control() || is_aborted())
+            && !is_planted(Bug::MarkerDeliveredAsJob)
+        {
+            queue.on_void_batch(context, covered, entry.base_offset, Wall(entry.append_time));
+            continue;
+        }
+
+        let spent_before = effort.spent();
+        let plain = codec.open(body, &mut effort);
+        cx.work.add(effort.spent() - spent_before);
+        if effort.is_exhausted() {
+            // A later batch may fit into a step of its own.
+            if spent_before > 0 {
+                break;
+            }
+            return Err(NotFed::Costly(CostlyBatch {
+                from: covered.start,
+                entry,
+                body: body.to_vec(),
+            }));
+        }
+        feed_batch(context, queue, covered, &entry, plain.as_deref().ok())?;
+    }
+    Ok(())
+}
+
+fn feed_batch(
+    context: &mut Context<'_>,
+    queue: &mut Queue,
+    covered: Range<Offset>,
+    entry: &EntryHeader,
+    plain: Option<&[u8]>,
+) -> Result<(), NotFed> {
+    let Some(Ok(batch)) = plain.map(BatchView::check_header) else {
+        return Err(NotFed::Unreadable(covered));
+    };
+    queue.on_batch(context, covered, entry.base_offset, Wall(entry.append_time), &batch);
+    Ok(())
+}
+
+impl CostlyBatch {
+    pub fn bytes(&self) -> usize {
+        self.body.len()
+    }
+
+    /// The queue would skip a record above `record_bytes_max`, but only after it has read all its headers.
+    pub fn into_task(self, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
+        let Self { from, entry, body } = self;
+        let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
+        Task::new(move |effort| {
+            let excerpt = Codec::default().excerpt(&body, first_delta, effort);
+            let Excerpt { batch, end_delta } =
+                excerpt.unwrap_or(Excerpt { batch: Vec::new(), end_delta: entry.offsets });
+            let covered = from..entry.base_offset.advance(end_delta.into());
+
+            let records =
+                BatchView::check_header(&batch).into_iter().flat_map(|view| view.records());
+            let sizes: Vec<usize> =
+                records.flatten().map(|record| QueueRecord::heap_bytes_of(&record)).collect();
+            if matches!(sizes[..], [only] if only > record_bytes_max) {
+                return BatchPart { covered, entry, batch: None, work: 0 };
+            }
+            BatchPart {
+                covered,
+                entry,
+                batch: Some(batch),
+                work: sizes.iter().sum::<usize>() as u64,
+            }
+        })
+    }
+}
+
+impl BatchPart {
+    pub fn feed(
+        self,
+        cx: &mut Cx<'_>,
+        context: &mut Context<'_>,
+        queue: &mut Queue,
+    ) -> Result<(), NotFed> {
+        cx.work.add(self.work);
+        feed_batch(context, queue, self.covered, &self.entry, self.batch.as_deref())
+    }
+}

@@ -1,0 +1,92 @@
+//! Keeps a bulk producer from putting megabytes in front of a quiet producer's record.
+//!
+//! A record is durable only after all entries before it, and a lane takes about 5 MiB before it is busy. So while a quiet
+//! producer writes to this shard, each lane takes only a *window* of bulk data, and then flushes that first.
+//! Without a quiet producer there is no window.
+
+use corelog_api::Caller;
+use corelog_base::io::connection::Conn;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_log::Log;
+use corelog_protocol::ids::{Lsn, ShardId};
+
+/// About a millisecond of an SSD. The last batch may exceed it.
+const WINDOW_BYTES: u64 = 512 << 10;
+/// The next record of a quiet producer is expected for this long.
+const EXPECTED_FOR: Nanos = Nanos::from_secs(2);
+
+/// The latest two quiet producers of a shard that have waited for a flush. One of them may turn out to send bulk data.
+#[derive(Debug, Default)]
+pub struct QuietProducers([QuietProducer; 2]);
+
+#[derive(Debug, Default)]
+struct QuietProducer {
+    origin: Origin,
+    expected_until: Monotonic,
+}
+
+/// The connection of a batch. The shard is `None` for a connection of this one.
+#[derive(PartialEq, Eq, Debug, Default)]
+struct Origin {
+    shard: Option<ShardId>,
+    conn: Option<Conn>,
+}
+
+/// The bulk data of a lane that may not be durable yet.
+#[derive(Debug, Default)]
+pub struct BulkWindow {
+    bytes: u64,
+    end: Lsn,
+}
+
+impl Origin {
+    #[inline]
+    fn of(caller: Caller) -> Self {
+        match caller {
+            Caller::Shard { shard, token } => Self { shard: Some(shard), conn: Some(token.conn) },
+            _ => Self { shard: None, conn: caller.conn() },
+        }
+    }
+}
+
+impl QuietProducers {
+    #[inline]
+    pub fn on_quiet_batch(&mut self, now: Monotonic, caller: Caller) {
+        let origin = Origin::of(caller);
+        if self.0[0].origin != origin && now < self.0[0].expected_until {
+            self.0.swap(0, 1);
+        }
+        self.0[0] = QuietProducer { origin, expected_until: now + EXPECTED_FOR };
+    }
+
+    /// Returns whether the batch must keep to the window.
+    #[inline]
+    pub fn on_bulk_batch(&mut self, now: Monotonic, caller: Caller) -> bool {
+        // Every bulk producer looks quiet during its first batches.
+        for quiet in self.0.iter_mut().filter(|quiet| quiet.origin == Origin::of(caller)) {
+            quiet.expected_until = now;
+        }
+        self.0.iter().any(|quiet| now < quiet.expected_until)
+    }
+}
+
+impl BulkWindow {
+    #[inline]
+    pub fn has_room(&self, log: &Log) -> bool {
+        self.bytes < WINDOW_BYTES || self.is_flushed(log)
+    }
+
+    /// Counts a batch that is about to be appended.
+    pub fn add(&mut self, log: &Log, bytes: u32) {
+        if self.is_flushed(log) {
+            self.bytes = 0;
+        }
+        self.bytes += u64::from(bytes);
+        self.end = log.next_lsn().next();
+    }
+
+    /// The log ends before the window if it has refused the last batch, or was truncated.
+    fn is_flushed(&self, log: &Log) -> bool {
+        log.durable_end() >= self.end.min(log.next_lsn())
+    }
+}

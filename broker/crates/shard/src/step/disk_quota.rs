@@ -1,0 +1,32 @@
+//! Refuses new batches under a full quota on disk space. `corelog_health::disk_quotas` measures the use.
+
+use corelog_api::Refusal;
+use corelog_api::refusal::Detail;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::{DiskQuotaUse, QuotaEntity, QuotaKind};
+use corelog_protocol::ids::PartitionId;
+
+use crate::Cx;
+
+/// Final, since a quota may stay full for days. Retries would fill the producer's buffer, and hold up its other topics.
+const FULL: Refusal = Refusal::new(
+    ErrorCode::LimitReached,
+    "the disk quota is full, so nothing was appended: delete records or raise the quota; see `corelog quota list`",
+);
+
+impl Cx<'_> {
+    /// The refusal of new records, if a quota of the partition's topic is full.
+    #[inline]
+    pub fn disk_quota_refusal(&self, partition: PartitionId) -> Option<Refusal> {
+        self.refusal_if_still_full(self.disk_quotas.full_quota_of(partition)?)
+    }
+
+    /// Compares the measured use with the current limit, so that a raised or removed quota takes effect at once.
+    #[cold]
+    fn refusal_if_still_full(&self, used: &DiskQuotaUse) -> Option<Refusal> {
+        let entity = QuotaEntity::Topics(used.topics.clone());
+        let limit = self.view.access().limit_of(&entity, QuotaKind::Disk)?;
+        let topics = used.topics.to_string();
+        (used.bytes >= limit).then(|| FULL.about(Detail::Topic(topics.as_str().into())))
+    }
+}

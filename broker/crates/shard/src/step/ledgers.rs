@@ -1,0 +1,28 @@
+//! [`Ledgers`]: the resources of a shard that accounts share.
+
+use corelog_base::account::Ledger;
+
+use super::admission::admitted_bytes;
+use super::config::ShardConfig;
+
+/// One ledger for each resource. `docs/internals/SHARED.md` lists what is charged to them.
+#[derive(Debug)]
+pub struct Ledgers {
+    /// Bytes that the shard cannot take back: groups, queues and transactional ids. They may fill half of what clients hold.
+    pub stored: Ledger,
+    /// Bytes that end with a request or a connection.
+    pub borrowed: Ledger,
+    /// Connections of clients.
+    pub connections: Ledger,
+}
+
+impl Ledgers {
+    pub(super) fn new(config: &ShardConfig) -> Self {
+        let admitted = admitted_bytes(config.memory_bytes);
+        Self {
+            stored: Ledger::new(admitted / 2),
+            borrowed: Ledger::new(admitted),
+            connections: Ledger::new(config.connections_max as usize),
+        }
+    }
+}

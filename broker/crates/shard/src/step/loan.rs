@@ -1,0 +1,136 @@
+//! [`Loan`]: memory that a connection holds, in the name of its account. [`Places`]: a table with a bounded length.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_api::Refusal;
+use corelog_base::account::{Account, Charge, Ledger, Use};
+use corelog_protocol::ErrorCode;
+
+/// A connection with at most so many bytes is *quiet*. That is enough for a heartbeat, a commit or a few small records.
+pub const QUIET_BYTES: usize = 16 << 10;
+
+const NO_PLACE: Refusal = Refusal::retry_soon(
+    ErrorCode::Overloaded,
+    "the client's account has too many waiting requests of this kind: wait for their replies",
+);
+
+/// Bytes that count for an account and for one of its connections, until the loan is dropped.
+///
+/// A loan only names the holder. The pool or `Cx::hold` counts the same bytes against the budget.
+#[derive(Debug)]
+pub struct Loan {
+    charge: Charge,
+    /// The sum of the connection's loans. `None` if another shard has the connection, and limits it.
+    connection_bytes: Option<Rc<Cell<usize>>>,
+    priority: Priority,
+}
+
+/// The reserve that a request may use beyond the share of its account.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Priority {
+    Ordinary,
+    Heartbeat,
+    /// A batch whose receive buffer was granted. Its copy takes the place of that buffer.
+    GrantedBatch,
+    Admin,
+}
+
+impl Loan {
+    /// An empty loan without a connection on this shard.
+    pub fn of_account(ledger: &Ledger, account: &Account, purpose: Use) -> Self {
+        let charge = ledger.charge(account, purpose);
+        Self { charge, connection_bytes: None, priority: Priority::Ordinary }
+    }
+
+    /// The first loan of a new connection.
+    pub fn of_connection(ledger: &Ledger) -> Self {
+        let charge = ledger.charge(&Account::Unknown, Use::Requests);
+        Self { charge, connection_bytes: Some(Rc::default()), priority: Priority::Ordinary }
+    }
+
+    /// Another empty loan of the same holder. This needs no lookup and no allocation.
+    pub fn sibling(&self, purpose: Use) -> Self {
+        Self {
+            charge: self.charge.sibling(purpose),
+            connection_bytes: self.connection_bytes.clone(),
+            priority: self.priority,
+        }
+    }
+
+    pub fn with_priority(mut self, priority: Priority) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    pub fn priority(&self) -> Priority {
+        self.priority
+    }
+
+    pub fn charge(&self) -> &Charge {
+        &self.charge
+    }
+
+    pub fn account(&self) -> &Account {
+        self.charge.account()
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.charge.amount()
+    }
+
+    pub fn connection_bytes(&self) -> usize {
+        self.connection_bytes.as_ref().map_or(self.bytes(), |sum| sum.get())
+    }
+
+    pub fn is_quiet(&self) -> bool {
+        self.connection_bytes() <= QUIET_BYTES
+    }
+
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        if bytes == self.bytes() {
+            return;
+        }
+        if let Some(sum) = &self.connection_bytes {
+            sum.set(sum.get() - self.bytes() + bytes);
+        }
+        self.charge.set(bytes);
+    }
+
+    pub fn transfer(&mut self, account: &Account) {
+        self.charge.transfer(account);
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Shares the places of a table among accounts. Such a table has a bound of its own because steps walk over it.
+#[derive(Debug)]
+pub struct Places<const COUNT: usize>(Ledger);
+
+impl<const COUNT: usize> Default for Places<COUNT> {
+    fn default() -> Self {
+        Self(Ledger::new(COUNT))
+    }
+}
+
+impl<const COUNT: usize> Places<COUNT> {
+    /// Takes a place for the holder of this loan, until the result is dropped.
+    pub fn take(&self, holder: &Loan) -> Result<Charge, Refusal> {
+        let mut place = self.0.charge(holder.account(), Use::Requests);
+
+        // A quiet connection may share its account with a careless one, and so gets a little more than the share.
+        let is_spared = holder.is_quiet() && self.0.held() < COUNT - COUNT / 4;
+        if place.room() == 0 && !is_spared {
+            return Err(NO_PLACE);
+        }
+        place.set(1);
+        Ok(place)
+    }
+}

@@ -1,0 +1,92 @@
+//! [`Offloads`]: opens costly batches on the shard's helper thread, one at a time. Accounts take turns by their work there.
+//!
+//! A handler first tries a batch within its step, with [`Cx::batch_effort`]. Only if that is exhausted, it offloads a copy.
+
+use corelog_api::Caller;
+use corelog_base::account::{Account, Charge, FairQueue, Use};
+use corelog_base::io::jobs::JobId;
+use corelog_base::io::task::{Pending, Task};
+use corelog_base::limits::SLICE_WORK;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::Effort;
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+use super::effect::Effect;
+use super::loan::QUIET_BYTES;
+use crate::{Cx, LaneIndex};
+
+#[derive(Debug, Default)]
+pub(crate) struct Offloads {
+    waiting: FairQueue<(Task, Offload)>,
+    /// The result is the work of the task.
+    running: Option<(Pending<u64>, Offload)>,
+}
+
+#[derive(Debug)]
+struct Offload {
+    owner: TaskOwner,
+    /// The copy of the batch.
+    input: Charge,
+}
+
+/// The work that continues when a task has ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum TaskOwner {
+    Batch { lane: LaneIndex, partition: PartitionId, caller: Caller, producer: Option<ProducerId> },
+    Offsets(JobId),
+    Queues(PartitionId),
+}
+
+impl Cx<'_> {
+    /// The work that a handler may spend on opening batches, within this step.
+    pub fn batch_effort(&self) -> Effort {
+        match is_planted(Bug::CostlyBatchOpenedInStep) {
+            true => Effort::unlimited(),
+            false => Effort::up_to(self.config.batch_work_max),
+        }
+    }
+
+    /// Whether an account may add an input of this size. One large input that waits is enough to keep the thread busy.
+    pub fn may_offload(&self, account: &Account, input_bytes: usize) -> bool {
+        let is_short = self.is_memory_short();
+        let mut inputs = self.offloads.waiting.items().map(|(_, offload)| &offload.input);
+        let is_small = |bytes| bytes <= if is_short { 0 } else { QUIET_BYTES };
+        is_small(input_bytes)
+            || !inputs
+                .any(|input| !is_small(input.amount()) && (is_short || input.account() == account))
+    }
+
+    /// Queues a task. Its input counts against the budget until it has ended.
+    pub fn offload(&mut self, account: &Account, owner: TaskOwner, input_bytes: usize, task: Task) {
+        let mut input = self.ledgers.borrowed.charge(account, Use::Requests);
+        input.set(input_bytes);
+        self.hold(input_bytes);
+
+        self.counters.batches_offloaded += u64::from(input_bytes > 0);
+        self.offloads.waiting.push(account, (task, Offload { owner, input }));
+        self.start_offload();
+    }
+
+    /// Handles `Event::Offloaded`. `None` if the task was that of a log, which looks for its result by itself.
+    pub fn finish_offload(&mut self) -> Option<(Account, TaskOwner)> {
+        let work = self.offloads.running.as_mut().and_then(|(work, _)| work.take())?;
+        let (_, Offload { owner, input }) = self.offloads.running.take()?;
+
+        self.release(input.amount());
+        self.offloads.waiting.spend(input.account(), work.max(SLICE_WORK));
+        self.work.charge_account(self.now.monotonic, input.account(), work);
+
+        self.start_offload();
+        Some((input.account().clone(), owner))
+    }
+
+    fn start_offload(&mut self) {
+        if self.offloads.running.is_none()
+            && let Some((_, (task, offload))) = self.offloads.waiting.pop()
+        {
+            let (task, work) = Task::new(move |_| task.run());
+            self.offloads.running = Some((work, offload));
+            self.effects.push(Effect::Offload(task));
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! [`Work`]: counts the work of a shard by account, and decides when an account has had enough for now.
+//!
+//! A step has no clock, and a seed must replay. So work is estimated, in units of about a nanosecond.
+//!
+//! | Word | Meaning |
+//! | --- | --- |
+//! | round | The time from one `Event::Turn` to the next. The driver looks at all sockets in each round. |
+//! | slice | The work after which an account waits for the next round. Its last item may exceed the slice. |
+//! | payer | The counts of one account. A connection keeps its payer, and so needs no lookup. |
+
+use std::cell::Cell;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use corelog_base::account::Account;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::SLICE_WORK;
+use corelog_base::planted::{Bug, is_planted};
+
+/// Work of all accounts in a round, from which on new requests wait for their turn.
+const ROUND_WORK: u64 = 8 * SLICE_WORK;
+/// An account counts as a rival of the others for this long after its last request.
+const RIVAL_FOR: Nanos = Nanos::from_secs(1);
+/// Payers without a connection that may stay for the operator's reports.
+const IDLE_PAYERS_MAX: usize = 256;
+/// Reports cover the current period of this length, and the one before it.
+const PERIOD: Nanos = Nanos::from_secs(5);
+
+/// The estimates. Only their order of magnitude matters.
+pub(crate) mod cost {
+    /// A frame or a batch, without its bytes.
+    pub const FRAME: u64 = 400;
+    /// A request other than a produce, or one poll of an exchange.
+    pub const REQUEST: u64 = 3_000;
+    /// A partition in one pass of a fetch.
+    pub const PARTITION: u64 = 100;
+    /// A call of the log by a search. It walks the list of the lane's segments, which may be thousands.
+    pub const LOOKUP: u64 = 8_000;
+    /// A run of a partition's queues, without its records.
+    pub const QUEUE_RUN: u64 = 16_000;
+    /// A report for the operator, which visits all connections or lanes.
+    pub const REPORT: u64 = 100_000;
+    /// Accepting a connection, and closing it.
+    pub const CONNECTION: u64 = 40_000;
+
+    /// A request or a response whose bytes are decoded, looked up or encoded.
+    pub const fn message(bytes: usize) -> u64 {
+        REQUEST + 8 * bytes as u64
+    }
+
+    /// Bytes that are checksummed and copied.
+    pub const fn copy(bytes: u64) -> u64 {
+        bytes / 2
+    }
+}
+
+/// The work that one account has caused on a shard, for the operator.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AccountWork {
+    pub account: Account,
+    /// Estimated processor time in each of the last 5 to 10 seconds. A whole second is a whole core.
+    pub per_second: Nanos,
+}
+
+/// The work of a shard.
+#[derive(Debug, Default)]
+pub struct Work {
+    total: u64,
+    round: u64,
+    total_before_round: u64,
+    payers: BTreeMap<Account, Rc<Payer>>,
+    /// Number of payers that the last removal of idle ones has left.
+    kept_payers: usize,
+    /// The payer of the latest request.
+    latest: Option<Rc<Payer>>,
+    /// Several accounts are active until then.
+    contested_until: Monotonic,
+}
+
+/// The counts of one account.
+#[derive(Debug, Default)]
+pub(crate) struct Payer {
+    account: Account,
+    by_round: Cell<Recent>,
+    by_period: Cell<Recent>,
+    inflow: Inflow,
+}
+
+/// The sums of the latest two of some numbered intervals.
+#[derive(Clone, Copy, Debug, Default)]
+struct Recent {
+    interval: u64,
+    current: u64,
+    previous: u64,
+}
+
+/// Tells a sender of bulk data from a quiet one. It is a leaky bucket that drains at 4 MB/s.
+#[derive(Debug, Default)]
+pub(crate) struct Inflow {
+    drained_at: Cell<Monotonic>,
+}
+
+impl Work {
+    /// All work in the steps of this shard so far.
+    #[inline]
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
+    /// The accounts with recent work, the busiest first.
+    pub fn by_account(&self, now: Monotonic) -> Vec<AccountWork> {
+        let covered_ms = Nanos(PERIOD.0 + now.0 % PERIOD.0).as_millis();
+        let mut accounts = Vec::new();
+        for payer in self.payers.values() {
+            let recent = payer.by_period.get().at(now.0 / PERIOD.0);
+            let per_second = Nanos((recent.current + recent.previous) * 1_000 / covered_ms);
+            if per_second > Nanos(0) {
+                accounts.push(AccountWork { account: payer.account.clone(), per_second });
+            }
+        }
+        accounts.sort_by_key(|work| Reverse(work.per_second));
+        accounts
+    }
+
+    /// Counts work of the current step. The code that has given the turn charges it to an account afterwards.
+    #[inline]
+    pub(crate) fn add(&mut self, work: u64) {
+        self.total += work;
+    }
+
+    #[inline]
+    pub(crate) fn round(&self) -> u64 {
+        self.round
+    }
+
+    pub(crate) fn begin_round(&mut self) {
+        self.round += 1;
+        self.total_before_round = self.total;
+    }
+
+    pub(crate) fn payer(&mut self, account: &Account) -> Rc<Payer> {
+        let latest = self.latest.as_ref().filter(|latest| latest.account == *account);
+        if let Some(payer) = latest.or_else(|| self.payers.get(account)) {
+            return Rc::clone(payer);
+        }
+        if self.payers.len() >= self.kept_payers + IDLE_PAYERS_MAX {
+            self.payers.retain(|_, payer| Rc::strong_count(payer) > 1);
+            self.kept_payers = self.payers.len();
+        }
+
+        let payer = Rc::new(Payer { account: account.clone(), ..Payer::default() });
+        self.payers.insert(account.clone(), Rc::clone(&payer));
+        payer
+    }
+
+    #[inline]
+    pub(crate) fn charge(&self, now: Monotonic, payer: &Payer, work: u64) {
+        payer.by_round.update(|recent| recent.at(self.round).plus(work));
+        payer.by_period.update(|recent| recent.at(now.0 / PERIOD.0).plus(work));
+    }
+
+    pub(crate) fn charge_account(&mut self, now: Monotonic, account: &Account, work: u64) {
+        let payer = self.payer(account);
+        self.charge(now, &payer, work);
+    }
+
+    /// Notes that requests of an account have arrived. Returns the work that they may cause without waiting for a turn.
+    #[inline]
+    pub(crate) fn admit(&mut self, now: Monotonic, payer: &Rc<Payer>) -> u64 {
+        if !self.latest.as_ref().is_some_and(|latest| Rc::ptr_eq(latest, payer)) {
+            self.latest = Some(Rc::clone(payer));
+            self.contested_until = now + RIVAL_FOR;
+        }
+
+        // Waiting costs a copy of the request. An account without a rival is spared that for a whole round.
+        let is_contested = now < self.contested_until;
+        let spent = if is_contested { payer.by_round.get().at(self.round).current } else { 0 };
+        let left_in_round = ROUND_WORK.saturating_sub(self.total - self.total_before_round);
+        left_in_round.min(self.slice(now).saturating_sub(spent))
+    }
+
+    /// The work of a slice. Each round costs the driver a poll, so an account without a rival gets longer slices.
+    #[inline]
+    pub(crate) fn slice(&self, now: Monotonic) -> u64 {
+        if is_planted(Bug::SliceNeverEnds) {
+            return u64::MAX;
+        }
+        if now < self.contested_until { SLICE_WORK } else { 3 * SLICE_WORK }
+    }
+}
+
+impl Payer {
+    #[inline]
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    #[inline]
+    pub fn inflow(&self) -> &Inflow {
+        &self.inflow
+    }
+}
+
+impl Recent {
+    #[inline]
+    fn at(self, interval: u64) -> Self {
+        match interval.saturating_sub(self.interval) {
+            0 => self,
+            1 => Self { interval, current: 0, previous: self.current },
+            _ => Self { interval, current: 0, previous: 0 },
+        }
+    }
+
+    #[inline]
+    fn plus(self, work: u64) -> Self {
+        Self { current: self.current + work, ..self }
+    }
+}
+
+impl Inflow {
+    const NANOS_PER_BYTE: u64 = 250;
+    /// A burst of 256 KB is no bulk yet.
+    const BURST: Nanos = Nanos::from_millis(64);
+    /// A sender is quiet again after a pause of this length, however much it has sent.
+    const MEMORY: Nanos = Nanos::from_secs(1);
+
+    #[inline]
+    pub fn add(&self, now: Monotonic, bytes: u32) {
+        let drain_time = Nanos(u64::from(bytes) * Self::NANOS_PER_BYTE);
+        self.drained_at.update(|at| (at.max(now) + drain_time).min(now + Self::MEMORY));
+    }
+
+    #[inline]
+    pub fn is_bulk(&self, now: Monotonic) -> bool {
+        self.drained_at.get() > now + Self::BURST
+    }
+}

@@ -1,0 +1,48 @@
+//! [`PaidPairs`]: the pairs of producer and partition that a connection has paid for.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+/// Bounds the memory of a connection. A producer that has paid for this many partitions pays for further ones only with a
+/// plain batch of sequence 0. The alternative would charge an honest producer for each batch.
+const PAIRS_MAX: usize = 1024;
+/// A Kafka client has one producer id at a time, and a native client one for each transaction in flight.
+const PRODUCERS_MAX: usize = 256;
+
+/// A producer on one partition: the unit of the quota `producer-ids`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct ProducerPair {
+    pub producer: ProducerId,
+    pub partition: PartitionId,
+}
+
+/// The latest producers of a connection, with the partitions that they have written.
+#[derive(Debug, Default)]
+pub(super) struct PaidPairs {
+    pairs: BTreeSet<ProducerPair>,
+    /// Oldest first.
+    producers: VecDeque<ProducerId>,
+}
+
+impl PaidPairs {
+    pub fn has_paid_for(&self, pair: ProducerPair) -> bool {
+        self.pairs.contains(&pair)
+            || self.pairs.len() >= PAIRS_MAX && self.producers == [pair.producer]
+    }
+
+    pub fn insert(&mut self, pair: ProducerPair) {
+        if self.has_paid_for(pair) {
+            return;
+        }
+        self.producers.retain(|producer| *producer != pair.producer);
+        self.producers.push_back(pair.producer);
+        self.pairs.insert(pair);
+
+        if (self.pairs.len() > PAIRS_MAX || self.producers.len() > PRODUCERS_MAX)
+            && let Some(oldest) = self.producers.pop_front()
+        {
+            self.pairs.retain(|paid| paid.producer != oldest);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! [`Payers`]: the allowances that pay for one session.
+//!
+//! As in Kafka, each rate follows its own most specific quota. So a session may share its bytes in with its client id, and
+//! its bytes out with all clients of its user.
+
+use corelog_base::io::jobs::JobId;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::access::{Principal, QuotaEntity, QuotaKind};
+
+use super::allowances::{Allowance, Allowances, Rate};
+use crate::Cx;
+
+/// For each quota of a session, the allowance that is charged. `None`: unlimited.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(super) struct Payers {
+    rates: [Option<JobId>; Rate::ALL.len()],
+    connections: Option<JobId>,
+}
+
+impl Payers {
+    /// Finds the allowances of a client, and counts its connection. They stay until [`Self::release`].
+    pub fn acquire(
+        cx: &Cx<'_>,
+        allowances: &mut Allowances,
+        user: Option<&Principal>,
+        client_id: &str,
+    ) -> Self {
+        let table = cx.view.access();
+        if !table.has_quotas() {
+            return Self::default();
+        }
+
+        let candidates = QuotaEntity::candidates(user, Some(client_id));
+        let mut payer_of = |kind| {
+            let found = candidates.iter().find(|entity| table.limit_of(entity, kind).is_some())?;
+            // The client's own names take the place of defaults.
+            let user = found.user().and(user).cloned();
+            let entity = match found.client_id() {
+                Some(_) => QuotaEntity::Client { user, id: client_id.into() },
+                None => QuotaEntity::User(user?),
+            };
+            Some(allowances.acquire(cx, &entity))
+        };
+        let rates = Rate::ALL.map(|rate| payer_of(rate.kind()));
+        let connections = payer_of(QuotaKind::Connections);
+
+        if let Some(id) = connections {
+            allowances.count_connection(cx, id, 1);
+        }
+        Self { rates, connections }
+    }
+
+    pub fn release(self, cx: &Cx<'_>, allowances: &mut Allowances) {
+        if let Some(id) = self.connections {
+            allowances.count_connection(cx, id, -1);
+        }
+        for id in self.rates.into_iter().flatten().chain(self.connections) {
+            allowances.release(id);
+        }
+    }
+
+    pub fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+
+    #[inline]
+    pub fn charge(&self, cx: &Cx<'_>, allowances: &mut Allowances, rate: Rate, units: u64) {
+        if let Some(id) = self.rates[rate as usize] {
+            allowances.charge(cx, id, rate, units);
+        }
+    }
+
+    #[inline]
+    pub fn balance<'a>(&self, allowances: &'a Allowances) -> Balance<'a> {
+        Balance(self.rates.map(|id| Some(allowances.get(id?))))
+    }
+}
+
+/// The limits and debts of one session, by [`Rate`].
+pub(super) struct Balance<'a>([Option<&'a Allowance>; Rate::ALL.len()]);
+
+impl Balance<'_> {
+    #[inline]
+    pub fn limit(&self, rate: Rate) -> Option<u64> {
+        self.0[rate as usize]?.limit(rate)
+    }
+
+    /// The time at which the debt in this rate is paid. In the past if there is none.
+    #[inline]
+    pub fn paid_at(&self, rate: Rate) -> Monotonic {
+        self.0[rate as usize].map_or(Monotonic(0), |allowance| allowance.paid_at(rate))
+    }
+
+    pub fn entity(&self, rate: Rate) -> Option<&QuotaEntity> {
+        self.0[rate as usize].map(Allowance::entity)
+    }
+}

@@ -1,0 +1,139 @@
+//! [`Borrowed`]: the memory that a connection holds by itself. Its waiting requests have loans of their own.
+
+use corelog_api::Subject;
+use corelog_base::account::{Account, Ledger, Use};
+use corelog_base::limits::SLOT_BYTES_MIN;
+
+use super::{Role, Session};
+use crate::Cx;
+use crate::step::loan::Loan;
+
+/// Estimate for an open request without a loan of its own, such as a batch that waits for its commit.
+const OPEN_REQUEST_BYTES: usize = 128;
+
+#[derive(Debug)]
+pub struct Borrowed {
+    /// The receive buffer, at the size that was granted.
+    buffer: Loan,
+    requests: Loan,
+    replies: Loan,
+    sessions: Loan,
+    claim: Claim,
+    /// The part of a grant that has no buffer yet. It counts against the budget all the same.
+    unfilled_bytes: usize,
+}
+
+/// The memory for the request that is arriving.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Claim {
+    None,
+    Granted(usize),
+    /// The request has waited too long for memory.
+    Overdue,
+}
+
+impl Borrowed {
+    pub fn new(ledger: &Ledger) -> Self {
+        let buffer = Loan::of_connection(ledger);
+        Self {
+            requests: buffer.sibling(Use::Requests),
+            replies: buffer.sibling(Use::Replies),
+            sessions: buffer.sibling(Use::Sessions),
+            buffer,
+            claim: Claim::None,
+            unfilled_bytes: 0,
+        }
+    }
+
+    /// The loan of the receive buffer. It stands for the connection in questions about room.
+    #[inline]
+    pub fn loan(&self) -> &Loan {
+        &self.buffer
+    }
+
+    #[inline]
+    pub fn claim(&self) -> Claim {
+        self.claim
+    }
+
+    /// Takes effect in the budget with the next [`Session::recount`].
+    #[inline]
+    pub fn set_claim(&mut self, claim: Claim) {
+        self.claim = claim;
+    }
+
+    #[inline]
+    pub fn granted_bytes(&self) -> usize {
+        match self.claim {
+            Claim::Granted(bytes) => bytes,
+            Claim::None | Claim::Overdue => 0,
+        }
+    }
+
+    /// Bytes that the connection may add, with those that are set aside for it.
+    pub fn room(&self, cx: &Cx<'_>) -> usize {
+        cx.room_for(&self.buffer) + self.unfilled_bytes
+    }
+
+    /// Bytes of waiting requests, watches and sessions. The shard can free them without the help of the client.
+    pub fn recallable_bytes(&self) -> usize {
+        self.buffer.connection_bytes() - self.buffer.bytes() - self.replies.bytes()
+    }
+
+    /// The connection is closed.
+    pub fn release(&mut self, cx: &mut Cx<'_>) {
+        cx.release(std::mem::take(&mut self.unfilled_bytes));
+    }
+}
+
+impl Session {
+    /// Moves the connection's loans to the account of its new subject.
+    pub fn follow_subject(&mut self) {
+        let account = self.grants.subject().map_or(Account::Unknown, Subject::account);
+        let Borrowed { buffer, requests, replies, sessions, .. } = &mut self.borrowed;
+        for loan in [buffer, requests, replies, sessions] {
+            loan.transfer(&account);
+        }
+        if let Some(place) = &mut self.place {
+            place.transfer(&account);
+        }
+    }
+
+    /// Brings the loans up to date. Links between brokers borrow nothing.
+    #[inline]
+    pub fn recount(&mut self, cx: &mut Cx<'_>) {
+        let borrowed = &mut self.borrowed;
+        let is_client = self.role == Role::Client;
+        let buffer_bytes = if is_client { self.incoming.buffer_bytes(cx.memory) } else { 0 };
+
+        cx.release(borrowed.unfilled_bytes);
+        borrowed.unfilled_bytes = borrowed.granted_bytes().saturating_sub(buffer_bytes);
+        cx.hold(borrowed.unfilled_bytes);
+        borrowed.buffer.set(buffer_bytes + borrowed.unfilled_bytes);
+
+        self.recount_requests();
+    }
+
+    /// The same without the receive buffer.
+    #[inline]
+    pub fn recount_requests(&mut self) {
+        if self.role != Role::Client {
+            return;
+        }
+        let mut request_bytes = self.open_requests.total() as usize * OPEN_REQUEST_BYTES;
+        let mut reply_bytes = self.unread_bytes();
+        if let Some(kafka) = &self.kafka {
+            request_bytes += kafka.held_bytes() - kafka.session_bytes();
+            reply_bytes = reply_bytes.saturating_sub(kafka.list_bytes());
+            self.borrowed.sessions.set(kafka.session_bytes());
+        }
+        self.borrowed.requests.set(request_bytes);
+        self.borrowed.replies.set(reply_bytes);
+    }
+
+    /// Memory of the replies that the client has not read. Each send has a slot, however few its bytes are.
+    #[inline]
+    pub fn unread_bytes(&self) -> usize {
+        self.outgoing.pending_bytes().max(self.outgoing.send_count() * SLOT_BYTES_MIN)
+    }
+}

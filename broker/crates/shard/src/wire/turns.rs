@@ -1,0 +1,127 @@
+//! Decides when a connection may handle its bytes.
+//!
+//! New bytes are handled at once while their account has not used up its slice of this round. Otherwise the connection
+//! waits for a turn, unread. So 500 busy connections of one account delay another account as much as one would.
+
+use std::rc::Rc;
+
+use corelog_api::Caller;
+use corelog_base::account::Account;
+use corelog_base::io::connection::Conn;
+use corelog_base::limits::{BLOCK_BYTES, SLICE_WORK, SLOT_BYTES_MIN};
+
+use super::Connections;
+use super::session::{Role, Session, Wait};
+use crate::Cx;
+use crate::step::turns::Turn;
+use crate::step::work::{Inflow, Payer};
+
+/// Work of one connection in its turn. Several connections of an account fit into a slice.
+const TURN_WORK: u64 = SLICE_WORK / 4;
+
+/// A session's part in the turns.
+#[derive(Debug, Default)]
+pub struct SessionWork {
+    payer: Option<Rc<Payer>>,
+    /// The session stops when the shard's total work reaches this.
+    stop_at: u64,
+    inflow: Inflow,
+}
+
+impl SessionWork {
+    #[inline]
+    pub(super) fn is_turn_over(&self, total_work: u64) -> bool {
+        total_work >= self.stop_at
+    }
+
+    pub(super) fn begin_turn(&mut self, cx: &Cx<'_>) {
+        self.stop_at = cx.work.total() + TURN_WORK;
+    }
+}
+
+impl Session {
+    pub(super) fn paying_account(&self) -> Account {
+        match self.role {
+            Role::Client => self.borrowed.loan().account().clone(),
+            Role::Peer { .. } | Role::Dialed { .. } => Account::Reserve,
+        }
+    }
+
+    /// Bytes have arrived: sets the work that they may cause at once. `is_held`: they are in the own buffer.
+    #[inline]
+    pub(super) fn admit_work(&mut self, cx: &mut Cx<'_>, bytes: u32, is_held: bool) {
+        if self.role != Role::Client {
+            self.work.stop_at = cx.work.total() + SLICE_WORK;
+            return;
+        }
+
+        // A hello or a login changes the account.
+        let account = self.borrowed.loan().account();
+        self.work.payer.take_if(|payer| payer.account() != account);
+        let payer = self.work.payer.get_or_insert_with(|| cx.work.payer(account));
+
+        let now = cx.now.monotonic;
+        payer.inflow().add(now, bytes);
+        self.work.inflow.add(now, bytes);
+
+        // Bytes that wait need a buffer. When memory is short, handling them is the lesser harm.
+        let mut allowed = cx.work.admit(now, payer);
+        let needs_buffer = !is_held && bytes as usize > SLOT_BYTES_MIN;
+        if allowed < TURN_WORK && needs_buffer && cx.is_memory_short() {
+            allowed = TURN_WORK;
+        }
+        self.work.stop_at = cx.work.total().saturating_add(allowed);
+    }
+}
+
+impl Connections {
+    /// Charges work that a connection has caused outside of a turn.
+    #[inline]
+    pub fn charge_work(&self, cx: &Cx<'_>, conn: Conn, work: u64) {
+        let payer = self.sessions.get(conn).and_then(|session| session.work.payer.as_ref());
+        if let Some(payer) = payer {
+            cx.work.charge(cx.now.monotonic, payer, work);
+        }
+    }
+
+    pub fn paying_account(&self, conn: Conn) -> Account {
+        self.sessions.get(conn).map(Session::paying_account).unwrap_or_default()
+    }
+
+    /// Whether a batch belongs to a bulk load. A small one on a quiet connection does not, whatever else its account sends.
+    #[inline]
+    pub fn is_bulk(&self, cx: &Cx<'_>, caller: Caller, batch_bytes: u32) -> bool {
+        let Some(session) = caller.conn().and_then(|conn| self.sessions.get(conn)) else {
+            return false;
+        };
+        let now = cx.now.monotonic;
+        let SessionWork { payer, inflow, .. } = &session.work;
+        let is_account_bulk = payer.as_ref().is_some_and(|payer| payer.inflow().is_bulk(now));
+        inflow.is_bulk(now) || is_account_bulk && batch_bytes as usize > BLOCK_BYTES
+    }
+
+    /// Number of connections that wait for their turn.
+    #[inline]
+    pub fn ready_count(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Takes the connection whose turn it is.
+    pub fn begin_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, Conn)> {
+        self.ready.begin(cx, |conn| self.sessions.get(*conn).map(Session::paying_account))
+    }
+
+    pub fn end_turn(&mut self, cx: &mut Cx<'_>, turn: Turn) {
+        self.ready.end(cx, turn);
+    }
+
+    /// The helper thread has inspected a batch of this connection.
+    pub fn on_inspected(&mut self, conn: Conn) {
+        if let Some(session) = self.sessions.answerable(conn)
+            && session.wait == Wait::Inspection
+        {
+            session.wait = Wait::Turn;
+            self.ready.push_back(conn);
+        }
+    }
+}

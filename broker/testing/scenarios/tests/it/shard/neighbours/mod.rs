@@ -1,0 +1,8 @@
+//! One account fills a shared resource, and another one is served. `docs/internals/SHARED.md` lists the resources.
+
+mod borrowed;
+mod disk_space;
+mod stored_state;
+mod transactions;
+mod work;
+mod workers;

@@ -1,0 +1,311 @@
+//! One application fills its share of the groups, the queues or the topics. All clients are on one host.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    JoinGroupRequest, JoinGroupRequestProtocol, decode_response, encode_request,
+};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    CommittedOffset, GROUPS_TOPIC, GroupCommit, GroupHeartbeat, GroupHeartbeatReply, GroupOffsets,
+    GroupOffsetsReply, GroupPrune, Hello, Message, QueueConfigure, QueueFetch, QueueFetchReply,
+    QueueSettings, QueueWatch, Subscription, TopicDescribe,
+};
+use corelog_sim::scene::{Client, Frame, World, batch, topic_create};
+
+const MEMORY_BYTES: usize = 8 << 20;
+const PARTITIONS: usize = 20;
+const MOMENT: Nanos = Nanos::from_millis(50);
+
+/// One shard, with the topic "orders".
+struct Scene {
+    world: World,
+    partitions: Vec<PartitionId>,
+    /// The budget from the next start on.
+    memory_bytes: Rc<Cell<usize>>,
+}
+
+impl Scene {
+    fn new(bytes: usize) -> Self {
+        let memory_bytes = Rc::new(Cell::new(bytes));
+        let configured = Rc::clone(&memory_bytes);
+        let mut world = World::with(1, move |config| {
+            config.memory_bytes = configured.get();
+            config.kafka_endpoint = Some(KafkaEndpoint {
+                host: "localhost".into(),
+                port: 9092,
+                layout: NodeLayout::Brokers,
+            });
+        });
+        let (admin, partitions) = world.orders(PARTITIONS as u32);
+        world.call(admin, 2, &TopicDescribe { name: GROUPS_TOPIC.into() });
+        world.pass(Nanos::from_secs(1));
+        Self { world, partitions, memory_bytes }
+    }
+
+    fn restart(&mut self) {
+        self.world.crash_and_restart(1);
+        self.world.pass(Nanos::from_secs(2));
+    }
+
+    fn connect(&mut self, application: &str) -> Client {
+        let client = self.world.connect(0);
+        self.world.call(client, 1, &Hello::new(application));
+        client
+    }
+
+    fn call(&mut self, application: &str, request: &impl Message) -> Result<Frame, ErrorCode> {
+        let client = self.connect(application);
+        self.world.ask(client, 2, request);
+        let frame = self.world.take(client).pop().unwrap_or_else(|| {
+            self.world.pass(MOMENT);
+            self.world.take_one(client)
+        });
+        self.world.hang_up(client);
+        if frame.kind == FrameKind::Error { Err(frame.error().code) } else { Ok(frame) }
+    }
+
+    /// Commits an offset for each partition, with a text of this length.
+    fn commit(
+        &mut self,
+        application: &str,
+        group: &str,
+        text_bytes: usize,
+    ) -> Result<(), ErrorCode> {
+        let text = "x".repeat(text_bytes);
+        let at = |&partition| CommittedOffset {
+            partition,
+            offset: Offset(1),
+            text: text.clone(),
+            ..Default::default()
+        };
+        let offsets = self.partitions.iter().map(at).collect();
+        self.call(application, &GroupCommit { group: group.into(), offsets, ..Default::default() })
+            .map(drop)
+    }
+
+    /// Commits to new groups of the application "pods" until that is refused. Returns their names.
+    fn flood(&mut self, text_bytes: usize) -> Vec<String> {
+        let mut names = Vec::new();
+        loop {
+            let name = format!("pod-{text_bytes}-{}", names.len());
+            if let Err(code) = self.commit("pods", &name, text_bytes) {
+                assert_eq!(code, ErrorCode::LimitReached);
+                return names;
+            }
+            names.push(name);
+        }
+    }
+
+    /// Returns the number of partitions that the new member gets.
+    fn join(&mut self, application: &str, group: &str) -> Result<usize, ErrorCode> {
+        let subscription =
+            Some(Subscription { topics: vec!["orders".into()], pattern: String::new() });
+        let join = GroupHeartbeat {
+            group: group.into(),
+            member: "a".into(),
+            subscription,
+            ..Default::default()
+        };
+        let reply = GroupHeartbeatReply::decode(&self.call(application, &join)?.control).unwrap();
+        Ok(reply.assignment.unwrap().len())
+    }
+
+    fn join_classic(&mut self, application: &str, group: &str) -> KafkaError {
+        let protocol = JoinGroupRequestProtocol { name: "range".into(), metadata: vec![0; 10_000] };
+        let join = JoinGroupRequest {
+            group_id: group.into(),
+            session_timeout_ms: 10_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![protocol],
+            ..Default::default()
+        };
+        let client = self.world.connect_kafka(0);
+        self.world.send(client, &encode_request(&join, 5, 1, application));
+        self.world.pass(MOMENT);
+        let (_, response) =
+            decode_response::<JoinGroupRequest>(&self.world.take_bytes(client)[4..], 5).unwrap();
+        response.error_code
+    }
+
+    fn offset_count(&mut self, group: &str) -> usize {
+        let frame = self.call("tool", &offsets_of(group)).unwrap();
+        let reply = GroupOffsetsReply::decode(&frame.control).unwrap();
+        reply.partitions.iter().filter(|partition| partition.committed.is_some()).count()
+    }
+
+    fn prune(&mut self, group: &str, topic: &str, idle_ms_min: u64) -> Result<(), ErrorCode> {
+        self.call("tool", &GroupPrune { group: group.into(), topic: topic.into(), idle_ms_min })
+            .map(drop)
+    }
+
+    fn create_queue(
+        &mut self,
+        application: &str,
+        index: usize,
+        queue: &str,
+    ) -> Result<(), ErrorCode> {
+        let settings = Some(QueueSettings::default());
+        let create = QueueConfigure {
+            partition: self.partitions[index],
+            queue: queue.into(),
+            settings,
+            ..Default::default()
+        };
+        self.call(application, &create).map(drop)
+    }
+
+    /// Sends a job to the first partition, and lets "billing" lease it from its queue.
+    fn assert_billing_gets_a_job(&mut self) {
+        let partition = self.partitions[0];
+        let producer = self.connect("shop");
+        self.world.commit(producer, partition, &batch("job", 1));
+        let fetch =
+            QueueFetch { partition, queue: "bills".into(), records_max: 1, ..Default::default() };
+        let frame = self.call("billing", &fetch).unwrap();
+        assert_eq!(QueueFetchReply::decode(&frame.control).unwrap().records.len(), 1);
+    }
+}
+
+fn offsets_of(group: &str) -> GroupOffsets {
+    GroupOffsets { group: group.into(), first: PartitionId(0) }
+}
+
+#[test]
+fn dead_groups_of_one_application_keep_out_no_other_also_after_a_restart() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    scene.commit("billing", "old", 0).unwrap();
+    let dead = [scene.flood(1_000), scene.flood(0)].concat();
+    assert_eq!(scene.commit("pods", &dead[0], 4_000), Err(ErrorCode::LimitReached));
+    assert_eq!(scene.join("billing", "new"), Ok(PARTITIONS));
+
+    scene.restart();
+    assert_eq!(scene.commit("pods", "further", 0), Err(ErrorCode::LimitReached));
+    assert_eq!(scene.join_classic("pods", "further"), KafkaError::GROUP_MAX_SIZE_REACHED);
+    assert_eq!(scene.join_classic("billing", "classic"), KafkaError::MEMBER_ID_REQUIRED);
+    assert_eq!(scene.commit("billing", "old", 1_000), Ok(()));
+    assert_eq!(scene.join("billing", "old"), Ok(PARTITIONS));
+
+    for group in &dead {
+        assert_eq!(scene.offset_count(group), PARTITIONS);
+        scene.prune(group, "", 1_000).unwrap();
+    }
+    assert_eq!(scene.commit("pods", "further", 1_000), Ok(()));
+}
+
+#[test]
+fn flood_of_large_groups_leaves_room_for_a_small_one_of_the_same_account() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    scene.flood(1_000);
+    for number in 0..10 {
+        assert_eq!(scene.commit("pods", &format!("billing-{number}"), 0), Ok(()));
+    }
+
+    scene.flood(0);
+    assert_eq!(scene.commit("pods", "billing-0", 0), Ok(()));
+    assert_eq!(scene.join("pods", "billing-0"), Ok(PARTITIONS));
+}
+
+#[test]
+fn broker_with_more_groups_than_memory_serves_and_deletes_them() {
+    let mut scene = Scene::new(5 * MEMORY_BYTES);
+    scene.commit("billing", "old", 0).unwrap();
+    let dead = scene.flood(4_000);
+    assert!(dead.len() * PARTITIONS * 4_000 > MEMORY_BYTES * 3 / 4);
+
+    scene.memory_bytes.set(MEMORY_BYTES);
+    scene.restart();
+    let producer = scene.connect("shop");
+    scene.world.commit(producer, scene.partitions[0], &batch("order", 1));
+    assert_eq!(scene.join("billing", "old"), Ok(PARTITIONS));
+
+    dead.iter().for_each(|group| scene.prune(group, "", 0).unwrap());
+    assert_eq!(scene.join("billing", "new"), Ok(PARTITIONS));
+}
+
+#[test]
+fn prune_spares_a_group_that_was_just_used_and_a_topic_that_is_read() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    ["live", "stopped"].into_iter().for_each(|group| scene.commit("billing", group, 0).unwrap());
+    scene.join("billing", "live").unwrap();
+
+    for (group, topic, idle_ms_min) in
+        [("live", "", 0), ("live", "orders", 0), ("stopped", "", 60_000)]
+    {
+        assert_eq!(scene.prune(group, topic, idle_ms_min), Err(ErrorCode::GroupNotEmpty));
+        assert_eq!(scene.offset_count(group), PARTITIONS);
+    }
+    scene.prune("stopped", "orders", 0).unwrap();
+    assert_eq!(scene.offset_count("stopped"), 0);
+}
+
+#[test]
+fn held_replies_of_one_application_leave_room_for_another() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    scene.commit("pods", "wide", 4_000).unwrap();
+    let [greedy, modest] = ["pods", "billing"].map(|application| scene.connect(application));
+
+    // All further replies of the home wait for the flush of this commit.
+    scene.world.is_disk_held = true;
+    scene.world.ask(greedy, 0, &GroupCommit { group: "wide".into(), ..Default::default() });
+    (1..100).for_each(|correlation| scene.world.ask(greedy, correlation, &offsets_of("wide")));
+    scene.world.ask(modest, 1, &offsets_of("wide"));
+
+    scene.world.release_disk();
+    assert_eq!(scene.world.take_one(modest).kind, FrameKind::GroupOffsetsReply);
+}
+
+#[test]
+fn queues_of_one_application_keep_out_no_other() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    let mut refusals = Vec::new();
+    for index in 0..10 {
+        refusals.extend(
+            (0..).find_map(|number| scene.create_queue("pods", index, &format!("q{number}")).err()),
+        );
+    }
+    // The places of the first partition have run out, and in the end the memory.
+    assert_eq!((refusals[0], refusals[9]), (ErrorCode::LimitReached, ErrorCode::Overloaded));
+
+    assert_eq!(scene.create_queue("billing", 0, "bills"), Ok(()));
+    assert_eq!(scene.create_queue("billing", 10, "bills"), Ok(()));
+    scene.assert_billing_gets_a_job();
+}
+
+#[test]
+fn idle_workers_of_one_application_leave_room_for_another() {
+    let mut scene = Scene::new(MEMORY_BYTES);
+    scene.create_queue("billing", 0, "bills").unwrap();
+    scene.create_queue("pods", 1, "idle").unwrap();
+    let watch =
+        QueueWatch { partition: scene.partitions[1], queue: "idle".into(), wait_ms: 60_000 };
+    for _ in 0..7 {
+        let greedy = scene.connect("pods");
+        (0..4_000).for_each(|correlation| scene.world.ask(greedy, correlation, &watch));
+    }
+    assert_eq!(scene.call("pods", &watch).err(), Some(ErrorCode::Overloaded));
+
+    let worker = scene.connect("billing");
+    scene.world.ask(
+        worker,
+        2,
+        &QueueWatch { partition: scene.partitions[0], queue: "bills".into(), ..watch },
+    );
+    scene.assert_billing_gets_a_job();
+    assert_eq!(scene.world.take_one(worker).kind, FrameKind::QueueFetchReply);
+}
+
+#[test]
+fn partitions_of_one_application_leave_room_for_the_topics_of_another() {
+    let mut scene = Scene::new(256 << 20);
+    let refusal = (0..20)
+        .find_map(|number| scene.call("pods", &topic_create(&format!("t{number}"), 10_000)).err());
+    assert_eq!(refusal, Some(ErrorCode::LimitReached));
+    assert!(scene.call("billing", &topic_create("bills", 10_000)).is_ok());
+}

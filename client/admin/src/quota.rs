@@ -1,0 +1,275 @@
+//! Quotas of users, client ids and topics. Only those of users need a cluster key.
+
+use corelog::access::{
+    AccessChangeReply, NameError, Pattern, Principal, Quota, QuotaEntity, QuotaKind,
+};
+
+use crate::units::Bytes;
+use crate::{
+    Change, Error, ErrorKind, Operation, Preview, Result, Session, access, input, results,
+};
+
+results! {
+    struct ListedQuota(quota: &Quota, used: Option<u64>) {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        principal: Option<String> = quota.entity.user().map(ToString::to_string),
+        #[serde(skip_serializing_if = "Option::is_none")]
+        client: Option<String> = quota.entity.client_id().map(String::from),
+        #[serde(skip_serializing_if = "Option::is_none")]
+        topic: Option<String> = quota.entity.topics().map(ToString::to_string),
+        quota: &'static str = quota.kind.name(),
+        limit: u64 = quota.limit,
+        /// Only for disk space: the bytes in use, a few seconds ago.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        used: Option<u64>,
+        #[serde(skip)]
+        source: Quota = quota.clone(),
+    }
+
+    struct ChangedQuotas(quotas: &[Quota], reply: &AccessChangeReply) {
+        quotas: Vec<ListedQuota> = quotas.iter().map(|quota| ListedQuota::of(quota, None)).collect(),
+        /// The brokers that have not confirmed the change.
+        brokers_behind: Vec<u32> = reply.brokers_behind.iter().map(|broker| broker.0).collect(),
+    }
+}
+
+// The entity of a command. A doc comment here would replace the command's help text.
+#[derive(clap::Args, Clone, Debug, serde::Deserialize, schemars::JsonSchema)]
+struct Selection {
+    /// A user, CN=NAME, URI=NAME or JWT=SUBJECT. '*' is the default for each user.
+    principal: Option<String>,
+    /// Kafka's client.id, or the name of a native client. '*' is the default for each id. With a user: only its clients.
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// A topic, or all topics with a prefix together, as in 'logs-*'.
+    #[arg(long, value_name = "TOPIC")]
+    topic: Option<String>,
+}
+
+impl Selection {
+    fn entity(&self) -> Result<Option<QuotaEntity>> {
+        let user = self.principal.as_deref().map(access::principal).transpose().map_err(invalid)?;
+        match (user, self.client.as_deref(), self.topic.as_deref()) {
+            (user, None, None) => Ok(user.map(QuotaEntity::User)),
+            (user, Some(id), None) => Ok(Some(QuotaEntity::Client { user, id: id.into() })),
+            (None, None, Some(topic)) => Ok(Some(QuotaEntity::Topics(Pattern::from_text(topic)))),
+            _ => Err(ErrorKind::Input
+                .error("the quota of a topic holds for all clients", "name only the topic")),
+        }
+    }
+
+    fn required_entity(&self) -> Result<QuotaEntity> {
+        let missing =
+            || ErrorKind::Input.error("a quota needs an owner", "name a user, --client or --topic");
+        self.entity()?.ok_or_else(missing)
+    }
+}
+
+fn invalid(error: NameError) -> Error {
+    ErrorKind::Input.error(error, "see `corelog quota set --help`")
+}
+
+input! {
+    /// List the quotas, and the use of those on disk space.
+    ///
+    /// With a user, a client id or a topic: only the quotas that hold for it, its own or the defaults.
+    pub struct ListQuotas {
+        #[command(flatten)]
+        #[serde(flatten)]
+        selection: Selection,
+    }
+}
+
+impl Operation for ListQuotas {
+    type Output = Vec<ListedQuota>;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let mut quotas = session.admin.list_quotas()?;
+        if let Some(entity) = self.selection.entity()? {
+            quotas = in_force(&quotas, &entity);
+        }
+
+        // An older broker has no such quota, and would not understand the question.
+        let has_disk_quota = quotas.iter().any(|quota| quota.kind == QuotaKind::Disk);
+        let uses = if has_disk_quota { session.admin.list_disk_quota_uses()? } else { Vec::new() };
+        let with_use = |quota: &Quota| {
+            let used = uses.iter().find(|used| Some(&used.topics) == quota.entity.topics());
+            ListedQuota::of(quota, used.map(|used| used.bytes))
+        };
+        Ok(quotas.iter().map(with_use).collect())
+    }
+}
+
+/// All quotas that cover a topic, or the most specific quota of each kind for a client.
+fn in_force(quotas: &[Quota], entity: &QuotaEntity) -> Vec<Quota> {
+    if let Some(wanted) = entity.topics() {
+        let covers = |quota: &&Quota| {
+            quota.entity.topics().is_some_and(|pattern| pattern.matches(wanted.name()))
+        };
+        return quotas.iter().filter(covers).cloned().collect();
+    }
+
+    let candidates = QuotaEntity::candidates(entity.user(), entity.client_id());
+    let find = |entity: &QuotaEntity, kind| {
+        quotas.iter().find(|quota| quota.entity == *entity && quota.kind == kind)
+    };
+    let of_kind = |kind| candidates.iter().find_map(|entity| find(entity, kind));
+    QuotaKind::ALL.into_iter().filter_map(of_kind).cloned().collect()
+}
+
+input! {
+    /// Limit a user, a client id, or the disk space of topics. Other quotas stay as they are.
+    ///
+    /// Example: corelog quota set shop --bytes-in 10MiB --connections 100
+    ///
+    /// Example: corelog quota set --topic 'logs-*' --disk 500GiB
+    pub struct SetQuotas {
+        #[command(flatten)]
+        #[serde(flatten)]
+        selection: Selection,
+        /// Bytes that may be produced per second, on each broker, as in 10MiB.
+        #[arg(long, value_name = "SIZE")]
+        bytes_in: Option<Bytes>,
+        /// Bytes that may be fetched per second, on each broker.
+        #[arg(long, value_name = "SIZE")]
+        bytes_out: Option<Bytes>,
+        /// Requests per second, on each broker. Each batch is one. Heartbeats, commits and acknowledgments are free.
+        #[arg(long, value_name = "NUMBER")]
+        requests: Option<u64>,
+        /// Open connections of a user, on each broker. A client has one for each shard that it uses.
+        #[arg(long, value_name = "NUMBER")]
+        connections: Option<u64>,
+        /// New producer ids per minute, on each broker. A producer that starts needs one for each partition.
+        #[arg(long, value_name = "NUMBER")]
+        producer_ids: Option<u64>,
+        /// Partitions of the topics that a user has created, in the whole cluster.
+        #[arg(long, value_name = "NUMBER")]
+        partitions: Option<u64>,
+        /// Size of one copy of the topics' records, in the whole cluster. At that size they refuse new records.
+        #[arg(long, value_name = "SIZE")]
+        disk: Option<Bytes>,
+    }
+}
+
+impl SetQuotas {
+    fn quotas(&self) -> Result<Vec<Quota>> {
+        let entity = self.selection.required_entity()?;
+        let limit_of = |kind| match kind {
+            QuotaKind::BytesIn => self.bytes_in.map(|size| size.bytes),
+            QuotaKind::BytesOut => self.bytes_out.map(|size| size.bytes),
+            QuotaKind::Requests => self.requests,
+            QuotaKind::Connections => self.connections,
+            QuotaKind::ProducerIds => self.producer_ids,
+            QuotaKind::Partitions => self.partitions,
+            QuotaKind::Disk => self.disk.map(|size| size.bytes),
+        };
+        let quota_of = |kind| Some(Quota { entity: entity.clone(), kind, limit: limit_of(kind)? });
+        let quotas: Vec<_> = QuotaKind::ALL.into_iter().filter_map(quota_of).collect();
+
+        if quotas.is_empty() {
+            return Err(ErrorKind::Input
+                .error("no limit is given", "add one, such as --bytes-in or --disk"));
+        }
+        quotas.iter().try_for_each(Quota::check).map_err(invalid)?;
+        Ok(quotas)
+    }
+}
+
+impl Operation for SetQuotas {
+    type Output = ChangedQuotas;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let quotas = self.quotas()?;
+        let reply = session.admin.set_quotas(&quotas)?;
+
+        // A quota for a missing user is legal, but more often a typo. The change is made, so a failed list is no error.
+        if let Some(name) = self.selection.required_entity()?.user().and_then(Principal::user_name)
+            && let Ok(users) = session.admin.list_users()
+            && !users.iter().any(|user| user.name == name)
+        {
+            session.warn(format!(
+                "user {name} does not exist yet: add it with `corelog user add {name}`"
+            ));
+        }
+        Ok(changed(session, &quotas, &reply))
+    }
+}
+
+impl Change for SetQuotas {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        self.quotas().map(|_| Preview::default())
+    }
+}
+
+input! {
+    /// Remove quotas of a user, a client id or topics. The defaults then hold.
+    pub struct RemoveQuotas {
+        #[command(flatten)]
+        #[serde(flatten)]
+        selection: Selection,
+        /// The quotas to remove, such as bytes-in. Default: all.
+        #[arg(value_name = "QUOTA")]
+        #[serde(default, deserialize_with = "crate::operation::non_empty")]
+        quotas: Vec<String>,
+    }
+}
+
+impl RemoveQuotas {
+    /// The broker ignores the removal of a missing quota. The name may be mistyped, so that is an error here.
+    fn find(&self, session: &Session) -> Result<(QuotaEntity, Vec<Quota>)> {
+        let is_kind = |name: &str| QuotaKind::ALL.iter().any(|kind| kind.name() == name);
+        if let Some(name) = self.quotas.iter().find(|name| !is_kind(name)) {
+            let fix = format!("use one of {}", QuotaKind::ALL.map(QuotaKind::name).join(", "));
+            return Err(ErrorKind::Input.error(format!("no quota is named {name:?}"), fix));
+        }
+
+        // In `quota remove --client loader bytes-in`, the first word is no user.
+        let mut selection = self.selection.clone();
+        let mut names = self.quotas.clone();
+        if selection.client.is_some() || selection.topic.is_some() {
+            names.extend(selection.principal.take_if(|word| is_kind(word)));
+        }
+        let entity = selection.required_entity()?;
+
+        let is_named =
+            |kind: QuotaKind| names.is_empty() || names.iter().any(|name| name == kind.name());
+        let mut found = session.admin.list_quotas()?;
+        found.retain(|quota| quota.entity == entity && is_named(quota.kind));
+        if found.is_empty() {
+            let message = format!("{entity} has no such quota of its own");
+            return Err(ErrorKind::NotFound
+                .error(message, "see `corelog quota list`; the defaults belong to '*'"));
+        }
+        Ok((entity, found))
+    }
+}
+
+impl Operation for RemoveQuotas {
+    type Output = ChangedQuotas;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let (entity, found) = self.find(session)?;
+        let kinds: Vec<_> = found.iter().map(|quota| quota.kind).collect();
+        let reply = session.admin.remove_quotas(&entity, &kinds)?;
+        Ok(changed(session, &found, &reply))
+    }
+}
+
+impl Change for RemoveQuotas {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        Ok(Preview::default())
+    }
+
+    fn check(&self, session: &Session) -> Result<()> {
+        self.find(session).map(drop)
+    }
+}
+
+fn changed(session: &Session, quotas: &[Quota], reply: &AccessChangeReply) -> ChangedQuotas {
+    for broker in &reply.brokers_behind {
+        session.warn(format!(
+            "broker {broker} has not confirmed the change: see `corelog cluster status`"
+        ));
+    }
+    ChangedQuotas::of(quotas, reply)
+}

@@ -1,0 +1,56 @@
+//! Cuts a short batch out of a costly one, for a reader that must bound the work of each step.
+
+use super::{Codec, PackFault};
+use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchView, Compression, Effort};
+
+/// Records and headers of an excerpt together, unless its first record has more.
+const EXCERPT_ITEMS_MAX: usize = 16_384;
+/// An excerpt ends with the record that reaches this size.
+const EXCERPT_BYTES: usize = 1 << 20;
+
+/// Some consecutive records of a stored batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Excerpt {
+    /// An uncompressed batch in which the records keep their offset deltas.
+    pub batch: Vec<u8>,
+    /// The offset delta at which the next excerpt begins.
+    pub end_delta: u32,
+}
+
+impl Codec {
+    /// Returns the first records of a stored batch from this offset delta on.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn excerpt(
+        &mut self,
+        batch: &[u8],
+        first_delta: u32,
+        effort: &mut Effort,
+    ) -> Result<Excerpt, PackFault> {
+        let plain = self.open(batch, effort)?;
+        let view = BatchView::check_header(&plain).map_err(PackFault::Records)?;
+
+        let mut kept = vec![0; BATCH_HEADER_BYTES];
+        let mut record_count = 0;
+        let mut items = 0;
+        let mut records = view.records();
+        let end_delta = loop {
+            let rest = records.rest();
+            let Some(Ok(record)) = records.next() else { break view.header().offsets };
+            if record.offset_delta < first_delta {
+                continue;
+            }
+
+            items += 1 + record.headers().len();
+            if record_count > 0 && items > EXCERPT_ITEMS_MAX || kept.len() >= EXCERPT_BYTES {
+                break record.offset_delta;
+            }
+            kept.extend_from_slice(&rest[..rest.len() - records.rest().len()]);
+            record_count += 1;
+        };
+
+        BatchHeader { record_count, ..*view.header() }.seal(Compression::None, &mut kept);
+        Ok(Excerpt { batch: kept, end_delta })
+    }
+}

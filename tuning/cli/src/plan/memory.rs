@@ -1,0 +1,91 @@
+//! The budget and the connections of a shard, from the numbers of topics, groups and clients.
+//!
+//! All of them may belong to one account. The broker's health warns when an account has about half of a resource, so the
+//! plan gives twice the need.
+
+use corelog_tuning::default_shard_bytes;
+
+use super::Planner;
+use super::document::Document;
+use crate::text::{bytes, count};
+
+/// The broker's estimate for a group with a few members.
+const GROUP_BYTES: u64 = 4 << 10;
+/// A group's offset, owner and subscription of one partition.
+const GROUP_PARTITION_BYTES: u64 = 200;
+const GROUP_PARTITIONS_DEFAULT: u64 = 200;
+/// The topic `__groups` has so many partitions.
+const COORDINATORS_MAX: u64 = 16;
+/// The buffers of a busy connection.
+const CONNECTION_BYTES: u64 = 64 << 10;
+/// The default of `network.connections_max`.
+const CONNECTIONS_DEFAULT: u64 = 10_000;
+
+impl Planner<'_> {
+    pub fn write_budget(&self, document: &mut Document) {
+        let memory = self.host.memory_bytes();
+        let default = default_shard_bytes(memory, self.shards());
+        // The other half is for indexes and sockets.
+        let most = (memory.unwrap_or(u64::MAX) / 2 / self.shards()).min(1 << 40);
+        let needed = self.needed_budget();
+
+        // Whole MiB, and at least the broker's minimum.
+        let budget = (needed.max(default).min(most) >> 20).max(8) << 20;
+        let origin = if budget == default {
+            "the default on this host"
+        } else {
+            "within half of the memory"
+        };
+        let reason = format!(
+            "{}, {origin}. --topics {}, --groups {} and --clients {} need {}.",
+            bytes(budget),
+            self.workload.topics,
+            self.workload.groups,
+            self.workload.clients,
+            bytes(needed)
+        );
+        document.number("shard_bytes", budget, &reason);
+        document.summary.push(format!("Memory of each shard: {reason}"));
+
+        if needed > budget {
+            document.warn(&format!(
+                "The groups and clients need a host with {}: add memory or brokers.",
+                bytes(2 * needed * self.shards())
+            ));
+        }
+    }
+
+    /// The least budget of one shard, in bytes.
+    fn needed_budget(&self) -> u64 {
+        let workload = self.workload;
+        let partitions = workload.topics * workload.topic_partitions;
+        let group_partitions =
+            workload.group_partitions.unwrap_or(partitions.min(GROUP_PARTITIONS_DEFAULT));
+        let group_bytes = GROUP_BYTES + group_partitions * GROUP_PARTITION_BYTES;
+
+        let stored = workload.groups * group_bytes / self.shards().min(COORDINATORS_MAX);
+        // A client may have a connection to each shard.
+        let borrowed = workload.clients * CONNECTION_BYTES;
+
+        // Clients may fill three quarters of a budget, and their stored state half of that.
+        let admitted = (2 * stored).max(stored + borrowed);
+        (2 * admitted * 4 / 3).next_multiple_of(1 << 20)
+    }
+
+    /// The limit of one shard's connections.
+    pub fn connections_max(&self) -> u64 {
+        (2 * self.workload.clients).max(CONNECTIONS_DEFAULT)
+    }
+
+    /// Writes nothing if the default is enough.
+    pub fn write_network(&self, document: &mut Document) {
+        if self.connections_max() > CONNECTIONS_DEFAULT {
+            let clients = count(self.workload.clients as f64);
+            let reason = format!(
+                "Twice the {clients} clients, since one account never gets all connections."
+            );
+            document.section("network");
+            document.number("connections_max", self.connections_max(), &reason);
+        }
+    }
+}
