@@ -11,6 +11,7 @@ mod history;
 mod hostile;
 mod latency;
 mod load;
+mod neighbours;
 mod os;
 mod place;
 mod queues;
@@ -65,6 +66,8 @@ enum Check {
     Hostile(OnDisk<hostile::Arguments>),
     /// Measure a producer beside a storm of TLS handshakes and wrong passwords, and the memory that TLS takes
     Storm(OnDisk<storm::Arguments>),
+    /// Measure one application alone, and beside each of ten careless ones; also on Kafka
+    Neighbours(OnDisk<neighbours::Arguments>),
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
     /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
@@ -117,6 +120,7 @@ fn run_check(check: Check) -> Result<bool> {
         Check::ClusterFaults(arguments) => faults::cluster::run(&arguments),
         Check::Hostile(command) => command.run(hostile::run),
         Check::Storm(command) => command.run(storm::run),
+        Check::Neighbours(command) => command.run(neighbours::run),
         Check::Space(command) => command.run(space::run),
         Check::Groups(command) => command.run(groups::run),
         Check::Queues(command) => command.run(queues::run),

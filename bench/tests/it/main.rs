@@ -9,6 +9,7 @@ mod idle_topics;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod machine;
+mod neighbours;
 mod report;
 mod space;
 mod stages;

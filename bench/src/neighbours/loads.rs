@@ -1,0 +1,363 @@
+//! The careless applications. Each has a client id of its own, and a thread for each of its clients.
+//!
+//! The broker may slow a load down or refuse it. Its clients then go on, and connect again if they must.
+
+use std::fmt;
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use corelog_kafka::message::*;
+use corelog_protocol::batch::{Compression, HEADERS_PER_RECORD_MAX, Header};
+use corelog_protocol::compression::pack_batch;
+
+use super::Arguments;
+use super::kafka::{self, Call, Connection};
+use crate::os;
+use crate::report::{megabytes, thousands};
+
+/// The topic with old records. Each cold reader has one of its partitions.
+const BACKLOG: &str = "backlog";
+const BACKLOG_PARTITIONS: i32 = 50;
+const BACKLOG_BATCH_RECORDS: u32 = 100;
+const RECORD: [u8; 1_000] = [7; 1_000];
+const BACKLOG_BATCH_BYTES: usize = BACKLOG_BATCH_RECORDS as usize * RECORD.len();
+/// The topic of the floods of groups and ids.
+const WIDE: &str = "wide";
+const WIDE_PARTITIONS: i32 = 200;
+/// The topic of all large or costly batches.
+const SINK: &str = "sink";
+/// Pause of a client after a refusal or a closed connection.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// The loads that leave state or work behind come last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Load {
+    /// 8 connections produce batches of 1 MB
+    Bulk,
+    /// 50 consumers read old records
+    ColdReaders,
+    /// 100 clients connect, ask for all topics, and disconnect
+    Storm,
+    /// 200 consumers ask for 50 MB each, and never read the response
+    Frozen,
+    /// 40 consumers wait for records in all idle topics
+    Waiting,
+    /// 30 producers send records of 10 MB
+    LargeRecords,
+    /// 16 producers send small compressed batches with 8 million headers
+    Batches,
+    /// 32 clients commit 200 offsets, each time in a new group
+    Groups,
+    /// 32 clients take new transactional ids, and write to 20 partitions with new producer ids
+    Ids,
+    /// 8 clients join new groups with costly patterns
+    Patterns,
+}
+
+impl Load {
+    fn clients(self) -> i32 {
+        match self {
+            Self::Bulk | Self::Patterns => 8,
+            Self::ColdReaders => BACKLOG_PARTITIONS,
+            Self::Storm => 100,
+            Self::Frozen => 200,
+            Self::Waiting => 40,
+            Self::LargeRecords => 30,
+            Self::Batches => 16,
+            Self::Groups | Self::Ids => 32,
+        }
+    }
+}
+
+/// A broker that has the topics of the loads.
+pub struct Loads {
+    address: SocketAddr,
+    idle_topics: Vec<String>,
+    /// Batches in each partition of the backlog.
+    backlog_batches: usize,
+}
+
+/// The service that a load has got.
+#[derive(Default)]
+pub struct Served {
+    requests: u64,
+    bytes: u64,
+    /// Refusals and closed connections.
+    failures: u64,
+    first_failure: Option<String>,
+    time: Duration,
+}
+
+impl Loads {
+    pub fn prepare(address: SocketAddr, arguments: &Arguments, chosen: &[Load]) -> Result<Self> {
+        let mut connection = Connection::open(address, "setup")?;
+        // The first search for a coordinator creates its topic: that of groups, and that of transactions.
+        for key_type in [0, 1] {
+            connection.call(&FindCoordinatorRequest {
+                key: "setup".into(),
+                key_type,
+                ..Default::default()
+            })?;
+        }
+
+        let name = |number| format!("department.service.events.of-team-{number:06}");
+        let idle_topics: Vec<_> = (0..arguments.topics).map(name).collect();
+        connection.create_topics(&idle_topics, 1, &[])?;
+        connection.create_topics(&[WIDE.into()], WIDE_PARTITIONS, &[])?;
+        connection.create_topics(&[BACKLOG.into()], BACKLOG_PARTITIONS, &[])?;
+        let configs = [("max.message.bytes", "12000000"), ("retention.bytes", "1000000000")];
+        connection.create_topics(&[SINK.into()], 1, &configs)?;
+
+        let round_bytes = BACKLOG_PARTITIONS as usize * BACKLOG_BATCH_BYTES;
+        let backlog_batches = (arguments.backlog_mb * 1_000_000 / round_bytes).max(1);
+        if chosen.iter().any(|load| matches!(load, Load::ColdReaders | Load::Frozen)) {
+            let mut batch = kafka::batch_of(BACKLOG_BATCH_RECORDS, &RECORD, &[])?;
+            let round = kafka::produce(BACKLOG, 0..BACKLOG_PARTITIONS, batch.finish());
+            for _ in 0..backlog_batches {
+                connection.call(&round)?;
+            }
+        }
+        Ok(Self { address, idle_topics, backlog_batches })
+    }
+
+    /// Runs a load for as long as `measure` takes.
+    pub fn during(&self, load: Load, measure: impl FnOnce()) -> Result<Served> {
+        let application = &Application {
+            loads: self,
+            load,
+            repeated: self.repeated_request(load)?,
+            name_count: AtomicU64::new(0),
+            state: Mutex::default(),
+            stopped: Condvar::new(),
+        };
+        let begin = Instant::now();
+        std::thread::scope(|scope| {
+            for client in 0..load.clients() {
+                scope.spawn(move || application.run_client(client));
+            }
+            measure();
+            Ok(Served { time: begin.elapsed(), ..application.stop() })
+        })
+    }
+
+    /// Encodes the request that all clients of a load repeat. It is empty if their requests differ.
+    fn repeated_request(&self, load: Load) -> Result<Vec<u8>> {
+        let client_id = load.to_string();
+        let produce = |batch: &[u8]| kafka::produce(SINK, 0..1, batch).encode(&client_id);
+        let fetch = |topics| {
+            FetchRequest { topics, max_wait_ms: 500, min_bytes: 1, ..Default::default() }
+                .encode(&client_id)
+        };
+        Ok(match load {
+            Load::Bulk => produce(kafka::batch_of(1_000, &RECORD, &[])?.finish()),
+            Load::LargeRecords => produce(kafka::batch_of(1, &vec![7; 10_000_000], &[])?.finish()),
+            Load::Batches => {
+                let headers = [Header { name: "", value: None }; HEADERS_PER_RECORD_MAX];
+                let plain = kafka::batch_of(31_250, &[], &headers)?.take(Vec::new());
+                produce(&pack_batch(Compression::Zstd, plain))
+            }
+            Load::Storm => {
+                MetadataRequest { topics: None, ..Default::default() }.encode(&client_id)
+            }
+            // A broker may cut a response down to what the sockets hold. The further requests then fill them.
+            Load::Frozen => {
+                fetch(vec![kafka::fetched_topic(BACKLOG, 0..BACKLOG_PARTITIONS, 0)]).repeat(8)
+            }
+            Load::Waiting => fetch(
+                self.idle_topics.iter().map(|name| kafka::fetched_topic(name, 0..1, 0)).collect(),
+            ),
+            Load::ColdReaders | Load::Groups | Load::Ids | Load::Patterns => Vec::new(),
+        })
+    }
+}
+
+/// A load while it runs.
+struct Application<'a> {
+    loads: &'a Loads,
+    load: Load,
+    repeated: Vec<u8>,
+    name_count: AtomicU64,
+    state: Mutex<State>,
+    stopped: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    is_stopped: bool,
+    sockets: Vec<Weak<TcpStream>>,
+    served: Served,
+}
+
+impl Application<'_> {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends all clients, also those that wait for the broker.
+    fn stop(&self) -> Served {
+        let mut state = self.state();
+        state.is_stopped = true;
+        for socket in state.sockets.iter().filter_map(Weak::upgrade) {
+            _ = socket.shutdown(Shutdown::Both);
+        }
+        self.stopped.notify_all();
+        std::mem::take(&mut state.served)
+    }
+
+    fn run_client(&self, client: i32) {
+        // The victim must wait only for the broker, and not for the bench's own threads.
+        _ = os::lowest_priority();
+        while !self.state().is_stopped {
+            if let Err(error) =
+                self.connect().and_then(|connection| self.use_connection(connection, client))
+            {
+                self.on_failure(format!("{error:#}"));
+            }
+        }
+    }
+
+    fn connect(&self) -> Result<Connection> {
+        let connection = Connection::open(self.loads.address, &self.load.to_string())?;
+        let mut state = self.state();
+        ensure!(!state.is_stopped, "the load has ended");
+        state.sockets.retain(|socket| socket.strong_count() > 0);
+        state.sockets.push(connection.socket());
+        Ok(connection)
+    }
+
+    /// Most loads go on until their connection fails, which `stop` brings about.
+    fn use_connection(&self, mut connection: Connection, client: i32) -> Result<()> {
+        let connection = &mut connection;
+        loop {
+            match self.load {
+                Load::Bulk | Load::LargeRecords | Load::Batches => {
+                    self.exchange::<ProduceRequest>(connection, &self.repeated)?;
+                }
+                Load::ColdReaders => self.read_backlog(connection, client)?,
+                Load::Storm => return self.repeat_undecoded(connection),
+                Load::Waiting => self.repeat_undecoded(connection)?,
+                Load::Frozen => return self.freeze(connection),
+                Load::Groups => {
+                    self.call(
+                        connection,
+                        &kafka::commit(&self.new_name(), WIDE, WIDE_PARTITIONS, 0),
+                    )?;
+                }
+                Load::Ids => self.take_ids(connection)?,
+                Load::Patterns => {
+                    let mut join = kafka::join(&self.new_name());
+                    join.subscribed_topic_regex = Some(format!("(?:.*){{80}}{}", join.group_id));
+                    self.call(connection, &join)?;
+                }
+            }
+        }
+    }
+
+    fn repeat_undecoded(&self, connection: &mut Connection) -> Result<()> {
+        connection.send(&self.repeated)?;
+        self.on_served(connection.receive_bytes()?.len());
+        Ok(())
+    }
+
+    fn freeze(&self, connection: &mut Connection) -> Result<()> {
+        connection.send(&self.repeated)?;
+        connection.receive_length()?;
+        self.on_served(0);
+        drop(self.stopped.wait_while(self.state(), |state| !state.is_stopped));
+        Ok(())
+    }
+
+    /// Reads one partition once. All batches have the same size, so the length of a response gives the next offset.
+    fn read_backlog(&self, connection: &mut Connection, partition: i32) -> Result<()> {
+        let mut batches = 0;
+        while batches < self.loads.backlog_batches {
+            let offset = batches as i64 * i64::from(BACKLOG_BATCH_RECORDS);
+            let topics = vec![kafka::fetched_topic(BACKLOG, partition..=partition, offset)];
+            let fetch =
+                FetchRequest { topics, max_wait_ms: 500, min_bytes: 1, ..Default::default() };
+            connection.send(&fetch.encode(&self.load.to_string()))?;
+
+            let bytes = connection.receive_bytes()?.len();
+            if bytes < BACKLOG_BATCH_BYTES {
+                self.on_failure("a fetch has got no records".into());
+            } else {
+                self.on_served(bytes);
+                batches += bytes / BACKLOG_BATCH_BYTES;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_ids(&self, connection: &mut Connection) -> Result<()> {
+        self.call(connection, &kafka::init_producer(Some(self.new_name())))?;
+        if let Some(producer) = self.call(connection, &kafka::init_producer(None))? {
+            let mut batch = kafka::batch_of(1, &[], &[])?;
+            kafka::stamp(&mut batch, &producer, 0)?;
+            self.call(connection, &kafka::produce(WIDE, 0..20, batch.finish()))?;
+        }
+        Ok(())
+    }
+
+    fn new_name(&self) -> String {
+        format!("{}-{}", self.load, self.name_count.fetch_add(1, Ordering::Relaxed))
+    }
+
+    fn call<R: Call>(
+        &self,
+        connection: &mut Connection,
+        request: &R,
+    ) -> Result<Option<R::Response>> {
+        self.exchange::<R>(connection, &request.encode(&self.load.to_string()))
+    }
+
+    /// Makes one request, and counts it. Returns `None` if the broker has refused it.
+    fn exchange<R: Call>(
+        &self,
+        connection: &mut Connection,
+        request: &[u8],
+    ) -> Result<Option<R::Response>> {
+        let response = connection.exchange::<R>(request)?;
+        if let Some(error) = R::error(&response) {
+            self.on_failure(format!("{}: {error:?}", R::NAME));
+            return Ok(None);
+        }
+        self.on_served(request.len());
+        Ok(Some(response))
+    }
+
+    fn on_served(&self, bytes: usize) {
+        let mut state = self.state();
+        state.served.requests += 1;
+        state.served.bytes += bytes as u64;
+    }
+
+    fn on_failure(&self, text: String) {
+        let mut state = self.state();
+        state.served.failures += 1;
+        state.served.first_failure.get_or_insert(text);
+        drop(state);
+        std::thread::sleep(BACKOFF);
+    }
+}
+
+impl Served {
+    pub fn requests(&self) -> u64 {
+        self.requests
+    }
+}
+
+impl fmt::Display for Served {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rate = megabytes((self.bytes as f64 / self.time.as_secs_f64()) as u64);
+        write!(f, "{} requests served, {rate}/s", thousands(self.requests as f64))?;
+        match &self.first_failure {
+            Some(first) => write!(f, "; {} failed, first {first}", thousands(self.failures as f64)),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! `check neighbours`: one application, the *victim*, works alone and then beside each of several careless applications.
+//! The broker has default settings, no quota and no logins, so only their client ids tell the applications apart.
+//!
+//! `victim` measures the activities of `native_victim` and `kafka_victim`. `loads` has the careless applications.
+//! All but the native victim speak Kafka's protocol through `kafka`, so the same check runs against Kafka.
+
+mod kafka;
+mod kafka_victim;
+mod loads;
+mod native_victim;
+mod target;
+mod victim;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use loads::{Load, Loads};
+use target::Target;
+use victim::{Outcome, Victim};
+
+use crate::conditions::{self, Watch};
+use crate::report::{Bounds, Table, megabytes, thousands};
+use crate::{latency, os};
+
+#[derive(Args, Debug)]
+pub struct Arguments {
+    /// Program of the broker (default: the broker within this program)
+    #[arg(long)]
+    broker: Option<PathBuf>,
+    /// Memory budget of each shard, in MiB (default: the broker's own choice)
+    #[arg(long)]
+    shard_mib: Option<u32>,
+    /// Shards of the broker
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    shards: u16,
+    /// Measure this Kafka instead: one broker without topics. The check leaves its topics and groups there
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["broker", "shard_mib", "shards"])]
+    kafka: Option<SocketAddr>,
+    /// Process of that Kafka, to report its memory
+    #[arg(long, requires = "kafka")]
+    kafka_pid: Option<u32>,
+    /// The loads, separated by commas (default: all)
+    #[arg(long, value_delimiter = ',')]
+    loads: Vec<Load>,
+    /// Length of the measurement beside each load
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// Idle topics
+    #[arg(long, default_value_t = 10_000)]
+    topics: usize,
+    /// Old records for the cold readers and the frozen consumers, in MB
+    #[arg(long, default_value_t = 500)]
+    backlog_mb: usize,
+    /// Report latencies and steps without judging them, for a busy machine
+    #[arg(long)]
+    no_speed_bounds: bool,
+}
+
+/// The victim's p99 beside a load may be this multiple of its p99 alone, or [`P99_NANOS_FLOOR`] if that is more.
+const P99_RATIO_MAX: u64 = 3;
+const P99_NANOS_FLOOR: u64 = 10_000_000;
+/// Processor time of one step of a shard.
+const STEP_NANOS_MAX: u64 = 5_000_000;
+
+/// Returns whether every bound is met.
+pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
+    println!("{}", conditions::machine());
+    os::demand_open_files(4_000)?;
+    let watch = Watch::start();
+    let length = Duration::from_secs(arguments.seconds.into());
+    let chosen = if arguments.loads.is_empty() { Load::value_variants() } else { &arguments.loads };
+
+    let target = Target::start(arguments, folder)?;
+    let loads = Loads::prepare(target.kafka_address(), arguments, chosen)?;
+    let mut judge =
+        Judge { target, bounds: Bounds::new(), has_speed_bounds: !arguments.no_speed_bounds };
+
+    // A slow baseline would hide the harm of the loads. So the disk first settles, and Kafka compiles its code.
+    Victim::open(&judge.target, "warm-up").work(length / 2);
+
+    println!("\n== alone");
+    let mut victim = Victim::open(&judge.target, "alone");
+    victim.work(length);
+    let alone = victim.finish();
+    judge.add("alone", &alone, &alone)?;
+
+    for &load in chosen {
+        println!("\n== beside {load}");
+        if load == Load::Bulk {
+            let served = loads.during(load, || std::thread::sleep(length / 2))?;
+            println!("the load without the victim: {served}");
+        }
+
+        let mut victim = Victim::open(&judge.target, &load.to_string());
+        let served = loads.during(load, || victim.work(length))?;
+        println!("the load: {served}");
+        // A load that the broker never serves would prove nothing.
+        judge.bounds.at_least(
+            &format!("{load}: served requests"),
+            served.requests() as f64,
+            1.0,
+            thousands,
+        );
+        judge.add(&load.to_string(), &victim.finish(), &alone)?;
+    }
+
+    println!("\n{}\n", watch.stop());
+    Ok(judge.bounds.report())
+}
+
+/// Prints each measurement, and collects its bounds.
+struct Judge {
+    target: Target,
+    bounds: Bounds,
+    has_speed_bounds: bool,
+}
+
+impl Judge {
+    fn add(&mut self, phase: &str, outcomes: &[Outcome], alone: &[Outcome]) -> Result<()> {
+        let mut table = Table::new("victim | done | p50 | p99 | max | p99 / alone | duplicates");
+        let mut slow_count = 0;
+        for (outcome, alone) in outcomes.iter().zip(alone) {
+            let nanos = outcome.latencies.at(0.99);
+            let nanos_alone = alone.latencies.at(0.99).max(1);
+            let is_slow =
+                outcome.is_timed && nanos > P99_NANOS_FLOOR.max(P99_RATIO_MAX * nanos_alone);
+            slow_count += u32::from(is_slow);
+
+            let mark = if is_slow { "SLOW " } else { "" };
+            let ratio = format!("{mark}{:.1}", nanos as f64 / nanos_alone as f64);
+            let [p50, p99, _, max] = outcome.latencies.summary().cells();
+            let done = thousands(outcome.done as f64);
+            table.row([
+                outcome.name.into(),
+                done,
+                p50,
+                p99,
+                max,
+                ratio,
+                outcome.duplicates.to_string(),
+            ]);
+        }
+        print!("{table}");
+
+        let mut error_count = 0;
+        for outcome in outcomes {
+            if let Some(error) = &outcome.error {
+                println!("{} has FAILED: {error:#}", outcome.name);
+                error_count += 1;
+            }
+        }
+
+        let duplicates: u64 = outcomes.iter().map(|outcome| outcome.duplicates).sum();
+        let failures = (error_count + duplicates) as f64;
+        self.bounds.at_most(&format!("{phase}: errors and duplicates"), failures, 0.0, thousands);
+        if self.has_speed_bounds {
+            self.bounds.at_most(
+                &format!("{phase}: slow activities"),
+                slow_count.into(),
+                0.0,
+                thousands,
+            );
+        }
+        self.add_broker(phase)
+    }
+
+    fn add_broker(&mut self, phase: &str) -> Result<()> {
+        self.target.check()?;
+        if let Some(bytes) = self.target.take_peak_bytes() {
+            println!("the broker's memory: at most {}", megabytes(bytes));
+            if let Some(bytes_max) = self.target.bytes_max() {
+                self.bounds.at_most(&format!("{phase}: memory"), bytes, bytes_max, megabytes);
+            }
+        }
+
+        match self.target.longest_step_nanos() {
+            Ok(nanos) => {
+                println!("the longest step of the last 30 to 60 s: {}", latency::show(nanos));
+                if self.has_speed_bounds {
+                    self.bounds.at_most(
+                        &format!("{phase}: longest step"),
+                        nanos,
+                        STEP_NANOS_MAX,
+                        latency::show,
+                    );
+                }
+            }
+            Err(error) => println!("the longest step is unknown: {error:#}"),
+        }
+        Ok(())
+    }
+}

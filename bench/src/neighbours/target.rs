@@ -1,0 +1,97 @@
+//! The broker under test, and the figures of its process.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::Arguments;
+use crate::brokers::{Brokers, Program, all_cores, base_config};
+use crate::load::admin::Admin;
+use crate::os;
+use crate::report::megabytes;
+
+/// The counter with the processor time of a shard's longest step in the last 30 to 60 s.
+const LONGEST_STEP: &str = "driver_step_longest_us";
+
+pub enum Target {
+    Corelog { brokers: Box<Brokers>, bytes_max: u64 },
+    Kafka { address: SocketAddr, process: Option<u32> },
+}
+
+impl Target {
+    /// Starts Corelog, unless the arguments name a Kafka. Later threads of the bench stay off the cores of the shards.
+    pub fn start(arguments: &Arguments, folder: &Path) -> Result<Self> {
+        let shards = usize::from(arguments.shards);
+        if let Some(spare) = all_cores().get(shards..).filter(|cores| !cores.is_empty()) {
+            os::pin_to_any(spare)?;
+        }
+        if let Some(address) = arguments.kafka {
+            return Ok(Self::Kafka { address, process: arguments.kafka_pid });
+        }
+
+        let mut config = base_config(shards);
+        if let Some(mib) = arguments.shard_mib {
+            config.memory.shard_bytes = u64::from(mib) << 20;
+        }
+        let program = arguments.broker.clone().map_or(Program::Linked, Program::Binary);
+        let mut brokers = Box::new(Brokers::new(program, folder, 1, &config)?);
+        brokers.open_kafka_ports()?;
+        brokers.start_all()?;
+
+        let budget = Admin::connect(brokers.addresses()[0])?.counter("memory_budget_bytes")?;
+        let idle = brokers.resident_bytes(0);
+        println!(
+            "the broker has a budget of {}, and takes {} when idle",
+            megabytes(budget),
+            megabytes(idle)
+        );
+        Ok(Self::Corelog { brokers, bytes_max: idle + budget + budget / 4 })
+    }
+
+    pub fn kafka_address(&self) -> SocketAddr {
+        match self {
+            Self::Corelog { brokers, .. } => brokers.kafka_addresses()[0],
+            Self::Kafka { address, .. } => *address,
+        }
+    }
+
+    pub fn native_address(&self) -> Option<SocketAddr> {
+        let Self::Corelog { brokers, .. } = self else { return None };
+        brokers.addresses().first().copied()
+    }
+
+    /// The memory that the process may take: its size when idle, and 1.25 times its budgets.
+    pub fn bytes_max(&self) -> Option<u64> {
+        let Self::Corelog { bytes_max, .. } = self else { return None };
+        Some(*bytes_max)
+    }
+
+    /// Fails if Corelog's process has ended.
+    pub fn check(&mut self) -> Result<()> {
+        let Self::Corelog { brokers, .. } = self else { return Ok(()) };
+        brokers.check()
+    }
+
+    /// The highest resident memory since the last call. The kernel keeps it, so no short peak is missed.
+    pub fn take_peak_bytes(&self) -> Option<u64> {
+        let process = match self {
+            Self::Corelog { brokers, .. } => brokers.process(0),
+            Self::Kafka { process, .. } => *process,
+        }?;
+        let bytes = os::field_bytes(&format!("/proc/{process}/status"), "VmHWM");
+
+        // Without the right to reset the peak, the next one counts from the start of the process.
+        _ = std::fs::write(format!("/proc/{process}/clear_refs"), "5");
+        Some(bytes)
+    }
+
+    pub fn longest_step_nanos(&self) -> Result<u64> {
+        let address = self.native_address().context("Kafka has no shards")?;
+        let status = Admin::connect(address)?.status(LONGEST_STEP)?;
+        let longest = status.shards.iter().filter_map(|shard| shard.values.first()).max();
+        longest
+            .map(|micros| micros * 1_000)
+            .with_context(|| format!("the broker has no counter {LONGEST_STEP}"))
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs the victim's activities side by side, and checks what they have stored and received.
+//!
+//! An activity repeats one *operation* at a fixed rate, and ends at its first error. Each measurement has new topics,
+//! groups and connections, so a failure beside one load is not blamed on the next.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Error, Result, ensure};
+
+use super::kafka::{Connection, PATIENCE};
+use super::target::Target;
+use super::{kafka_victim, native_victim};
+use crate::latency::Latencies;
+
+pub const CLIENT_ID: &str = "victim";
+pub const ADMIN_CLIENT_ID: &str = "admin";
+
+/// Does the operation with this number. Returns how many records of earlier operations it has received again.
+pub type Operation = Box<dyn FnMut(u64) -> Result<u64> + Send>;
+
+pub struct Activity {
+    pub name: &'static str,
+    pub kind: Kind,
+    /// Connects to the broker. The text names the activity's topic, and also its group, queue or transactional id.
+    pub open: fn(SocketAddr, String) -> Result<Operation>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Stores one record with the operation's number.
+    Produce,
+    /// Does so too, among several requests.
+    RoundTrip,
+    /// Stores no record. It must work, and may take any time.
+    Command,
+}
+
+impl Kind {
+    fn period(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::Produce => 10,
+            Self::RoundTrip => 40,
+            Self::Command => 1_000,
+        })
+    }
+}
+
+/// How one activity has fared.
+#[derive(Default)]
+pub struct Outcome {
+    pub name: &'static str,
+    /// The latencies have a bound.
+    pub is_timed: bool,
+    /// Operations that have succeeded. This is also the number of the next one.
+    pub done: u64,
+    pub latencies: Latencies,
+    /// Records that were stored or received a second time.
+    pub duplicates: u64,
+    pub error: Option<Error>,
+}
+
+pub struct Victim {
+    kafka_address: SocketAddr,
+    activities: Vec<Running>,
+}
+
+struct Running {
+    kind: Kind,
+    topic: String,
+    /// The operation, or the error that has ended the activity.
+    operation: Result<Operation>,
+    outcome: Outcome,
+}
+
+impl Victim {
+    /// Prepares all activities that the broker can serve.
+    pub fn open(target: &Target, phase: &str) -> Self {
+        let mut victim = Self { kafka_address: target.kafka_address(), activities: Vec::new() };
+        if let Some(address) = target.native_address() {
+            for activity in &native_victim::ACTIVITIES {
+                victim.add(activity, address, phase);
+            }
+        }
+        for activity in &kafka_victim::ACTIVITIES {
+            victim.add(activity, target.kafka_address(), phase);
+        }
+        victim
+    }
+
+    fn add(&mut self, activity: &Activity, address: SocketAddr, phase: &str) {
+        let Activity { name, kind, open } = *activity;
+        let topic = format!("victim.{phase}.{}", name.replace(' ', "-"));
+        let operation =
+            Connection::open(self.kafka_address, CLIENT_ID).and_then(|mut connection| {
+                // Corelog flushes before it acknowledges. This config asks the same of Kafka.
+                connection.create_topics(
+                    std::slice::from_ref(&topic),
+                    1,
+                    &[("flush.messages", "1")],
+                )?;
+                open(address, topic.clone())
+            });
+
+        // The first operation waits for connections and assignments, and is not measured.
+        let outcome = Outcome { name, is_timed: kind != Kind::Command, ..Outcome::default() };
+        let mut running = Running { kind, topic, operation, outcome };
+        running.operate();
+        self.activities.push(running);
+    }
+
+    pub fn work(&mut self, length: Duration) {
+        let begin = Instant::now();
+        let count = self.activities.len() as u32;
+        std::thread::scope(|scope| {
+            for (index, running) in (0..).zip(&mut self.activities) {
+                // The activities begin at different times, so that they do not always wait for each other.
+                let first_due = begin + running.kind.period() * index / count;
+                scope.spawn(move || running.work(first_due, begin + length));
+            }
+        });
+    }
+
+    /// Reads the topics back, and closes the connections.
+    pub fn finish(self) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        for Running { kind, topic, operation, mut outcome } in self.activities {
+            outcome.error = operation.err();
+            if kind != Kind::Command {
+                let stored = read_back(self.kafka_address, &topic);
+                match stored.and_then(|stored| count_duplicates(stored, outcome.done)) {
+                    Ok(count) => outcome.duplicates += count,
+                    Err(error) => outcome.error = outcome.error.or(Some(error)),
+                }
+            }
+            outcomes.push(outcome);
+        }
+        outcomes
+    }
+}
+
+impl Running {
+    fn work(&mut self, mut due: Instant, end: Instant) {
+        while due < end && self.operation.is_ok() {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            self.operate();
+
+            // Operations that became due meanwhile count with their wait. Otherwise a long stall would be one sample.
+            let now = Instant::now();
+            while due <= now {
+                self.outcome.latencies.record(now - due);
+                due += self.kind.period();
+            }
+        }
+    }
+
+    fn operate(&mut self) {
+        let Ok(operation) = &mut self.operation else { return };
+        match operation(self.outcome.done) {
+            Ok(duplicates) => {
+                self.outcome.done += 1;
+                self.outcome.duplicates += duplicates;
+            }
+            Err(error) => self.operation = Err(error),
+        }
+    }
+}
+
+/// Calls `receive` until it returns this number. Returns how many other records came.
+pub fn receive_until(number: u64, mut receive: impl FnMut() -> Result<Vec<u64>>) -> Result<u64> {
+    let begin = Instant::now();
+    let mut received = Vec::new();
+    while !received.contains(&number) {
+        ensure!(begin.elapsed() < PATIENCE, "record {number} is not delivered");
+        received.extend(receive()?);
+    }
+    Ok(received.len() as u64 - 1)
+}
+
+fn read_back(address: SocketAddr, topic: &str) -> Result<Vec<u64>> {
+    let mut connection = Connection::open(address, CLIENT_ID)?;
+    let end = connection.end_offset(topic)?;
+    let begin = Instant::now();
+
+    let mut numbers = Vec::new();
+    let mut offset = 0;
+    while offset < end {
+        ensure!(begin.elapsed() < PATIENCE, "offset {offset} of topic {topic} cannot be read");
+        numbers.extend(connection.fetch_numbers(topic, &mut offset, 500)?);
+    }
+    Ok(numbers)
+}
+
+/// Fails if one of the numbers below `acknowledged` is not stored.
+fn count_duplicates(mut stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
+    let count = stored.len();
+    stored.sort_unstable();
+    stored.dedup();
+    for number in 0..acknowledged {
+        ensure!(
+            stored.binary_search(&number).is_ok(),
+            "record {number} was acknowledged, and is lost"
+        );
+    }
+    Ok((count - stored.len()) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_and_repeated_records_are_noticed() {
+        assert_eq!(count_duplicates(vec![0, 1, 2], 2).unwrap(), 0);
+        assert_eq!(count_duplicates(vec![0, 1, 0, 2], 3).unwrap(), 1);
+        assert!(count_duplicates(vec![0, 2], 3).is_err());
+        assert_eq!(receive_until(5, || Ok(vec![4, 5, 5])).unwrap(), 2);
+    }
+}

@@ -1,0 +1,16 @@
+//! `check neighbours` at a small size, without its bounds on speed.
+
+use crate::machine;
+use crate::support::{bench, succeeds};
+
+#[test]
+fn victim_has_no_error_and_no_duplicate_beside_a_flood_of_groups() {
+    let Some(_machine) = machine::shared() else { return };
+    let line =
+        "check neighbours --topics 20 --seconds 2 --loads groups --shard-mib 256 --no-speed-bounds";
+    let printed = succeeds(&mut bench(&line.split(' ').collect::<Vec<_>>()));
+
+    for expected in ["native job", "kafka job", "groups: errors and duplicates", "groups: memory"] {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+}
