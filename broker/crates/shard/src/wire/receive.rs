@@ -392,7 +392,14 @@ impl Connections {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.recount(cx);
         }
-        if matches!(end, ParseEnd::Waiting(Wait::Sends | Wait::Results | Wait::Quota)) {
+
+        let needs_limit = match end {
+            ParseEnd::Waiting(Wait::Sends | Wait::Results | Wait::Quota) => true,
+            // Bytes that were in the own buffer already have a grant, or have passed this limit before.
+            ParseEnd::Waiting(Wait::Turn | Wait::Inspection) => !is_held,
+            _ => false,
+        };
+        if needs_limit {
             self.limit_paused_bytes(cx, conn);
         }
         used

@@ -248,6 +248,50 @@ fn requests_behind_long_polls_leave_room_for_another_application() {
     expect_within_budget(&world);
 }
 
+/// A client at another address writes a batch that exceeds the reserve of small accounts.
+fn expect_modest_tenant_served(world: &mut World, partition: PartitionId) {
+    let victim = world.connect_from(0, [9; 16], Transport::Plain);
+    world.call(victim, 1, &Hello::new("victim"));
+    let ack = world.commit(victim, partition, &batch(&"v".repeat(100_000), 1));
+    assert_eq!(ack.base_offset, Offset(0));
+}
+
+#[test]
+fn batches_that_wait_for_the_helper_thread_leave_room_for_another_address() {
+    let mut world = World::with(1, |config| {
+        config.memory_bytes = BUDGET_BYTES;
+        config.batch_work_max = 0;
+    });
+    let (_, partitions) = world.orders(2);
+    world.held_tasks = Some(Vec::new());
+
+    let request = kafka_produce("orders", 1, &batch("x", 1));
+    let mut requests = encode_request(&request, 9, 1, "careless").repeat(1_000);
+    requests.truncate(60_000);
+    for _ in 0..300 {
+        let careless = world.connect_kafka(0);
+        world.send(careless, &requests);
+    }
+    expect_modest_tenant_served(&mut world, partitions[0]);
+}
+
+#[test]
+fn requests_that_wait_for_their_turn_stay_within_the_budget() {
+    let mut world = small_world(1);
+    let (_, partitions) = world.orders(50);
+    let offsets =
+        Offsets { partitions: partitions.into_iter().map(OffsetsQuery::bounds).collect() };
+    let frame = Encoder::new().encode(&offsets, 7).to_vec();
+
+    // All connections are read before the first turn.
+    let flood = [(); 300].map(|()| application(&mut world, "careless"));
+    for client in flood {
+        world.queue(client, &frame.repeat(60_000 / frame.len()));
+    }
+    world.run();
+    expect_within_budget(&world);
+}
+
 #[test]
 fn watches_of_one_application_leave_room_for_the_session_of_another() {
     let mut world = small_world(1);
