@@ -119,6 +119,8 @@ struct Mailbox {
     results: BTreeMap<u64, Result<Reply, Refusal>>,
     fetched: Vec<FetchedEntry>,
     wake_at: Option<Monotonic>,
+    /// The latest poll has ended in [`Broker::reserve`].
+    awaits_room: bool,
     need: Option<Need>,
     /// Set when the need is met. Empty for a turn.
     resumed_with: Option<EncodedTopics>,
@@ -174,6 +176,7 @@ impl Exchange {
             results: BTreeMap::new(),
             fetched: Vec::new(),
             wake_at: None,
+            awaits_room: false,
             need: None,
             resumed_with: None,
             disconnect_reason: None,
@@ -235,6 +238,7 @@ impl Exchange {
             mailbox.now = shard.now;
             mailbox.room_bytes = shard.room_bytes;
             mailbox.wake_at = None;
+            mailbox.awaits_room = false;
         }
         match self.translating.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(response) => Progress::Answered(response),
@@ -275,6 +279,11 @@ impl Exchange {
             self.pieces.push(*piece);
         }
         self.broker.mailbox().resumed_with = Some(encoded);
+    }
+
+    /// Whether the translation has just found no room for its response.
+    pub fn awaits_room(&self) -> bool {
+        self.broker.mailbox().awaits_room
     }
 
     pub fn has_calls(&self) -> bool {
@@ -540,6 +549,7 @@ impl Broker {
                     .disconnect("its share of the shard's memory has no room for the response")
                     .await;
             }
+            self.mailbox().awaits_room = true;
             self.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
         }
     }

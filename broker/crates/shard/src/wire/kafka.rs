@@ -24,7 +24,7 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
 
 use super::login::kafka::Screened;
-use super::memory::{Grant, buffer_bytes};
+use super::memory::{Grant, buffer_bytes, fills_reserves};
 use super::quotas::KafkaAdmission;
 use super::receive::ParseEnd;
 use super::session::{Session, Wait};
@@ -658,9 +658,13 @@ impl Connections {
         let (has_calls, denial) = (exchange.has_calls(), exchange.take_denial());
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
         let need = exchange.take_need();
+        let awaits_room = exchange.awaits_room();
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
         kafka.recount(cx);
         session.recount_requests();
+
+        // Each exchange may take 64 KiB without room, so thousands of them cannot all wait.
+        let may_not_wait = awaits_room && fills_reserves(cx, session.borrowed.loan());
         if let Some(need) = need {
             self.pacing.add(&session.paying_account(), conn, need);
         }
@@ -673,6 +677,7 @@ impl Connections {
             self.note_denial(cx, Some(conn), &denial);
         }
         match progress {
+            Progress::Waiting if may_not_wait => self.disconnect(cx, conn, NO_ROOM),
             Progress::Waiting => return has_calls.then_some(conn),
             Progress::Answered(response) => {
                 let batch_bytes =

@@ -82,6 +82,13 @@ fn load(cx: &Cx<'_>) -> usize {
     cx.used_bytes() + cx.ledgers.borrowed.held()
 }
 
+/// Whether memory that this holder takes without room comes out of the reserves of other tenants.
+pub(super) fn fills_reserves(cx: &Cx<'_>, loan: &Loan) -> bool {
+    loan.charge().held_by_tenant() > cx.config.memory_bytes / 4
+        && cx.room_below(Line::ModestAccount) == 0
+        && cx.room_for(loan) == 0
+}
+
 fn try_grant(cx: &mut Cx<'_>, session: &mut Session, bytes: usize) -> bool {
     let loan = session.borrowed.loan();
     let has_room = bytes.saturating_sub(loan.bytes()) < cx.room_for(loan);
@@ -213,11 +220,7 @@ impl Connections {
     pub(super) fn limit_paused_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         let loan = session.borrowed.loan();
-        if loan.bytes() > SLOT_BYTES_MIN
-            && loan.charge().held_by_tenant() > cx.config.memory_bytes / 4
-            && cx.room_below(Line::ModestAccount) == 0
-            && cx.room_for(loan) == 0
-        {
+        if loan.bytes() > SLOT_BYTES_MIN && fills_reserves(cx, loan) {
             cx.counters.connections_stalled += 1;
             self.close(cx, conn, false);
         }

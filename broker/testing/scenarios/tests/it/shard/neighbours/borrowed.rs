@@ -4,7 +4,10 @@ use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FRAME_TICKS_MAX, LARGE_HOLDER_TICKS_MAX};
 use corelog_kafka::KafkaError;
-use corelog_kafka::message::{ApiVersionsRequest, FetchRequest, ProduceRequest, encode_request};
+use corelog_kafka::message::{
+    ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsRequestResource, FetchRequest,
+    ProduceRequest, encode_request,
+};
 use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
@@ -290,6 +293,26 @@ fn requests_that_wait_for_their_turn_stay_within_the_budget() {
     }
     world.run();
     expect_within_budget(&world);
+}
+
+#[test]
+fn exchanges_that_wait_for_room_leave_room_for_another_address() {
+    let mut world = small_world(1);
+    let (_, partitions) = world.orders(101);
+    let all: Vec<_> = partitions[1..].iter().map(|partition| (*partition, 0)).collect();
+    fill_with(&mut world, &fetch_of(&all, 60_000, 1));
+
+    let topic = DescribeConfigsRequestResource {
+        resource_type: 2,
+        resource_name: "orders".into(),
+        ..Default::default()
+    };
+    let request = DescribeConfigsRequest { resources: vec![topic; 100], ..Default::default() };
+    for _ in 0..300 {
+        let careless = world.connect_kafka(0);
+        world.send(careless, &encode_request(&request, 4, 1, "careless"));
+    }
+    expect_modest_tenant_served(&mut world, partitions[0]);
 }
 
 #[test]
