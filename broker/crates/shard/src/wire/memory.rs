@@ -232,10 +232,19 @@ impl Connections {
         if self.claims.is_empty() && !cx.is_memory_short() {
             return Vec::new();
         }
+
+        // A request that waits only for its own account's share takes no memory from a smaller account.
+        let waiting = self.claims.by_account.keys();
+        let held_min = match cx.is_memory_short() {
+            true => 0,
+            false => waiting.map(|account| cx.ledgers.borrowed.held_by(account)).min().unwrap_or(0),
+        };
         let mut holders: Vec<&Session> = self.sessions.iter().collect();
         holders.retain(|session| {
+            let held = session.borrowed.loan().charge().held_by_account();
             session.borrowed.recallable_bytes() > QUIET_BYTES
-                && session.borrowed.loan().charge().held_by_account() > cx.small_bytes()
+                && held > cx.small_bytes()
+                && held >= held_min
         });
 
         // If buffers and replies cause the shortage, a recall would disturb consumers in vain.

@@ -130,6 +130,26 @@ fn long_polls_are_answered_early_for_a_batch_of_the_same_account() {
 }
 
 #[test]
+fn long_polls_are_not_answered_early_for_a_batch_of_a_larger_account() {
+    let mut world = small_world(1);
+    let (_, partitions) = world.orders(101);
+    let all: Vec<_> = partitions[1..].iter().map(|partition| (*partition, 0)).collect();
+    let victim = application(&mut world, "victim");
+    repeat(&mut world, victim, &fetch_of(&all, 60_000, 1), 150);
+
+    let large = batch(&"z".repeat(LARGE_BYTES), 1);
+    let frame = produce(partitions[0], Durability::QuorumDurable, 2, &large);
+    for _ in 0..20 {
+        let careless = application(&mut world, "careless");
+        world.send(careless, &frame[..100]);
+    }
+    assert!(world.counter(0, "memory_waits") > 0);
+
+    world.pass(Nanos::from_secs(3));
+    assert_eq!(world.take(victim), []);
+}
+
+#[test]
 fn large_records_of_many_producers_are_paced_stored_once_and_read_within_the_budget() {
     for shards in [1, 2] {
         let mut world = small_world(shards);
