@@ -50,10 +50,16 @@ impl Cx<'_> {
     pub fn may_offload(&self, account: &Account, input_bytes: usize) -> bool {
         let is_short = self.is_memory_short();
         let mut inputs = self.offloads.waiting.items().map(|(_, offload)| &offload.input);
-        let is_small = |bytes| bytes <= if is_short { 0 } else { QUIET_BYTES };
-        is_small(input_bytes)
-            || !inputs
-                .any(|input| !is_small(input.amount()) && (is_short || input.account() == account))
+        let is_large = |input: &Charge| input.amount() > QUIET_BYTES;
+        if !is_short {
+            return input_bytes <= QUIET_BYTES
+                || !inputs.any(|input| is_large(input) && input.account() == account);
+        }
+
+        // Another tenant may have queued small inputs for hours of work, so these must not keep this one out.
+        let tenant = account.tenant();
+        let is_own = |input: &Charge| input.amount() > 0 && input.account().tenant() == tenant;
+        input_bytes == 0 || !inputs.any(|input| is_large(input) || is_own(input))
     }
 
     /// Queues a task. Its input counts against the budget until it has ended.

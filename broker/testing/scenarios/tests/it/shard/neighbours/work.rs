@@ -1,5 +1,6 @@
 //! Processor time and disk time: steps are short (I25), and accounts take turns by the work that they cause.
 
+use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{SLICE_WORK, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
@@ -145,6 +146,34 @@ fn large_costly_batches_of_one_account_wait_without_a_copy() {
 
     (0..40).for_each(|_| run_held_tasks(&mut world));
     assert!(loaders.iter().all(|loader| take_offset(&mut world, *loader).is_some()));
+}
+
+#[test]
+fn queued_batches_of_one_address_keep_no_other_from_the_helper_thread_when_memory_is_short() {
+    let mut world = World::with(1, |config| {
+        config.memory_bytes = 16 << 20;
+        config.batch_work_max = 0;
+    });
+    let (admin, _) = world.orders(1);
+    let configs = vec![TopicConfig { name: "cleanup.policy".into(), value: "compact".into() }];
+    world.call(admin, 1, &TopicCreate { configs, ..topic_create("table", 1) });
+    let table = world.describe(admin, "table").places[0].partition;
+    world.held_tasks = Some(Vec::new());
+
+    // The bytes behind the waiting batches make the memory short.
+    let request = kafka_produce("orders", 0, &batch("x", 1));
+    let mut requests = encode_request(&request, VERSION, 1, "loader").repeat(1_000);
+    requests.truncate(60_000);
+    for _ in 0..200 {
+        let loader = world.connect_kafka(0);
+        world.send(loader, &requests);
+    }
+
+    let shop = world.connect_from(0, [9; 16], Transport::Plain);
+    world.call(shop, 1, &Hello::new("shop"));
+    world.send(shop, &produce(table, Durability::QuorumDurable, 2, &long_batch(10)));
+    (0..4).for_each(|_| run_held_tasks(&mut world));
+    assert_eq!(world.take_one(shop).ack().base_offset, Offset(0));
 }
 
 fn lease(world: &mut World, client: Client, partition: PartitionId) -> Vec<u64> {
