@@ -126,7 +126,7 @@ pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 /// Brokers whose identity a shard remembers from their last greeting.
 pub const KNOWN_PEERS_MAX: usize = 1024;
 
-/// Work after which an account lets the others have their turn. A unit of work is about a nanosecond.
+/// Work after which the next account has its turn. A unit of work is about a nanosecond.
 pub const SLICE_WORK: u64 = 250_000;
 
 /// Work up to which a batch is opened within a step. That admits 1 MB of records of 100 B, the default batch of librdkafka.

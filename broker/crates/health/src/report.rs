@@ -213,7 +213,7 @@ pub enum Fault {
 /// Why the transactions of an account stay in a lane's table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CrowdingCause {
-    /// They have not ended.
+    /// The transactions are still open.
     Open,
     /// The transactions are aborted, and `min.compaction.lag.ms` delays the purge of their records.
     CompactionLag,

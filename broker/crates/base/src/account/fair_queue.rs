@@ -41,7 +41,7 @@ impl<T> FairQueue<T> {
         Some((account, item))
     }
 
-    /// Counts work of an account, in a unit of the caller's choice. Its next turn comes after the others have done as much.
+    /// Counts work of an account, in a unit of the caller's choice. Other accounts may do as much before its next turn.
     pub fn spend(&mut self, account: &Account, work: u64) {
         self.update(account, work, |_| ());
     }

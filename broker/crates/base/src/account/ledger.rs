@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::{Account, Tenant, share};
 
-/// A report looks at all large accounts, and at so many others. Clients can make up any number of small ones.
+/// Accounts that a report samples besides the large ones. Clients can make up any number of small accounts.
 const SAMPLED_ACCOUNTS_MAX: usize = 512;
 /// Tenants are users and addresses, so they are far fewer.
 const SAMPLED_TENANTS_MAX: usize = 8_192;

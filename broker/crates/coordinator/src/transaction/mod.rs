@@ -40,7 +40,7 @@ pub use state::Record;
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
 /// A lane repeats its request to join, so the coordinator may forget an unanswered one.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
-/// So many ids of a home whose names differ only from their first digit on look like the leak of one program.
+/// Ids of a home with the same text before their first digit, from which on they count as the leak of one program.
 const SIMILAR_IDS_MAX: usize = 8;
 /// Ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
 const PAGE: usize = 200;
@@ -223,7 +223,7 @@ impl Coordinator {
             return true;
         }
 
-        // Several programs may share the account. A series such as `job-1`, `job-2` leaves the last of its room to the others.
+        // Several programs may share the account. A series such as `job-1`, `job-2` may not use the end of its share.
         let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
         let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
         from_stem.nth(SIMILAR_IDS_MAX - 1).is_none_or(|(other, _)| !other.starts_with(stem))

@@ -13,7 +13,7 @@ use corelog_protocol::ids::ProducerId;
 
 use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage, ProducersImage};
 
-/// Principals whose evictions cast no doubt on the retries of the others.
+/// Principals that are remembered as owners of evicted ids. With more, the retry of any sender may concern an evicted id.
 const OWNERS_MAX: usize = 32;
 
 /// Times are those of the table's own clock, in ms.

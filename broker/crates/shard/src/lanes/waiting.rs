@@ -13,7 +13,7 @@ use crate::step::loan::Loan;
 /// Batches that wait for a lane's log.
 #[derive(Debug, Default)]
 pub struct WaitingBatches {
-    /// By [`Awaited`].
+    /// One queue for each variant of [`Awaited`].
     queues: [FairQueue<Source>; 2],
     /// Each backlog is in one of the queues, unless it waits for an inspection.
     forwarded: BTreeMap<(PartitionId, Account), Backlog>,

@@ -8,7 +8,7 @@ use super::config::ShardConfig;
 /// One ledger for each resource. `docs/internals/SHARED.md` lists what is charged to them.
 #[derive(Debug)]
 pub struct Ledgers {
-    /// Bytes that the shard cannot take back: groups, queues and transactional ids. They may fill half of what clients hold.
+    /// Bytes that the shard cannot take back: groups, queues and transactional ids. The capacity is half of `borrowed`'s.
     pub stored: Ledger,
     /// Bytes that end with a request or a connection.
     pub borrowed: Ledger,

@@ -20,9 +20,9 @@ use corelog_base::planted::{Bug, is_planted};
 
 /// Work of all accounts in a round, from which on new requests wait for their turn.
 const ROUND_WORK: u64 = 8 * SLICE_WORK;
-/// An account counts as a rival of the others for this long after its last request.
+/// Slices stay short for this long after two successive requests have come from different accounts.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
-/// Payers without a connection that may stay for the operator's reports.
+/// New payers after which all payers without a connection are removed. Until then they stay for the operator's reports.
 const IDLE_PAYERS_MAX: usize = 256;
 /// Reports cover the current period of this length, and the one before it.
 const PERIOD: Nanos = Nanos::from_secs(5);

@@ -1,6 +1,7 @@
 //! I24: a small request of an account that holds little is not refused for lack of memory.
 //!
-//! The refusals come from the wire. A refusal is excused only if, since the request arrived, its account has held much,
+//! Only native produces and fetches are judged, by their replies on the wire. Closed connections and stored state are not.
+//! A refusal is excused only if, since the request arrived, its account has held much,
 //! or the broker's own work has taken the reserve. Large holders alone must never get that far.
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use crate::step::loan::Loan;
 const INBOX_BYTES: usize = 512;
 const CHANGE_BYTES: usize = 12;
 
-/// So many changes of a connection need no room in the budget.
+/// Changes that a connection may collect even if its account has no room.
 const CHANGES_MIN: usize = 64;
 
 /// The deadline of a request whose answer is ready.
