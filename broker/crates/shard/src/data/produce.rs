@@ -413,7 +413,7 @@ impl ProduceHandler<'_> {
         if is_plain {
             return self.append_entry(cx, lane, new, entry);
         }
-        self.inspect_and_append(cx, lane, new, entry)?;
+        self.inspect_and_append(cx, lane, new, entry, is_atomic)?;
         cx.counters.batches_unknown_producer += u64::from(is_producer_unknown);
         Ok(())
     }
@@ -436,6 +436,7 @@ impl ProduceHandler<'_> {
     }
 
     /// Applies the rules of the topic and of the dialect to a new batch, and appends it.
+    /// `is_inspected`: the batch belongs to an atomic write, whose records were checked before it began.
     #[inline(never)]
     fn inspect_and_append(
         &mut self,
@@ -443,6 +444,7 @@ impl ProduceHandler<'_> {
         lane: LaneIndex,
         new: &NewBatch,
         entry: NewEntry<'_>,
+        is_inspected: bool,
     ) -> Result<(), NotAppended> {
         let batch = new.batch;
         let rules = *self.partitions.get(entry.partition).ok_or(UNKNOWN_PARTITION)?.rules();
@@ -455,10 +457,11 @@ impl ProduceHandler<'_> {
             self.lanes[lane].log_mut().check_room_for_batch(&mut cx.io(), batch.len as usize);
         room.map_err(|error| self.on_append_error(lane, error))?;
 
-        let inspected = self.inspector.inspect(cx, lane, rules, new);
-        cx.counters.batches_inspected += u64::from(!matches!(inspected, Ok(Inspected::Costly)));
-        cx.counters.batches_invalid += u64::from(inspected.is_err());
-        let corrected_max = match inspected? {
+        let inspected = match is_inspected {
+            true => Inspected::Valid { corrected_max: None },
+            false => self.inspector.inspect(cx, lane, rules, new)?,
+        };
+        let corrected_max = match inspected {
             Inspected::Valid { corrected_max } => corrected_max,
             Inspected::Costly => return Err(NotAppended::Costly),
             Inspected::KeysMissing(indexes) => {

@@ -173,6 +173,19 @@ impl Inspector {
         rules: BatchRules,
         new: &NewBatch,
     ) -> Result<Inspected, Refusal> {
+        let inspected = self.check_records(cx, lane, rules, new);
+        cx.counters.batches_inspected += u64::from(!matches!(inspected, Ok(Inspected::Costly)));
+        cx.counters.batches_invalid += u64::from(inspected.is_err());
+        inspected
+    }
+
+    fn check_records(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        rules: BatchRules,
+        new: &NewBatch,
+    ) -> Result<Inspected, Refusal> {
         let batch = BatchView::check_header(cx.memory.piece(new.batch));
         let header = *batch.map_err(|_| INVALID_RECORDS)?.header();
         let is_native = new.dialect == Dialect::Native;

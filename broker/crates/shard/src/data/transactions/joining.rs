@@ -350,19 +350,26 @@ impl ParticipantHandler<'_> {
     ) {
         let Some(mut queue) = participant.queues.remove(&writer) else { return };
         while let Some(write) = queue.writes.front_mut() {
-            // A lane has one transaction under an id at a time, so principals with the same id take turns.
-            let mut must_yield = false;
-            if write.is_new_atomic() {
-                queue.is_passed_over |= participant.has_atomic_in_progress(writer.producer);
-                let mut others = queues_of(&participant.queues, writer.producer);
-                must_yield = !queue.is_passed_over && others.any(|(_, other)| other.is_passed_over);
+            // The inspection may take long. So it comes first, while the write has no claim on its id.
+            let is_new_atomic = write.is_new_atomic();
+            let mut may_go = Ok(());
+            if is_new_atomic && let Work::Job(job) = &mut write.work {
+                may_go = self.inspect_atomic(cx, lane, &write.join_request.sender, job);
             }
 
-            let result = match &mut write.work {
-                _ if must_yield => Err(Halt::Blocked),
-                Work::Batch(new) => self.append_waiting(cx, lane, &write.join_request.sender, new),
+            // A lane has one transaction under an id at a time, so principals with the same id take turns.
+            if is_new_atomic && may_go.is_ok() {
+                queue.is_passed_over |= participant.has_atomic_in_progress(writer.producer);
+                let mut others = queues_of(&participant.queues, writer.producer);
+                if !queue.is_passed_over && others.any(|(_, other)| other.is_passed_over) {
+                    may_go = Err(Halt::Blocked);
+                }
+            }
+
+            let result = may_go.and_then(|()| match &mut write.work {
+                Work::Batch(new) => self.append_waiting(cx, lane, &write.join_request, new),
                 Work::Job(job) => self.advance_job(cx, lane, participant, &write.join_request, job),
-            };
+            });
             let refusal = match result {
                 Ok(()) => None,
                 Err(Halt::Refused(refusal)) => Some(refusal),
@@ -379,13 +386,6 @@ impl ParticipantHandler<'_> {
                         break;
                     };
                     Some(refusal)
-                }
-                // A stranger's costly batches must not keep the id from the owner that its coordinator has confirmed.
-                Err(Halt::Inspection)
-                    if queues_of(&participant.queues, writer.producer)
-                        .any(|(_, other)| other.is_passed_over && other.asked.is_some()) =>
-                {
-                    Some(NOT_JOINED)
                 }
                 Err(Halt::Inspection) => break,
                 Err(Halt::Blocked) => {
@@ -410,14 +410,14 @@ impl ParticipantHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
-        sender: &Subject,
+        join_request: &JoinRequest,
         new: &NewBatch,
     ) -> Result<(), Halt> {
-        let account = sender.account();
-        if self.lanes[lane].is_busy() || self.inspector.needs_turn(&account) {
+        if self.must_wait(lane, join_request) {
             return Err(Halt::Blocked);
         }
 
+        let account = join_request.sender.account();
         let work_before = cx.work.total();
         let outcome = self.produce().append_transactional(cx, lane, new);
         let work = cx.work.total() - work_before;
@@ -433,6 +433,13 @@ impl ParticipantHandler<'_> {
             Err(NotAppended::NeedsJoin) => Err(Halt::NeedsJoin),
             Err(NotAppended::Refused(refusal)) => Err(Halt::Refused(refusal)),
         }
+    }
+
+    /// Whether the next batch of a write must wait for the log, or for its account's turn.
+    pub(super) fn must_wait(&self, lane: LaneIndex, join_request: &JoinRequest) -> bool {
+        let is_inspected = matches!(join_request.admission, Admission::Atomic(_));
+        self.lanes[lane].is_busy()
+            || !is_inspected && self.inspector.needs_turn(&join_request.sender.account())
     }
 
     fn ask_to_join(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, queue: &mut WriteQueue) {

@@ -2,8 +2,11 @@
 //!
 //! An *atomic* write is a whole transaction. The lane appends its `Join`, its parts and its `End` at once, normally into one commit.
 //! That `End` is the decision, so a leader that finds the `Join` without it aborts (`ending.rs`).
+//!
+//! The records of an atomic write are checked before its `Join`. From there on the write holds its producer id, which
+//! another principal may be waiting for.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
 use corelog_api::{Caller, Dialect, Refusal, Subject};
 use corelog_base::planted::{Bug, is_planted};
@@ -24,6 +27,7 @@ use super::{
 };
 use crate::data::produce::batch_refusal;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
+use crate::lanes::inspection::Inspected;
 use crate::route::unknown_partition;
 use crate::{Cx, LaneIndex};
 
@@ -62,6 +66,15 @@ pub(super) struct WriteJob {
     home: Option<PartitionId>,
     journals: Journals,
     stage: Stage,
+    inspection: Inspection,
+}
+
+/// The check of the records of an atomic write.
+#[derive(Clone, Copy, Debug)]
+enum Inspection {
+    /// So many batches are valid, counted from the end of their list.
+    Passed(usize),
+    Failed(Refusal),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +126,7 @@ impl ParticipantHandler<'_> {
             home,
             journals: Journals::default(),
             stage: Stage::New,
+            inspection: Inspection::Passed(0),
         };
         let loan = self.connections.loan_for_write(cx, caller, &join_request.sender);
         let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)), loan);
@@ -161,6 +175,45 @@ impl ParticipantHandler<'_> {
             }
         }
         Ok((lane, first))
+    }
+
+    /// Continues the check of an atomic write that has not begun. After `Ok`, the job has the result.
+    pub(super) fn inspect_atomic(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        sender: &Subject,
+        job: &mut WriteJob,
+    ) -> Result<(), Halt> {
+        while let Inspection::Passed(count) = job.inspection
+            && let Some(batch) = job.rest.batches.iter().rev().nth(count)
+        {
+            if self.inspector.needs_turn(&sender.account()) {
+                return Err(Halt::Blocked);
+            }
+            let bytes = batch.bytes.as_deref().unwrap_or_default();
+            let new = batch_of_part(cx, sender, batch.partition, bytes, job.rest.sent_before)?;
+
+            let work_before = cx.work.total();
+            let inspected = match self.partitions.get(batch.partition) {
+                Some(found) => self.inspector.inspect(cx, lane, *found.rules(), &new),
+                None => Err(UNKNOWN_PARTITION),
+            };
+            let work = cx.work.total() - work_before;
+            self.inspector.charge_queued_write(cx, &new.sender, work);
+
+            let is_costly = matches!(inspected, Ok(Inspected::Costly));
+            if is_costly {
+                self.inspector.offload(cx, lane, &new.sender, &new);
+            }
+            cx.memory.release(new.batch.slot);
+            job.inspection = match inspected {
+                Ok(_) if is_costly => return Err(Halt::Inspection),
+                Ok(_) => Inspection::Passed(count + 1),
+                Err(refusal) => Inspection::Failed(refusal),
+            };
+        }
+        Ok(())
     }
 
     /// Continues a write. After `Ok`, its answer is held.
@@ -242,7 +295,12 @@ impl ParticipantHandler<'_> {
                         &mut self.lanes[lane],
                         &TransactionEntry::Join { producer, number, deadline, owner },
                     )?;
-                    Stage::Writing
+
+                    // An invalid write is stored as aborted, so that a delayed copy of it cannot commit.
+                    match job.inspection {
+                        Inspection::Passed(_) => Stage::Writing,
+                        Inspection::Failed(refusal) => Stage::Decided(Err(refusal)),
+                    }
                 }
                 Stage::Writing => Stage::Decided(refusal_as_result(self.write_parts(
                     cx,
@@ -347,7 +405,7 @@ impl ParticipantHandler<'_> {
             self.append_part(
                 cx,
                 lane,
-                &join_request.sender,
+                join_request,
                 batch.partition,
                 batch.bytes.as_deref().unwrap_or_default(),
                 job.rest.sent_before,
@@ -378,36 +436,41 @@ impl ParticipantHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
-        sender: &Subject,
+        join_request: &JoinRequest,
         partition: PartitionId,
         bytes: &[u8],
         sent_before: bool,
     ) -> Result<(), Halt> {
-        if self.lanes[lane].is_busy()
-            || self.lanes[lane].is_refusing_batches()
-            || self.inspector.needs_turn(&sender.account())
-        {
+        if self.must_wait(lane, join_request) || self.lanes[lane].is_refusing_batches() {
             return Err(Halt::Blocked);
         }
-        let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
-        let durability = Durability::QuorumDurable;
-        let produce =
-            Produce { check_delays: true, sent_before, ..Produce::new(partition, durability) };
-        let (batch, received_at) = (cx.memory.move_in(bytes.to_vec()), cx.now.monotonic);
-        let new = NewBatch {
-            caller: Caller::Broker,
-            sender: sender.account(),
-            produce,
-            dialect: Dialect::Native,
-            checked,
-            batch,
-            socket_ns: 0,
-            received_at,
-        };
-        let result = self.append_waiting(cx, lane, sender, &new);
-        cx.memory.release(batch.slot);
+        let new = batch_of_part(cx, &join_request.sender, partition, bytes, sent_before)?;
+        let result = self.append_waiting(cx, lane, join_request, &new);
+        cx.memory.release(new.batch.slot);
         result
     }
+}
+
+/// Copies a batch of a write into a slot, which the caller must release.
+fn batch_of_part(
+    cx: &mut Cx<'_>,
+    sender: &Subject,
+    partition: PartitionId,
+    bytes: &[u8],
+    sent_before: bool,
+) -> Result<NewBatch, Refusal> {
+    let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
+    let durability = Durability::QuorumDurable;
+    Ok(NewBatch {
+        caller: Caller::Broker,
+        sender: sender.account(),
+        produce: Produce { check_delays: true, sent_before, ..Produce::new(partition, durability) },
+        dialect: Dialect::Native,
+        checked,
+        batch: cx.memory.move_in(bytes.to_vec()),
+        socket_ns: 0,
+        received_at: cx.now.monotonic,
+    })
 }
 
 /// Separates a refusal, which ends a write, from the reasons for which it has to wait.

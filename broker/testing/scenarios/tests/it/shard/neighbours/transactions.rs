@@ -347,6 +347,26 @@ fn stranger_neither_holds_up_nor_extends_a_transaction() {
 }
 
 #[test]
+fn costly_atomic_write_under_a_foreign_id_does_not_hold_up_its_producer() {
+    let mut users = Users::with(|config| config.batch_work_max = 2_000);
+    users.world.held_tasks = Some(Vec::new());
+    let mut foreign = atomic(7, 1, users.own);
+    foreign.batches[0].bytes = Some(Producer::atomic(7).batch(users.own, &["costly"; 100]));
+    users.world.ask(users.other, 1, &foreign);
+    assert_eq!(users.world.counter(0, "batches_offloaded"), 1);
+
+    for number in 1..=3 {
+        users.call(users.shop, &atomic(7, number, users.orders)).unwrap();
+    }
+
+    for (shard, task) in users.world.held_tasks.take().unwrap() {
+        users.world.run_task(shard, task);
+    }
+    users.world.run();
+    assert_ne!(users.world.take_one(users.other).kind, FrameKind::Error);
+}
+
+#[test]
 fn stranger_changes_neither_the_outcomes_nor_the_sequences_of_a_producer() {
     let mut users = Users::with(|_| {});
     // The stranger uses the victim's next number, and then the highest one.
