@@ -39,7 +39,8 @@ impl WorkBudget {
         self.0.take()
     }
 
-    pub(super) fn spent_units(&self) -> usize {
+    /// The work since the last refill.
+    pub fn spent_units(&self) -> usize {
         self.0.get().units
     }
 

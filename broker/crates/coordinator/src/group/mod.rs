@@ -361,7 +361,13 @@ impl Coordinator {
     }
 
     /// Lets the groups continue that have found the budget spent, until it is spent again. Writes no records.
-    pub fn continue_waiting(&mut self, cx: &Context<'_>, journal: &mut Journal) {
+    /// `on_work` gets the account of each group, and the units that it has spent.
+    pub fn continue_waiting(
+        &mut self,
+        cx: &Context<'_>,
+        journal: &mut Journal,
+        mut on_work: impl FnMut(&Account, u64),
+    ) {
         while !cx.budget.is_spent()
             && let Some((account, name)) = self.waiting.pop()
         {
@@ -371,7 +377,10 @@ impl Coordinator {
                 group.pause = None;
                 GroupHandler { group, journal, cx }.rebalance();
             });
-            self.waiting.spend(&account, (cx.budget.spent_units() - spent_before) as u64);
+
+            let units = (cx.budget.spent_units() - spent_before) as u64;
+            self.waiting.spend(&account, units);
+            on_work(&account, units);
         }
     }
 

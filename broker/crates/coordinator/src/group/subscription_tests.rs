@@ -30,6 +30,10 @@ fn listing(id: &str, topics: usize) -> GroupHeartbeat {
     GroupHeartbeat { subscription, ..member(id) }
 }
 
+fn continue_waiting(coordinator: &mut Coordinator, cx: &Context<'_>, journal: &mut Journal) {
+    coordinator.continue_waiting(cx, journal, |_, _| {});
+}
+
 impl Scene {
     pub fn with_topics(count: usize, partitions: u32) -> Self {
         let mut scene = Self::new();
@@ -40,7 +44,7 @@ impl Scene {
 
     fn run_turns(&mut self) {
         while self.coordinator.has_waiting() {
-            self.run(Coordinator::continue_waiting);
+            self.run(continue_waiting);
         }
     }
 
@@ -144,7 +148,7 @@ fn matching_ends_although_topics_come_and_go_in_every_turn() {
     for number in 0..40 {
         scene.metadata.apply(&Command::TopicDelete { name: name(number).into() });
         scene.create_topic(&name(60 + number), 1);
-        scene.run(Coordinator::continue_waiting);
+        scene.run(continue_waiting);
     }
     assert!(!scene.coordinator.has_waiting());
 
@@ -169,7 +173,7 @@ fn account_with_many_waiting_groups_gets_no_more_turns_than_another() {
     scene.beat(&mut reader).unwrap();
     assert!(owned(&reader).is_empty());
 
-    (0..15).for_each(|_| scene.run(Coordinator::continue_waiting));
+    (0..15).for_each(|_| scene.run(continue_waiting));
     scene.beat(&mut reader).unwrap();
     assert_eq!(owned(&reader).len(), 2);
     assert!(scene.coordinator.has_waiting());

@@ -132,14 +132,17 @@ impl Groups {
     /// Gives one slice of work to the groups that wait. The requests until the next turn then get a budget of their own.
     pub fn on_turn(&mut self, cx: &mut Cx<'_>) {
         self.refill_budget(cx);
-        let context = self.context(cx, cx.view);
+        let view = Arc::clone(cx.view);
+        let context = self.context(cx, &view);
 
         let waiting = self.homes.iter().filter(|(_, home)| home.machine().has_waiting());
         let next = waiting.map(|(id, _)| *id).min_by_key(|id| (*id <= self.last_served, *id));
         if let Some(id) = next
             && let Some(home) = self.homes.get_mut(&id).and_then(Home::serving)
         {
-            home.machine.continue_waiting(&context, home.journal);
+            home.machine.continue_waiting(&context, home.journal, |account, units| {
+                cx.work.charge_account(cx.now.monotonic, account, units);
+            });
             self.last_served = id;
             cx.counters.group_slices += 1;
             // The end of this step then counts the memory that the groups have taken.
@@ -148,6 +151,14 @@ impl Groups {
 
         self.refill_budget(cx);
         self.has_waiting = self.homes.values().any(|home| home.machine().has_waiting());
+    }
+
+    /// Charges the sender of a request with the patterns and assignments that it has caused.
+    fn charge_work(&self, cx: &mut Cx<'_>, sender: &Subject, spent_before: usize) {
+        let units = self.budget.spent_units().saturating_sub(spent_before);
+        if units > 0 {
+            cx.work.charge_account(cx.now.monotonic, &sender.account(), units as u64);
+        }
     }
 
     fn refill_budget(&self, cx: &mut Cx<'_>) {
@@ -279,7 +290,11 @@ impl GroupsHandler<'_> {
     ) {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
-        if let Some(result) = self.execute(cx, caller, subject, request).transpose() {
+
+        let spent_before = self.groups.budget.spent_units();
+        let result = self.execute(cx, caller, subject, request);
+        self.groups.charge_work(cx, subject, spent_before);
+        if let Some(result) = result.transpose() {
             self.connections.reply(cx, caller, result.map(Reply::from));
         }
     }
@@ -318,7 +333,10 @@ impl GroupsHandler<'_> {
         subject: &Subject,
         request: KafkaGroupRequest,
     ) {
-        if let Some(result) = self.execute_kafka(cx, caller, subject, request).transpose() {
+        let spent_before = self.groups.budget.spent_units();
+        let result = self.execute_kafka(cx, caller, subject, request);
+        self.groups.charge_work(cx, subject, spent_before);
+        if let Some(result) = result.transpose() {
             self.connections.reply(cx, caller, result);
         }
     }

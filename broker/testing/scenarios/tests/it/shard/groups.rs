@@ -267,6 +267,11 @@ fn costly_patterns_in_many_homes_are_matched_a_few_names_in_each_turn() {
     assert_eq!(sum(&world, "group_pattern_matches"), 8 * 41);
     assert!(sum(&world, "group_slices") >= 8 * 8);
 
+    // Each slice is a millisecond of work, and a report covers at most 10 s.
+    let reports = world.nodes.iter().map(|node| node.shard.work().by_account(world.now.monotonic));
+    let nanos_per_second: u64 = reports.flatten().map(|work| work.per_second.0).sum();
+    assert!(nanos_per_second >= 8 * 8 * 1_000_000 / 10, "{nanos_per_second}");
+
     let assignments = sum(&world, "group_assignments");
     world.create_topic(admin, "other", 1);
     world.pass(Nanos::from_secs(1));
