@@ -68,6 +68,8 @@ enum Check {
     Storm(OnDisk<storm::Arguments>),
     /// Measure one application alone, and beside each of ten careless ones; also on Kafka
     Neighbours(OnDisk<neighbours::Arguments>),
+    /// Serve 10,000 topics to 5,000 groups from one broker, before and after a kill
+    FullSize(OnDisk<neighbours::full_size::Arguments>),
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
     /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
@@ -121,6 +123,7 @@ fn run_check(check: Check) -> Result<bool> {
         Check::Hostile(command) => command.run(hostile::run),
         Check::Storm(command) => command.run(storm::run),
         Check::Neighbours(command) => command.run(neighbours::run),
+        Check::FullSize(command) => command.run(neighbours::full_size::run),
         Check::Space(command) => command.run(space::run),
         Check::Groups(command) => command.run(groups::run),
         Check::Queues(command) => command.run(queues::run),

@@ -84,6 +84,8 @@ calls! {
         .flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
     OffsetCommitRequest, 9, |response| response.topics.iter()
         .flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
+    OffsetFetchRequest, 7, |response| response.topics.iter()
+        .flat_map(|topic| &topic.partitions).map(|partition| partition.error_code).chain([response.error_code]);
     AddPartitionsToTxnRequest, 3, |response| response.results.iter()
         .flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
 }

@@ -105,8 +105,7 @@ impl Loads {
             })?;
         }
 
-        let name = |number| format!("department.service.events.of-team-{number:06}");
-        let idle_topics: Vec<_> = (0..arguments.topics).map(name).collect();
+        let idle_topics: Vec<_> = (0..arguments.topics).map(super::topic_name).collect();
         connection.create_topics(&idle_topics, 1, &[])?;
         connection.create_topics(&[WIDE.into()], WIDE_PARTITIONS, &[])?;
         connection.create_topics(&[BACKLOG.into()], BACKLOG_PARTITIONS, &[])?;

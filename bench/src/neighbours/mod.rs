@@ -4,6 +4,7 @@
 //! `victim` measures the activities of `native_victim` and `kafka_victim`. `loads` has the careless applications.
 //! All but the native victim speak Kafka's protocol through `kafka`, so the same check runs against Kafka.
 
+pub mod full_size;
 mod kafka;
 mod kafka_victim;
 mod loads;
@@ -109,6 +110,11 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
 
     println!("\n{}\n", watch.stop());
     Ok(judge.bounds.report())
+}
+
+/// A name of 40 characters.
+fn topic_name(number: usize) -> String {
+    format!("department.service.events.of-team-{number:06}")
 }
 
 /// Prints each measurement, and collects its bounds.

@@ -1,4 +1,4 @@
-//! `check neighbours` at a small size, without its bounds on speed.
+//! `check neighbours` and `check full-size` at a small size, without bounds on speed.
 
 use crate::machine;
 use crate::support::{bench, succeeds};
@@ -13,4 +13,12 @@ fn victim_has_no_error_and_no_duplicate_beside_a_flood_of_groups() {
     for expected in ["native job", "kafka job", "groups: errors and duplicates", "groups: memory"] {
         assert!(printed.contains(expected), "{expected}: {printed}");
     }
+}
+
+#[test]
+fn groups_have_their_members_and_offsets_after_a_kill() {
+    let Some(_machine) = machine::shared() else { return };
+    let line = "check full-size --topics 40 --groups 20 --group-topics 10 --wide-groups 2";
+    let printed = succeeds(&mut bench(&line.split(' ').collect::<Vec<_>>()));
+    assert!(printed.contains("after a kill: 22 groups have read and committed"), "{printed}");
 }
