@@ -12,6 +12,8 @@ use glommio::io::{DmaBuffer, ReadResult};
 use crate::{IoBackend, backend};
 
 const ALIGNMENT_BYTES: usize = 4096;
+/// A buffer with a multiple of this size gets its pages only when they are first used. Filling it would take milliseconds.
+const LAZY_BYTES: usize = 4 << 20;
 
 /// Bytes of which a prefix can be written to a file. They must not be changed while a write is in flight.
 pub struct Buffer(BufferKind);
@@ -24,6 +26,10 @@ enum BufferKind {
 impl Buffer {
     /// Allocates `len` zeros, at least one. They come from the executor's registered memory while that lasts.
     pub fn new(len: usize) -> Self {
+        // The kernel has pinned the pages of registered memory, so these must not be discarded.
+        if len.is_multiple_of(LAZY_BYTES) {
+            return Self::unregistered(len);
+        }
         Self::allocate(len, glommio::allocate_dma_buffer)
     }
 
@@ -125,8 +131,12 @@ impl HeapBuffer {
         assert!(len > 0);
         let layout = Layout::from_size_align(len, ALIGNMENT_BYTES).expect("a length below 2^63");
         // SAFETY: the size is not zero.
-        let start = NonNull::new(unsafe { alloc::alloc_zeroed(layout) });
-        Self { start: start.unwrap_or_else(|| alloc::handle_alloc_error(layout)), layout }
+        let start = NonNull::new(unsafe { alloc::alloc(layout) });
+        let start = start.unwrap_or_else(|| alloc::handle_alloc_error(layout));
+
+        // SAFETY: these bytes were just allocated, and no ring has registered them.
+        unsafe { zero(start.as_ptr(), len) };
+        Self { start, layout }
     }
 }
 
@@ -155,6 +165,21 @@ impl Drop for HeapBuffer {
     }
 }
 
+/// Initializes fresh memory. Filling it also maps its pages, so a very large buffer discards them instead.
+///
+/// # Safety
+/// The caller owns these bytes alone. If `len` is a multiple of [`LAZY_BYTES`], no ring has registered them.
+unsafe fn zero(start: *mut u8, len: usize) {
+    // SAFETY: the call fails unless `start` begins a page, and then the range has only whole pages of the caller.
+    // Discarded pages of the heap read as zeros.
+    let is_discarded = len.is_multiple_of(LAZY_BYTES)
+        && unsafe { libc::madvise(start.cast(), len, libc::MADV_DONTNEED) } == 0;
+    if !is_discarded {
+        // SAFETY: the caller owns these bytes.
+        unsafe { start.write_bytes(0, len) };
+    }
+}
+
 /// A buffer of glommio of which a prefix can be written.
 ///
 /// glommio always writes a whole buffer, and a buffer that was shortened cannot grow again. So each write gets a
@@ -167,8 +192,8 @@ struct GlommioBuffer {
 
 impl GlommioBuffer {
     fn new(mut full: DmaBuffer) -> Self {
-        // Fresh memory is uninitialized. Filling it also maps its pages.
-        full.as_bytes_mut().fill(0);
+        // SAFETY: the buffer owns these bytes. `Buffer::new` takes no registered memory for a multiple of `LAZY_BYTES`.
+        unsafe { zero(full.as_mut_ptr(), full.len()) };
         Self { full: ManuallyDrop::new(full), aliases: Vec::new() }
     }
 
@@ -205,6 +230,24 @@ impl Drop for GlommioBuffer {
         } else {
             // The executor ends while a write is in flight: the kernel may still read the memory, so it is leaked.
             forget(std::mem::take(&mut self.aliases));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn used_memory_reads_as_zeros_and_its_neighbours_keep_their_bytes() {
+        for len in [ALIGNMENT_BYTES, LAZY_BYTES] {
+            let mut buffer = HeapBuffer::new(len + 2 * ALIGNMENT_BYTES);
+            buffer.fill(7);
+            // SAFETY: the range lies within the buffer.
+            unsafe { zero(buffer[ALIGNMENT_BYTES..].as_mut_ptr(), len) };
+
+            let expected = [vec![7; ALIGNMENT_BYTES], vec![0; len], vec![7; ALIGNMENT_BYTES]];
+            assert!(*buffer == *expected.concat());
         }
     }
 }
