@@ -33,6 +33,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// A socket takes no more while so many of its bytes wait for the peer's window (`TCP_NOTSENT_LOWAT`). Otherwise the shard
+/// would copy up to 4 MiB into the kernel for each frozen consumer, outside its budget. Bytes in flight do not count.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
+
 /// Pause before a socket is offered again to a gate that is behind.
 const GATE_PAUSE: Duration = Duration::from_millis(1);
 
@@ -262,6 +266,9 @@ fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
     options
         .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
         .map_err(|error| error.to_string())?;
+
+    // Some sandboxes lack this option. Their connections work without it.
+    _ = options.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(socket)
 }
 
