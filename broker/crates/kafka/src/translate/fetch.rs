@@ -34,6 +34,9 @@ pub(super) const READ_COMMITTED: i8 = 1;
 /// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
 const READS_BEHIND_EMPTY_MAX: usize = 4;
 
+/// Looking up so many topics takes about a slice of work.
+const TOPICS_PER_TURN: usize = 500;
+
 /// Heap bytes of a partition from the end of the read until the response is encoded, with a long name of its topic.
 pub(super) const ANSWER_BYTES: usize = 640;
 
@@ -83,7 +86,7 @@ pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchRe
     }
 
     request.forgotten_topics_data = Vec::new();
-    let plan = Plan::of_request(broker, std::mem::take(&mut request.topics));
+    let plan = Plan::of_request(broker, std::mem::take(&mut request.topics)).await;
     let mut response = answer(broker, &request, &plan, not_negative(request.max_wait_ms)).await;
     if request.session_epoch == 0 {
         response.session_id = open_session(broker, &request, &plan, &response);
@@ -126,6 +129,9 @@ pub(super) async fn answer(
         .any(|found| !found.batches.is_empty() && found.end_of_empty_batches.is_none());
     if (is_overloaded || has_empty_batches) && !has_records {
         broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
+    }
+    if plan.topics.len() >= TOPICS_PER_TURN {
+        broker.take_turn().await;
     }
     build_response(broker, request, plan, found)
 }
@@ -189,11 +195,15 @@ pub(super) fn find_topic<'v>(
 
 impl Plan {
     /// Leaves out the repeats of a partition.
-    fn of_request(broker: &Broker, topics: Vec<FetchRequestTopic>) -> Self {
+    async fn of_request(broker: &Broker, topics: Vec<FetchRequestTopic>) -> Self {
         let view = broker.view();
         let mut plan = Self::default();
         let mut seen = BTreeSet::new();
         for asked in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+            if (plan.topics.len() + 1).is_multiple_of(TOPICS_PER_TURN) {
+                broker.take_turn().await;
+            }
+
             let topic = find_topic(broker, &view, &asked.topic, asked.topic_id);
             let count_before = plan.partitions.len();
             for asked in &asked.partitions {

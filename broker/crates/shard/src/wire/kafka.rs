@@ -13,12 +13,13 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::{
     KAFKA_OPEN_BATCHES_MAX, KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, RECEIVE_BYTES,
+    SLICE_WORK,
 };
 use corelog_kafka::codec::{DecodeError, Encoded};
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
-    BatchToAppend, Exchange, FetchSession, Finished, GroupTimes, Identity, ProduceStep, Produces,
-    Progress, ShareSession, Surroundings, TopicList,
+    BatchToAppend, Exchange, FetchSession, Finished, GroupTimes, Identity, Need, ProduceStep,
+    Produces, Progress, ShareSession, Surroundings, TopicList,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
@@ -666,6 +667,10 @@ impl Connections {
         // Each exchange may take 64 KiB without room, so thousands of them cannot all wait.
         let may_not_wait = awaits_room && fills_reserves(cx, session.borrowed.loan());
         if let Some(need) = need {
+            // An exchange asks for a turn when it has done a slice of work.
+            if matches!(need, Need::Turn) {
+                cx.work.add(SLICE_WORK);
+            }
             self.pacing.add(&session.paying_account(), conn, need);
         }
         if answered.is_some() {

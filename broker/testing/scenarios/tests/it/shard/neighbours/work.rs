@@ -6,7 +6,7 @@ use corelog_base::limits::{SLICE_WORK, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
-    Api, MetadataRequest, MetadataRequestTopic, ProduceRequest, encode_request,
+    Api, FetchRequest, MetadataRequest, MetadataRequestTopic, ProduceRequest, encode_request,
 };
 use corelog_protocol::Durability;
 use corelog_protocol::batch::{
@@ -299,6 +299,24 @@ fn storm_of_new_connections_and_metadata_delays_another_account_by_a_few_slices(
 
     world.run();
     assert!(storm.iter().all(|client| !world.take_bytes(*client).is_empty()));
+}
+
+#[test]
+fn fetch_of_thousands_of_topics_is_planned_in_slices() {
+    let mut world = World::new(1);
+    world.orders(1);
+    let mut wide = kafka_fetch("orders", 0, 0);
+    wide.topics
+        .extend((0..4_000).flat_map(|number| kafka_fetch(&format!("t{number}"), 0, 0).topics));
+    let turns_before = world.counter(0, "turns");
+    let monitor = kafka(&mut world, 0, "monitor", &wide);
+    world.run();
+
+    let (_, response) = world.kafka_take::<FetchRequest>(monitor, VERSION).unwrap();
+    assert_eq!(response.responses.len(), 4_001);
+    assert!(world.counter(0, "turns") - turns_before >= 8);
+    let busiest = &world.nodes[0].shard.work().by_account(world.now.monotonic)[0];
+    assert!(busiest.account.to_string().starts_with("monitor@"));
 }
 
 #[test]
