@@ -1,5 +1,7 @@
 //! Quotas of users, client ids and topics. Only those of users need a cluster key.
 
+use std::net::IpAddr;
+
 use corelog::access::{
     AccessChangeReply, NameError, Pattern, Principal, Quota, QuotaEntity, QuotaKind,
 };
@@ -154,6 +156,15 @@ input! {
 impl SetQuotas {
     fn quotas(&self) -> Result<Vec<Quota>> {
         let entity = self.selection.required_entity()?;
+
+        // Accounts are shown as `loader-*@10.0.0.7`. A quota with such a name would match no client.
+        if let Some(id) = entity.client_id().filter(|id| is_account_name(id)) {
+            return Err(ErrorKind::Input.error(
+                format!("{id:?} names an account or a prefix, but a quota holds for one client id"),
+                "give an id as `corelog clients` shows it, or '*' for each id",
+            ));
+        }
+
         let limit_of = |kind| match kind {
             QuotaKind::BytesIn => self.bytes_in.map(|size| size.bytes),
             QuotaKind::BytesOut => self.bytes_out.map(|size| size.bytes),
@@ -173,6 +184,11 @@ impl SetQuotas {
         quotas.iter().try_for_each(Quota::check).map_err(invalid)?;
         Ok(quotas)
     }
+}
+
+fn is_account_name(id: &str) -> bool {
+    let has_address = id.rsplit_once('@').is_some_and(|(_, host)| host.parse::<IpAddr>().is_ok());
+    has_address || id != "*" && id.ends_with('*')
 }
 
 impl Operation for SetQuotas {
