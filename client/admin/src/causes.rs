@@ -82,7 +82,8 @@ impl Cause {
                 "flush stall",
                 "The leader's disk was slow to write or flush.",
                 "Look for other users of the disk and for exhausted I/O credits. `corelog-tune probe` measures \
-                 the disk, and finds the faster `log.flush`.",
+                 the disk, and finds the faster `log.flush`. The pause of a quota counts here too: see \
+                 `corelog quota list`.",
             ),
             Self::SlowFollowers => (
                 "slow followers",
