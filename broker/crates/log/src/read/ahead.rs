@@ -150,6 +150,7 @@ impl Reads {
     ) -> Prefetch {
         let mut groups = BTreeMap::new();
         let mut first = None;
+        let mut first_unserved = None;
         let mut missing_bytes = fetch.bytes_max.saturating_mul(depth);
         for cold in fetch.partitions {
             let stock = self.shelf.stock(cold.partition, cold.offset);
@@ -157,13 +158,17 @@ impl Reads {
             let bytes_max =
                 cold.bytes_max.saturating_mul(depth).saturating_sub(stock.unserved_bytes);
             if !stock.needs_cursor && bytes_max > cold.bytes_max / 2 {
-                first = first.or(join_group(cx, &mut groups, cold.partition, stock.end, bytes_max));
+                let sequence = join_group(cx, &mut groups, cold.partition, stock.end, bytes_max);
+                first = first.or(sequence);
+                first_unserved = first_unserved.or(sequence.filter(|_| cold.found_bytes == 0));
             }
         }
-        let Some(first) = first.filter(|_| missing_bytes > 0) else { return Prefetch::Idle };
+        let Some(first) = first_unserved.or(first).filter(|_| missing_bytes > 0) else {
+            return Prefetch::Idle;
+        };
 
-        // The first partition chooses the segment, so a client that rotates its partitions starves none. But partitions
-        // in the segment before catch up first. Otherwise they would need the same blocks again, a little later.
+        // The first partition without batches chooses the segment, so none starves. But partitions in the segment before
+        // catch up first. Otherwise they would need the same blocks again, a little later.
         let before = cx.segments.sealed.iter().rev().find(|sealed| sealed.sequence < first);
         let from = before.map_or(first, |sealed| sealed.sequence);
 

@@ -288,6 +288,28 @@ fn old_footers_are_written_until_the_upgrade_and_serve_all_readers() {
 }
 
 #[test]
+fn partitions_in_more_segments_than_one_fetch_reads_all_make_progress() {
+    let mut rig = Rig::started(LogConfig { segment_bytes: 1 << 20, ..uncached() }, Disk::new());
+    for partition in (1..=12).map(PartitionId) {
+        rig.log.open_partition(partition, Retention::default());
+        for _ in 0..70 {
+            rig.append(partition, &body(1, 16_000)).unwrap();
+            rig.run();
+        }
+    }
+
+    // This client always names its partitions in the same order.
+    let mut consumer = Consumer::new(1..13, 20_000);
+    for _ in 0..10 {
+        consumer.fetch(&mut rig);
+        rig.run();
+        consumer.partitions.sort_by_key(|cold| cold.partition);
+    }
+    let offsets: Vec<u64> = consumer.partitions.iter().map(|cold| cold.offset.0).collect();
+    assert!(offsets.iter().all(|offset| *offset > 0), "{offsets:?}");
+}
+
+#[test]
 fn sequential_consumer_waits_only_for_its_first_two_fetches() {
     let mut rig = scattered(uncached(), 2, 200, 20_000);
     let mut consumer = Consumer::new(1..2, 70_000);
