@@ -229,6 +229,13 @@ impl Connections {
             };
             cx.work.add(cost::FRAME / 2);
             let have = rest.map_or(0, |rest| rest.len as usize);
+
+            // The client id chooses the quotas, also those of the first request.
+            if session.usage.name.is_empty()
+                && let Some(client_id) = client_id_of_next_request(cx, session, rest)
+            {
+                session.set_client_id(client_id);
+            }
             if session.is_meter_outdated {
                 self.quotas.review(cx, session);
             }
@@ -392,12 +399,6 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
-    if session.usage.name.is_empty()
-        && let Some(client_id) = client_id_of_next_request(cx, session, rest)
-    {
-        session.set_client_id(client_id);
-    }
-
     let Session { conn, peer, kafka: Some(kafka), borrowed, phase, login, grants, usage, .. } =
         session
     else {

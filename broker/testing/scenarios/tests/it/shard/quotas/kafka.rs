@@ -228,6 +228,28 @@ fn client_id_is_slowed_without_a_key_on_all_shards_and_after_a_restart() {
 }
 
 #[test]
+fn first_request_of_a_connection_has_the_quota_of_its_client_id() {
+    let mut world = World::new(1);
+    let (writer, partitions) = world.orders(1);
+    world.commit(writer, partitions[0], &batch(&"x".repeat(50_000), 1));
+    let admin = world.connect_kafka(0);
+    let entity = [("client-id", Some("test"))];
+    assert_eq!(
+        alter(&mut world, admin, &entity, "consumer_byte_rate", Some(1e3)),
+        KafkaError::NONE
+    );
+
+    let topic_counts = [(); 2].map(|()| {
+        let client = world.connect_kafka(0);
+        world.send(client, &encode_request(&kafka_fetch("orders", 0, 0), 12, 1, "test"));
+        world.pass(Nanos::from_millis(1_100));
+        let (_, response) = world.kafka_take::<FetchRequest>(client, 12).unwrap();
+        response.responses.len()
+    });
+    assert_eq!(topic_counts, [1, 0]);
+}
+
+#[test]
 fn strict_filter_finds_only_entities_with_exactly_its_types() {
     let mut world = World::secured(1);
     let admin = world.kafka_user(0, ADMIN);
