@@ -233,6 +233,30 @@ func joinTopics(response *kmsg.FetchResponse) {
 	response.Topics = joined
 }
 
+// lacksSomePartitions tells whether Corelog's fetch has batches, but none of a partition for which Kafka has some.
+func lacksSomePartitions(responses [2]kmsg.Response) bool {
+	served := [2]map[string]bool{{}, {}}
+	for side, response := range responses {
+		fetched, ok := response.(*kmsg.FetchResponse)
+		if !ok {
+			return false
+		}
+		for _, topic := range fetched.Topics {
+			for _, partition := range topic.Partitions {
+				if len(wholeBatches(partition.RecordBatches)) > 0 {
+					served[side][fmt.Sprint(topic.Topic, topic.TopicID, partition.Partition)] = true
+				}
+			}
+		}
+	}
+	for partition := range served[kafka] {
+		if !served[corelog][partition] {
+			return len(served[corelog]) > 0
+		}
+	}
+	return false
+}
+
 // wholeBatches drops a partial batch at the end, as clients do.
 func wholeBatches(bytes []byte) []kmsg.RecordBatch {
 	var batches []kmsg.RecordBatch

@@ -17,6 +17,10 @@ const (
 	day             = 86_400_000
 )
 
+// The pauses before each repeat of a fetch. A consumer would move on in the partitions that it has got. A repeat does not,
+// so one pause outlasts the second for which Corelog keeps their batches in memory.
+var fetchPausesMs = []time.Duration{20, 1200, 20, 100, 200}
+
 // episode knows what its requests have created, as far as it needs that to make further requests that mostly succeed.
 type episode struct {
 	*rand.Rand
@@ -189,11 +193,24 @@ func (e *episode) finish(x exchange) kmsg.Response {
 			broker.send(x.connection, broker.withRealIDs(x.request), false)
 			responses[side], outcomes[side] = broker.receive(x.connection, awaited)
 		}
-		if responses[side] != nil {
-			if x.learn != nil {
-				x.learn(side, responses[side])
+		normalize := func() {
+			if responses[side] != nil {
+				if x.learn != nil {
+					x.learn(side, responses[side])
+				}
+				broker.replaceIDsByAliases(responses[side])
 			}
-			broker.replaceIDsByAliases(responses[side])
+		}
+		normalize()
+		// Corelog does not let records in memory wait for those on the disk. A later fetch must have these too.
+		for _, pauseMs := range fetchPausesMs {
+			if side != corelog || !lacksSomePartitions(responses) {
+				break
+			}
+			time.Sleep(pauseMs * time.Millisecond)
+			broker.send(x.connection, broker.withRealIDs(x.request), false)
+			responses[side], outcomes[side] = broker.receive(x.connection, awaited)
+			normalize()
 		}
 	}
 	c := comparison{prefix: e.prefix, nodeIDs: [2]int32{e.worker.brokers[kafka].nodeID, e.worker.brokers[corelog].nodeID}, alsoMasked: x.alsoMasked}
