@@ -61,7 +61,10 @@ impl Field for Records {
 
     fn write(&self, writer: &mut Writer) {
         match self {
-            Self::Bytes(bytes) => writer.write(bytes),
+            Self::Bytes(bytes) => {
+                writer.write(bytes);
+                writer.count_records(bytes.len());
+            }
             Self::Stored(batches) => {
                 writer.length(Some(batches.iter().map(|batch| batch.len as usize).sum()));
                 batches.iter().for_each(|batch| writer.put_batch(*batch));

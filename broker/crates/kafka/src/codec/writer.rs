@@ -12,6 +12,8 @@ pub struct Encoded {
     pub bytes: Vec<u8>,
     /// Batches in the shard's pool, each with the position in `bytes` before which it is sent. Ascending.
     pub batches: Vec<(usize, Piece)>,
+    /// The part of `bytes` that is records. They were only copied, which costs less than encoding fields.
+    pub record_bytes: usize,
 }
 
 pub struct Writer {
@@ -26,6 +28,10 @@ pub struct TaggedFields {
 }
 
 impl Writer {
+    pub(super) fn count_records(&mut self, bytes: usize) {
+        self.encoded.record_bytes += bytes;
+    }
+
     pub(crate) fn new(version: Version) -> Self {
         Self { encoded: Encoded::default(), version }
     }

@@ -686,9 +686,13 @@ impl Connections {
             Progress::Waiting if may_not_wait => self.disconnect(cx, conn, NO_ROOM),
             Progress::Waiting => return has_calls.then_some(conn),
             Progress::Answered(response) => {
-                let batch_bytes =
+                let batch_bytes: u64 =
                     response.batches.iter().map(|(_, batch)| u64::from(batch.len)).sum();
-                cx.work.add(cost::message(response.bytes.len()) + cost::copy(batch_bytes));
+
+                // The records of a share fetch are copied twice: into a batch, and into the response.
+                let field_bytes = response.bytes.len().saturating_sub(response.record_bytes);
+                let copied_bytes = batch_bytes + 2 * response.record_bytes as u64;
+                cx.work.add(cost::message(field_bytes) + cost::copy(copied_bytes));
                 self.send_response(cx, conn, &response);
             }
             Progress::Disconnect(reason) => self.disconnect(cx, conn, reason),

@@ -1,6 +1,7 @@
 //! Kafka's share groups on three brokers, of which each leads two partitions of the topic "t".
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::STEP_WORK_MAX;
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
@@ -528,4 +529,17 @@ fn unreachable_leader_fails_only_its_own_partitions() {
     {
         assert_eq!(answer.error_code == NONE, *leader != other, "{answer:?}");
     }
+}
+
+#[test]
+fn large_records_of_a_share_fetch_count_as_copied_bytes() {
+    let mut scene = Scene::from_earliest();
+    let mut session = scene.session("a", 0);
+    assert_eq!(scene.fetch(&mut session).len(), 3);
+
+    let large = kafka_produce("t", 0, &batch(&"x".repeat(700_000), 1));
+    scene.call(session.broker, &large);
+    let request = scene.fetch_request(&mut session, 2_000);
+    assert_eq!(leased(scene.call_on(session.broker, session.client, &request)), [(3, 1)]);
+    assert!(scene.cluster.world(session.broker).step_work_max <= STEP_WORK_MAX);
 }
