@@ -66,6 +66,9 @@ const P99_NANOS_FLOOR: u64 = 10_000_000;
 /// Processor time of one step of a shard.
 const STEP_NANOS_MAX: u64 = 5_000_000;
 
+/// For this long after the victim's last record, the broker still holds bulk producers back.
+const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
+
 /// Returns whether every bound is met.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{}", conditions::machine());
@@ -91,6 +94,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     for &load in chosen {
         println!("\n== beside {load}");
         if load == Load::Bulk {
+            std::thread::sleep(VICTIM_FORGOTTEN_AFTER);
             let served = loads.during(load, || std::thread::sleep(length / 2))?;
             println!("the load without the victim: {served}");
         }
