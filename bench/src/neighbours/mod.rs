@@ -66,7 +66,7 @@ const P99_NANOS_FLOOR: u64 = 10_000_000;
 /// Processor time of one step of a shard.
 const STEP_NANOS_MAX: u64 = 5_000_000;
 
-/// For this long after the victim's last record, the broker still holds bulk producers back.
+/// Time after the victim's last record during which the broker still holds bulk producers back.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
 /// Returns whether every bound is met.

@@ -40,7 +40,7 @@ pub struct BrokerReport {
     pub activity: Activity,
     /// `io_uring` or `threads`.
     pub io_backend: Box<str>,
-    /// For each resource that is short, the shard where it is shortest.
+    /// The use of each short resource, on the shard where it is shortest.
     pub shortages: Vec<ResourceUse>,
     /// The sender's part of each quota on disk space.
     pub led_bytes: LedBytes,

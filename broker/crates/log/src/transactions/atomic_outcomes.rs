@@ -22,7 +22,7 @@ const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
 #[derive(Debug, Default)]
 pub struct AtomicOutcomes {
     by_producer: BTreeMap<(ProducerId, Account), AtomicOutcome>,
-    /// By owner and ordinal.
+    /// The producer id of each outcome, by its owner and ordinal.
     by_age: BTreeMap<(Account, u64), ProducerId>,
     owners: Owners,
     last_ordinal: u64,

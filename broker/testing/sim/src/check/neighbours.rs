@@ -21,7 +21,7 @@ const LITTLE_BYTES: usize = 32 << 10;
 /// All times are those of the latest such event.
 #[derive(Debug, Default)]
 pub struct NeighbourCheck {
-    /// By stream.
+    /// Time of each stream's latest large frame.
     large_frame_at: BTreeMap<usize, u64>,
     held_much_at: BTreeMap<Account, u64>,
     reserve_taken_at: Option<u64>,

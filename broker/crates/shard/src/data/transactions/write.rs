@@ -72,7 +72,7 @@ pub(super) struct WriteJob {
 /// The check of the records of an atomic write.
 #[derive(Clone, Copy, Debug)]
 enum Inspection {
-    /// So many batches are valid, counted from the end of their list.
+    /// Number of batches that have passed, counted from the end of the write's list.
     Passed(usize),
     Failed(Refusal),
 }
