@@ -72,6 +72,11 @@ fn write_health(page: &mut Exposition, results: &Results) {
 }
 
 fn write_disk_quotas(page: &mut Exposition, results: &Results) {
+    // A family without a series would be announced, and then be missing in Prometheus.
+    if results.view.access().disk_quotas().next().is_none() {
+        return;
+    }
+
     page.family("quota_disk_limit_bytes", "Limit of a quota on disk space.");
     for (topics, limit) in results.view.access().disk_quotas() {
         page.sample(&[("topics", topics)], limit);
