@@ -13,6 +13,9 @@ CACHE = Path(os.environ.get("CORELOG_KAFKA_CACHE") or Path(os.environ.get("XDG_C
 
 KAFKA = "4.4.0"
 KAFKA_OF_STREAMS = "4.2.1"  # the test jar of 4.4.0 lacks the driver of the smoke test
+KAFKA_OF_MIRROR = "4.3.2"
+DEBEZIUM = "3.7.1.Final"
+SPRING_KAFKA = "4.2.0"
 FLINK = "2.2.1"
 FLINK_KAFKA = "5.0.0-2.2"
 FRANZ_GO = "1.22.3"
@@ -264,3 +267,26 @@ def flink_job():
     dependencies = [_dependency(group, f"flink-{name}", FLINK) for name in ["clients", "streaming-java", "connector-base", "connector-datagen"]]
     dependencies.append(_dependency(group, "flink-connector-kafka", FLINK_KAFKA))
     return _java_program("FlinkNumbers", _maven(f"flink-{FLINK}-{FLINK_KAFKA}", dependencies))
+
+
+def spring_application():
+    return _java_program("SpringOrders", _maven(f"spring-kafka-{SPRING_KAFKA}", [_dependency("org.springframework.kafka", "spring-kafka", SPRING_KAFKA)]))
+
+
+def debezium():
+    """Returns the class path of the connector for PostgreSQL."""
+    return _maven(f"debezium-{DEBEZIUM}", [_dependency("io.debezium", "debezium-connector-postgres", DEBEZIUM)])
+
+
+def postgresql():
+    """Returns the folder with the programs of the newest server."""
+    versions = Path("/usr/lib/postgresql")
+    if not any(versions.glob("*/bin/initdb")):
+        _debian_packages("postgresql")
+    return max((initdb.parent for initdb in versions.glob("*/bin/initdb")), key=lambda folder: float(folder.parent.name))
+
+
+def mirror_maker():
+    """Returns the class path of MirrorMaker 2."""
+    names = ["connect-mirror", "connect-runtime"]
+    return _maven(f"mirror-{KAFKA_OF_MIRROR}", [_dependency("org.apache.kafka", name, KAFKA_OF_MIRROR) for name in names])

@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, copier, differential, flink, go_tests, kafka_python, kills, librdkafka, shares, speed, streams, testssl
+from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, kafka_python, kills, librdkafka, mirror, shares, speed, spring, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -15,6 +15,9 @@ SUITES = {
     "copier": copier.suite,
     "flink": flink.suite,
     "connect": connect.suite,
+    "debezium": debezium.suite,
+    "mirror": mirror.suite,
+    "spring": spring.suite,
     "librdkafka": librdkafka.suite,
     "sarama": go_tests.sarama,
     "testssl": testssl.suite,

@@ -22,7 +22,7 @@ def call(port, path, body=None):
         return None
 
 
-def start_worker(trial, cluster, port):
+def start_worker(trial, cluster, port, class_path=None, more_settings=None):
     converter = "org.apache.kafka.connect.storage.StringConverter"
     settings = {
         "bootstrap.servers": cluster.bootstrap,
@@ -37,8 +37,8 @@ def start_worker(trial, cluster, port):
     }
     for store in ["config", "offset", "status"]:
         settings |= {f"{store}.storage.topic": f"connect-{store}", f"{store}.storage.replication.factor": cluster.replicas}
-    file = java.write_properties(trial.folder / f"worker-{port}.properties", settings)
-    class_path = f"{downloads.kafka()}:{downloads.connectors()}"
+    file = java.write_properties(trial.folder / f"worker-{port}.properties", settings | (more_settings or {}))
+    class_path = class_path or f"{downloads.kafka()}:{downloads.connectors()}"
     return Process(java.command("org.apache.kafka.connect.cli.ConnectDistributed", file, class_path=class_path), trial.folder / f"worker-{port}.log")
 
 

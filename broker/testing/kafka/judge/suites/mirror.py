@@ -1,0 +1,105 @@
+"""MirrorMaker 2 copies a topic and a group's offsets from Kafka to the cluster under test, and another topic and group back."""
+
+import sys
+
+from .. import downloads, java, processes
+from ..processes import Process, expect, wait_until
+from ..trial import needs
+from .clients import kcat
+
+PARTITIONS = 3
+RECORDS = 3000
+# MirrorMaker translates an offset by the nearest earlier pair that it has noted, and notes them less densely for older records.
+REPEATED_PART_MAX = 0.5
+
+
+def fill(cluster, topic, count):
+    """Every tenth record is a tombstone."""
+    cluster.create_topic(topic, PARTITIONS)
+    lines = "".join(f"key-{number}\t{f'value-{number}' if number % 10 else ''}\n" for number in range(count))
+    kcat(cluster, "-P", "-t", topic, "-K", "\t", "-Z", "-H", f"origin={topic}", "-z", "zstd", "-X", "enable.idempotence=true", stdin=lines)
+
+
+def read(cluster, topic):
+    """Returns partition, offset, timestamp, headers, key, size and value of each record. The size of a tombstone is -1."""
+    if f'"{topic}"' not in kcat(cluster, "-L"):
+        return []
+    return sorted(kcat(cluster, "-C", "-t", topic, "-e", "-X", "fetch.wait.max.ms=20", "-f", "%p %o %T %h %k %S %s\n").splitlines())
+
+
+def consume(cluster, topic, *options):
+    """Reads in the topic's group, and commits. Returns the keys."""
+    return kcat(cluster, "-G", f"{topic}-readers", "-X", "auto.offset.reset=earliest", "-f", "%k\n", *options, topic).split()
+
+
+def committed_count(cluster, topic):
+    """Returns the sum of the offsets of the topic's group."""
+    script = (
+        "import sys; from confluent_kafka import Consumer, TopicPartition\n"
+        "consumer = Consumer({'bootstrap.servers': sys.argv[1], 'group.id': sys.argv[2] + '-readers'})\n"
+        f"offsets = consumer.committed([TopicPartition(sys.argv[2], index) for index in range({PARTITIONS})], timeout=60)\n"
+        "print(sum(max(0, partition.offset) for partition in offsets))"
+    )
+    return int(processes.run([sys.executable, "-c", script, cluster.bootstrap, topic], env={"PYTHONPATH": str(downloads.confluent_kafka())}))
+
+
+def start_mirror_maker(trial, clusters):
+    settings = {
+        "clusters": ",".join(clusters),
+        "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy",
+        "plugin.discovery": "service_load",
+        "emit.heartbeats.enabled": False,
+        "sync.topic.acls.enabled": False,
+        "sync.group.offsets.enabled": True,
+        "offset.lag.max": 0,
+        "offset.flush.interval.ms": 500,
+    }
+    for task in ["sync.group.offsets", "emit.checkpoints", "refresh.groups", "refresh.topics"]:
+        settings[f"{task}.interval.seconds"] = 1
+
+    for source, target in [list(clusters), list(clusters)[::-1]]:
+        flow = f"{source}->{target}"
+        settings |= {f"{source}.bootstrap.servers": clusters[source].bootstrap, f"{flow}.enabled": True}
+        settings |= {f"{flow}.topics": f"from-{source}", f"{flow}.groups": f"from-{source}-readers"}
+        settings[f"{flow}.offset-syncs.topic.replication.factor"] = clusters[source].replicas
+        settings |= {f"{flow}.{name}": clusters[target].replicas for name in ["replication.factor", "checkpoints.topic.replication.factor", "heartbeats.topic.replication.factor"]}
+        settings |= {f"{target}.{store}.storage.replication.factor": clusters[target].replicas for store in ["config", "offset", "status"]}
+
+    file = java.write_properties(trial.folder / "mirror.properties", settings)
+    return Process(java.command("org.apache.kafka.connect.mirror.MirrorMaker", file, class_path=downloads.mirror_maker()), trial.folder / "mirror.log")
+
+
+def expect_copy(source, target, topic, count):
+    originals = read(source, topic)
+    expect(len(originals), count, "number of records at the source")
+    wait_until(lambda: len(read(target, topic)) >= count, 300, "the target has all records")
+    expect(sorted(set(read(target, topic)) ^ set(originals)), [], "records that only one cluster has")
+
+
+def expect_group_to_go_on(source, target, topic, count):
+    read_before = set(consume(source, topic, "-c", count * 9 // 10))
+    goal = committed_count(source, topic) * (1 - REPEATED_PART_MAX)
+    expect(goal > 0, True, "the group has committed at the source")
+    wait_until(lambda: committed_count(target, topic) >= goal, 300, "the target has the offsets of the group")
+
+    read_after = set(consume(target, topic, "-e"))
+    expect(len(read_before | read_after), count, "records that the group has read in either cluster")
+    repeated = len(read_before & read_after)
+    expect(repeated <= len(read_before) * REPEATED_PART_MAX, True, f"the group repeats few records, and not {repeated}")
+
+
+@needs(downloads.kafka, downloads.mirror_maker, downloads.kcat, downloads.confluent_kafka)
+def suite(trial):
+    """MirrorMaker 2 copies records and group offsets from Kafka, and back"""
+    count = trial.scaled(RECORDS)
+    with trial.cluster("kafka", brokers=1) as old, trial.cluster() as new:
+        clusters = {"old": old, "new": new}
+        for name, cluster in clusters.items():
+            fill(cluster, f"from-{name}", count)
+        start_mirror_maker(trial, clusters)
+
+        for source, target, topic in [(old, new, "from-old"), (new, old, "from-new")]:
+            with trial.test(f"records {topic}"):
+                expect_copy(source, target, topic, count)
+            with trial.test(f"group offsets {topic}"):
+                expect_group_to_go_on(source, target, topic, count)
