@@ -155,22 +155,8 @@ impl Ledger {
             return capacity.saturating_sub(self.held());
         }
         let own_ceiling = share::ceiling(capacity, self.held() - held);
-
-        // The applications of one address together leave a sixteenth of what other tenants have left. One account must
-        // leave more, so a full application leaves room for its neighbours on the same host.
-        let left_by_tenants = capacity.saturating_sub(self.held() - held_by_tenant);
-        let tenant_ceiling = left_by_tenants - left_by_tenants / 16;
+        let tenant_ceiling = share::tenant_ceiling(capacity, self.held() - held_by_tenant);
         own_ceiling.saturating_sub(held).min(tenant_ceiling.saturating_sub(held_by_tenant))
-    }
-
-    /// The largest account of the largest tenant, apart from the reserve. This walks all accounts.
-    pub fn largest(&self) -> Option<Holding> {
-        let accounts = self.0.accounts.borrow();
-        let largest = accounts
-            .values()
-            .filter(|balance| balance.account != Account::Reserve && balance.held.get() > 0)
-            .max_by_key(|balance| (balance.held_by_tenant.get(), balance.held.get()))?;
-        Some(self.holding(largest))
     }
 
     /// All accounts that hold something, the largest first.
@@ -345,7 +331,7 @@ mod tests {
 
         assert_eq!((full.amount(), full.room()), (CAPACITY / 32 * 21, 0));
         assert!(ledger.room(&client(1, "billing")) > CAPACITY / 8);
-        assert_eq!(ledger.largest().unwrap().account, client(1, "loader"));
+        assert_eq!(ledger.holdings()[0].account, client(1, "loader"));
     }
 
     #[test]

@@ -26,6 +26,15 @@ pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     as_large.max(as_small)
 }
 
+/// The most that the accounts of one tenant may have together: they leave a sixteenth of what the other tenants have left.
+///
+/// One account must leave more, so a full application leaves room for its neighbours on the same host.
+#[inline]
+pub fn tenant_ceiling(capacity: usize, held_by_other_tenants: usize) -> usize {
+    let left = capacity.saturating_sub(held_by_other_tenants);
+    left - left / 16
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -52,7 +52,7 @@ fn group_passes_to_its_next_consumer_but_not_to_a_tool_and_keeps_its_account_in_
     for (host, request, payer) in [(1, reset.clone(), 1), (2, commit("g", 6), 2), (3, reset, 2)] {
         scene.subject = at_host(host);
         scene.ask(request).unwrap();
-        assert_eq!(scene.stored.largest().unwrap().account, at_host(payer).account());
+        assert_eq!(scene.stored.holdings()[0].account, at_host(payer).account());
     }
 
     let before = scene.stored.holdings();

@@ -61,18 +61,15 @@ impl Log {
         count: usize,
     ) -> bool {
         let owners = &self.transactions().items.owners;
-        let free = self
-            .common
-            .config
-            .transaction_items_max
-            .saturating_sub(self.transactions().item_count());
+        let capacity = self.common.config.transaction_items_max;
+        let held = self.transactions().item_count();
         if is_planted(Bug::TransactionShareIgnored) {
-            return count <= free;
+            return held + count <= capacity;
         }
 
-        // As in a shard's ledgers, the applications of one address together leave a sixteenth to other tenants.
-        let left_by_tenants = free + owners.held_by_tenant(&owner.tenant());
-        if count + left_by_tenants / 16 > free {
+        let held_by_tenant = owners.held_by_tenant(&owner.tenant());
+        let held_by_other_tenants = held.saturating_sub(held_by_tenant);
+        if held_by_tenant + count > share::tenant_ceiling(capacity, held_by_other_tenants) {
             return false;
         }
 
