@@ -11,7 +11,7 @@
 //! both rules depend on the log alone, and every replica forgets the same producers, whatever its settings are.
 //!
 //! A pair belongs to the account that has written its first batch. The leader names that owner in an entry before the batch,
-//! or in the `Join` of its transaction.
+//! or in the `Join` of its transaction. Principals that use the same id have a pair each (`ownership`).
 //!
 //! The day is measured in append times, which come from the clocks of leaders, and one of these may be days ahead. So
 //! the time between two batches counts as half a day at most. No wrong clock makes a lane forget a producer that has
@@ -25,18 +25,17 @@
 
 mod by_age;
 mod forgotten;
+mod ownership;
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use by_age::ByAge;
 use corelog_base::account::Account;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_base::producer::is_foreign;
 use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
-use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
@@ -47,9 +46,7 @@ use super::format::owners::{
 };
 pub use super::format::producers::KnownBatch;
 use super::format::producers::{Pair, ProducersImage, with_overdraft};
-use super::format::transactions::TransactionEntry;
 use super::transactions::Transactions;
-use super::{AppendError, Body, Io, Log, NO_PARTITION, NewEntry};
 
 /// Pairs with an open transaction that the search for one eviction passes over.
 const SPARED_MAX: usize = 64;
@@ -141,8 +138,6 @@ pub enum DedupResult {
     Gap,
     /// The producer has already written with a later epoch.
     Fenced,
-    /// Another principal uses this producer id in the partition.
-    Foreign,
     /// The producer is unknown, and this is not its first batch, or it may be a retry of a forgotten one.
     Unknown,
 }
@@ -169,7 +164,10 @@ pub struct ProducerCounts {
 /// The producers of a lane.
 #[derive(Debug)]
 pub struct Producers {
-    by_key: BTreeMap<(PartitionId, ProducerId), u32>,
+    /// The last part is the index of the pair's slot.
+    by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
+    /// Pairs beyond the first one of their partition and id.
+    shared_count: usize,
     slots: Vec<Producer>,
     free: Vec<u32>,
     by_age: ByAge,
@@ -190,7 +188,8 @@ pub struct Producers {
 impl Producers {
     pub fn new(count_max: usize, idle_ms_max: i64) -> Self {
         Self {
-            by_key: BTreeMap::new(),
+            by_key: BTreeSet::new(),
+            shared_count: 0,
             slots: Vec::new(),
             free: Vec::new(),
             by_age: ByAge::default(),
@@ -246,8 +245,8 @@ impl Producers {
         self.forgotten.may_contain(producer, sender)
     }
 
-    pub fn contains(&self, partition: PartitionId, producer: ProducerId) -> bool {
-        self.by_key.contains_key(&(partition, producer))
+    pub fn contains(&self, partition: PartitionId, producer: ProducerId, sender: &Account) -> bool {
+        self.find(partition, producer, sender).is_some()
     }
 
     /// How far the clock `now` is behind the append times, in ms.
@@ -270,10 +269,6 @@ impl Producers {
         self.by_key.len()
     }
 
-    fn find(&self, batch: &ProducerInfo) -> Option<u32> {
-        self.by_key.get(&(batch.partition, batch.producer)).copied()
-    }
-
     /// Compares a batch with the remembered ones. `sent_before`: the producer has sent it before, so the log may
     /// already have it.
     pub fn deduplicate(
@@ -283,7 +278,7 @@ impl Producers {
         sender: &Account,
     ) -> DedupResult {
         let is_first = batch.sequence == 0;
-        let Some(at) = self.find(batch) else {
+        let Some(at) = self.find(batch.partition, batch.producer, sender) else {
             // Without a record of the producer, only its first batch can be known to be new.
             let may_be_forgotten = sent_before
                 && self.forgotten.may_contain(batch.producer, sender)
@@ -294,10 +289,6 @@ impl Producers {
                 DedupResult::Unknown
             };
         };
-
-        if is_foreign(self.by_age.owner(at), sender) {
-            return DedupResult::Foreign;
-        }
 
         let producer = &self.slots[at as usize].pair;
         if batch.epoch != producer.epoch {
@@ -343,7 +334,7 @@ impl Producers {
         former: PreviousSequence,
         sender: &Account,
     ) -> DedupResult {
-        let own = self.find(batch).filter(|at| !is_foreign(self.by_age.owner(*at), sender));
+        let own = self.find(batch.partition, batch.producer, sender);
         let known = own.map(|at| &self.slots[at as usize].pair);
         let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
             // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
@@ -363,8 +354,9 @@ impl Producers {
         partition: PartitionId,
         producers: RangeInclusive<ProducerId>,
     ) -> impl Iterator<Item = PartitionProducer> {
-        self.by_key.range((partition, *producers.start())..=(partition, *producers.end())).map(
-            |(_, at)| {
+        self.by_key
+            .range((partition, *producers.start(), 0)..=(partition, *producers.end(), u32::MAX))
+            .map(|(.., at)| {
                 let pair = &self.slots[*at as usize].pair;
                 let last = pair.latest();
                 PartitionProducer {
@@ -377,50 +369,28 @@ impl Producers {
                     last_append_ms: last.append_time,
                     ..PartitionProducer::default()
                 }
-            },
-        )
+            })
     }
 
     /// Remembers a batch that was appended, or found by recovery.
     pub fn record(&mut self, batch: &ProducerInfo, known: KnownBatch, transactions: &Transactions) {
         self.advance_clock(known.append_time);
         self.forget_idle();
-        let Some(at) = self.find(batch) else {
+
+        let writer = self.announced_owner(batch).unwrap_or(&Account::Unknown);
+        let Some(at) = self.find(batch.partition, batch.producer, writer) else {
             let owner = self.owner_of_new(batch, transactions).clone();
             self.announced = None;
             self.make_room(&owner, transactions);
             return self
                 .insert(Pair::new(batch.partition, batch.producer, batch.epoch, known), &owner);
         };
+
+        if self.announced_owner(batch).is_some() {
+            self.announced = None;
+        }
         self.slots[at as usize].pair.push(batch.epoch, known);
         self.touch(at);
-    }
-
-    /// Folds an entry other than a batch.
-    pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
-        if header.kind != EntryKind::Transaction {
-            return;
-        }
-        if let Some(TransactionEntry::Owner(announced)) = TransactionEntry::decode(body) {
-            if let Some(&at) = self.by_key.get(&(announced.partition, announced.producer)) {
-                self.forget(at);
-            }
-            self.announced = Some(announced);
-        }
-    }
-
-    /// The owner of the pair that this batch would create.
-    fn owner_of_new<'a>(
-        &'a self,
-        batch: &ProducerInfo,
-        transactions: &'a Transactions,
-    ) -> &'a Account {
-        match &self.announced {
-            Some(pair) if pair.partition == batch.partition && pair.producer == batch.producer => {
-                &pair.owner
-            }
-            _ => transactions.get(batch.producer).map_or(&Account::Unknown, |open| &open.owner),
-        }
     }
 
     fn touch(&mut self, at: u32) {
@@ -498,6 +468,12 @@ impl Producers {
     }
 
     fn insert(&mut self, pair: Pair, owner: &Account) {
+        // Only a forged checkpoint names a pair twice for one owner.
+        while let Some(replaced) = self.find(pair.partition, pair.producer, owner) {
+            self.forget(replaced);
+        }
+        self.shared_count += usize::from(self.is_used(pair.partition, pair.producer));
+
         let producer = Producer { pair, time: self.now };
         let at = match self.free.pop() {
             Some(at) => {
@@ -510,11 +486,7 @@ impl Producers {
             }
         };
         self.by_age.insert(at, owner);
-        // Only a forged checkpoint names a pair twice.
-        if let Some(replaced) = self.by_key.insert((pair.partition, pair.producer), at) {
-            self.by_age.remove(replaced);
-            self.free.push(replaced);
-        }
+        self.by_key.insert((pair.partition, pair.producer, at));
     }
 
     fn evict_down_to(&mut self, count: usize) {
@@ -547,8 +519,11 @@ impl Producers {
 
     fn forget(&mut self, at: u32) {
         self.by_age.remove(at);
-        let pair = &self.slots[at as usize].pair;
-        self.by_key.remove(&(pair.partition, pair.producer));
+        let Pair { partition, producer, .. } = self.slots[at as usize].pair;
+        self.by_key.remove(&(partition, producer, at));
+        if self.shared_count > 0 && self.is_used(partition, producer) {
+            self.shared_count -= 1;
+        }
         self.free.push(at);
     }
 
@@ -594,61 +569,6 @@ impl Producers {
             self.insert(pair, image.owners.pairs.get(item));
         }
         self.forgotten = Forgotten::import(image, self.skipped_ms());
-    }
-}
-
-impl Log {
-    /// Whether another principal uses the producer id of this batch in its partition.
-    pub fn is_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
-        self.producers
-            .find(batch)
-            .is_some_and(|at| is_foreign(self.producers.by_age.owner(at), sender))
-    }
-
-    /// The account that has lost a pair in the latest eviction.
-    pub fn last_evicted_owner(&self) -> &Account {
-        &self.producers.last_evicted_owner
-    }
-
-    /// Makes `sender` the owner of the pair that this batch is about to create. A pair of another principal is dropped.
-    /// Needs cluster version 3.
-    ///
-    /// # Errors
-    /// The reason why nothing was appended. The batch must not be appended either.
-    pub fn announce_owner(
-        &mut self,
-        io: &mut Io<'_>,
-        batch: &ProducerInfo,
-        sender: &Account,
-    ) -> Result<(), AppendError> {
-        let producers = &self.producers;
-        let owner =
-            if producers.by_age.owners().can_name(sender) { sender } else { &Account::Unknown };
-        let is_needed = match producers.find(batch) {
-            Some(at) => is_foreign(producers.by_age.owner(at), sender),
-            None => producers.owner_of_new(batch, &self.tail.transactions) != owner,
-        };
-        if !is_needed {
-            return Ok(());
-        }
-
-        let pair = PairOwner {
-            partition: batch.partition,
-            producer: batch.producer,
-            owner: owner.clone(),
-        };
-        let body = TransactionEntry::Owner(pair).encode();
-        let entry = NewEntry {
-            kind: EntryKind::Transaction.to_wire(),
-            partition: NO_PARTITION,
-            partition_at: 0,
-            record_count: 0,
-            body: Body::Bytes(&body),
-            crc_checked: true,
-            producer: None,
-            awaited: false,
-        };
-        self.append(io, entry).map(drop)
     }
 }
 

@@ -422,7 +422,8 @@ impl Log {
         sender: &Account,
     ) -> AtomicHistory {
         let (transactions, producers) = (&self.tail.transactions, &self.producers);
-        let is_known = partition.is_some_and(|partition| producers.contains(partition, producer));
+        let is_known =
+            partition.is_some_and(|partition| producers.contains(partition, producer, sender));
         // A producer has one write in flight. So if it has written since the corruption, its latest outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
         let may_be_evicted = sent_before

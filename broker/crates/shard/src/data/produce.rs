@@ -365,8 +365,6 @@ impl ProduceHandler<'_> {
                 DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
-                // `check_transaction` decides whether the sender has taken the id over.
-                DedupResult::Foreign if is_transactional => {}
                 // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
                 _ if is_query => {}
                 refused => {
@@ -393,11 +391,12 @@ impl ProduceHandler<'_> {
             && !produce.check_delays
             && found.is_some_and(|found| found.rules().allows_plain_append(batch.len));
 
-        // Only these batches can bring a new pair of producer and partition.
-        if let Some(producer) = &producer
-            && (producer.sequence == 0 || is_producer_unknown || is_atomic)
-        {
-            self.announce_owner(cx, lane, producer, &new.sender)?;
+        if let Some(producer) = &producer {
+            let may_be_new_pair = producer.sequence == 0 || is_producer_unknown || is_atomic;
+            if may_be_new_pair || self.lanes[lane].log().may_share_producer_id(producer) {
+                let is_coordinated = is_transactional && !is_atomic;
+                self.announce_owner(cx, lane, producer, &new.sender, is_coordinated)?;
+            }
         }
 
         let entry = NewEntry {
@@ -425,11 +424,17 @@ impl ProduceHandler<'_> {
         lane: LaneIndex,
         batch: &ProducerInfo,
         sender: &Account,
+        is_coordinated: bool,
     ) -> Result<(), NotAppended> {
         // A log that knows an owner proves the cluster version, also to a broker whose view is behind.
         let log = self.lanes[lane].log_mut();
-        if !cx.view.has_producer_owners() && !log.is_foreign_producer(batch, sender) {
+        if !cx.view.has_producer_owners() && !log.knows_producer_owners() {
             return Ok(());
+        }
+
+        // Only a coordinator can take an id away from a principal.
+        if !is_coordinated && log.replaces_foreign_producer(batch, sender) {
+            return Err(FOREIGN_PRODUCER.into());
         }
         let announced = log.announce_owner(&mut cx.io(), batch, sender);
         announced.map_err(|error| self.on_append_error(lane, error))
@@ -541,13 +546,12 @@ fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
     !follows_unconfirmed && !has_overtaken
 }
 
-/// The number of the producer's open transaction in the lane. That of another principal counts only in its own partitions.
+/// The number of the producer's open transaction in the lane. That of another principal does not count.
 #[inline(always)]
 fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
     let unfinished = log.transactions().get(batch.producer)?;
-    let counts = !is_foreign(&unfinished.owner, sender)
-        || unfinished.first_offset(batch.partition).is_some();
-    (counts && unfinished.outcome.is_none()).then_some(unfinished.number)
+    let is_own = !is_foreign(&unfinished.owner, sender);
+    (is_own && unfinished.outcome.is_none()).then_some(unfinished.number)
 }
 
 /// Checks a new batch against the transaction that its producer has in the lane.
@@ -570,16 +574,6 @@ fn check_transaction(
             Err(NotAppended::NeedsJoin)
         };
     };
-
-    // Only a coordinator can give an id to another principal, whose sequences then begin again.
-    if log.is_foreign_producer(batch, &new.sender) {
-        if is_atomic {
-            return Err(sequence_refusal(DedupResult::Foreign).into());
-        }
-        if batch.sequence != 0 {
-            return Err(sequence_refusal(DedupResult::Gap).into());
-        }
-    }
 
     if open.first_offset(batch.partition).is_none() {
         require_room(cx, log, &open.owner, batch.partition, 1)?;
@@ -630,6 +624,10 @@ const OUTSIDE_TRANSACTION: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,
     "the producer has an open transaction, and the batch is not transactional",
 );
+const FOREIGN_PRODUCER: Refusal = Refusal::denied(
+    ResourceKind::Topic,
+    "this producer id belongs to another user: create a new producer",
+);
 const BATCH_MISSING: Refusal = Refusal::new(ErrorCode::BatchMissing, "the batch has not arrived");
 
 const COMMIT_BACKLOG_FULL: Refusal = Refusal {
@@ -665,10 +663,6 @@ fn sequence_refusal(result: DedupResult) -> Refusal {
         DedupResult::Mismatch => refusal(
             ErrorCode::DuplicateMismatch,
             "this sequence was already used for other records; nothing was appended",
-        ),
-        DedupResult::Foreign => Refusal::denied(
-            ResourceKind::Topic,
-            "this producer id belongs to another user: create a new producer",
         ),
         DedupResult::Fenced => refusal(
             ErrorCode::ProducerFenced,

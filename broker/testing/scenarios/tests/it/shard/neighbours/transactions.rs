@@ -13,8 +13,8 @@ use corelog_protocol::access::{self, Pattern, Principal, Quota, QuotaKind, Resou
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessEdit, Hello, Message, Operate, Operation, TRANSACTIONS_TOPIC, TopicCreate, TopicDescribe,
-    TopicSettings, TransactionInit, TransactionWrite,
+    AccessEdit, Hello, Message, Operate, Operation, TRANSACTIONS_TOPIC, TopicConfig, TopicCreate,
+    TopicDelete, TopicDescribe, TopicSettings, TransactionInit, TransactionWrite,
 };
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
@@ -192,6 +192,43 @@ fn aborts_hold_up_only_their_own_topic() {
         let (_, topic, reported) = crowding(scene.cluster.world(leader)).unwrap();
         assert_eq!((topic.as_str(), reported), ("wide", cause));
     }
+}
+
+#[test]
+fn aborted_atomic_writes_hold_up_only_their_user_until_their_topic_is_deleted() {
+    let mut users = Users::with(|config| config.transactions.lane_items_max = 64);
+    let superuser = users.world.superuser(0);
+    let mut lagging = TopicSettings::compacted(2);
+    lagging.cleanup.lag_ms_min = 365 * 86_400_000;
+    let places = users.world.create_topic_with(superuser, "table", lagging).places;
+
+    // The last batch is too large for its topic, so the lane has stored the others when it aborts.
+    let configs = vec![TopicConfig { name: "max.message.bytes".into(), value: "1000".into() }];
+    users.call(superuser, &TopicCreate { configs, ..topic_create("small", 1) }).unwrap();
+    let small = users.world.describe(superuser, "small").places[0].partition;
+    let large = format!("k={}", "x".repeat(2_000));
+    let records = [(places[0].partition, "k=a"), (places[1].partition, "k=b"), (small, &large)];
+    let abort = |users: &mut Users, id| {
+        let write = TransactionWrite { atomic_number: 1, ..Producer::atomic(id).write(&records) };
+        users.call(users.other, &write).unwrap_err()
+    };
+    assert_eq!(abort(&mut users, 1), ErrorCode::BatchTooLarge);
+    (2..100).for_each(|id| _ = abort(&mut users, id));
+
+    users.restart();
+    assert_ne!(abort(&mut users, 100), ErrorCode::BatchTooLarge, "the user has no room");
+    let expected =
+        (principal("other").as_str().into(), "table".into(), CrowdingCause::CompactionLag);
+    assert_eq!(crowding(&mut users.world), Some(expected));
+    let mut victim = users.init(users.shop, "shop").unwrap();
+    users.write_and_commit(users.shop, &mut victim);
+    users.call(users.shop, &atomic(200, 1, users.orders)).unwrap();
+
+    let superuser = users.world.superuser(0);
+    users.call(superuser, &TopicDelete { name: "table".into(), timeout_ms: 0 }).unwrap();
+    users.world.pass(Nanos::from_secs(90));
+    assert_eq!(crowding(&mut users.world), None);
+    users.call(users.other, &atomic(101, 1, users.own)).unwrap();
 }
 
 #[test]
@@ -380,10 +417,62 @@ fn stranger_changes_neither_the_outcomes_nor_the_sequences_of_a_producer() {
     }
     assert_eq!(users.produce(users.shop, 8), Ok(Offset(4)), "two records with their markers");
 
-    assert_eq!(users.produce(users.other, 8), Err(ErrorCode::AccessDenied));
-    let write = atomic(8, 1, users.orders);
-    assert_eq!(users.call(users.other, &write).err(), Some(ErrorCode::AccessDenied));
+    assert_eq!(users.produce(users.other, 8), Ok(Offset(5)));
+    users.call(users.other, &atomic(8, 1, users.orders)).unwrap();
     assert_eq!(users.produce(users.shop, 8), Ok(Offset(4)));
+}
+
+#[test]
+fn stranger_that_is_first_with_a_producer_id_in_a_partition_does_not_keep_its_producer_out() {
+    let mut users = Users::with(|_| {});
+    let send = |users: &mut Users, client, epoch, sequence| {
+        let batch = batch_of((7, epoch, sequence), "record", 1);
+        users.world.send(client, &produce(users.orders, DURABLE, 1, &batch));
+        users.world.take_one(client).offset()
+    };
+
+    // The stranger has a later epoch. Each batch is repeated before and after a restart.
+    for sequence in 0..3 {
+        let offsets = [0, 1].map(|place| Ok(Offset(u64::from(2 * sequence + place))));
+        for _ in 0..2 {
+            let senders = [(users.other, 9), (users.shop, 0)];
+            assert_eq!(
+                senders.map(|(client, epoch)| send(&mut users, client, epoch, sequence)),
+                offsets
+            );
+            users.restart();
+        }
+    }
+
+    users.call(users.other, &atomic(8, 1, users.orders)).unwrap();
+    users.call(users.shop, &atomic(8, 1, users.orders)).unwrap();
+}
+
+#[test]
+fn refused_batch_of_a_stranger_does_not_claim_the_next_batch_of_a_producer() {
+    let mut users = Users::with(|_| {});
+    let superuser = users.world.superuser(0);
+    let configs = vec![TopicConfig { name: "max.message.bytes".into(), value: "1000".into() }];
+    let create = TopicCreate { configs, ..topic_create("orders-small", 1) };
+    users.call(superuser, &create).unwrap();
+    let partition = users.world.describe(superuser, "orders-small").places[0].partition;
+    let rule = Rule::allow(
+        principal("shop"),
+        access::Operation::Write,
+        ResourceKind::Topic,
+        Pattern::from_text("orders-small"),
+    );
+    users.world.change_access(&[AccessEdit::AddRule(rule)]);
+
+    // The lane announces the stranger as an owner before it finds the batch too large.
+    let large = produce(partition, DURABLE, 1, &batch_of((7, 0, 0), &"x".repeat(2_000), 1));
+    for sequence in [0, 1, 1, 2] {
+        let ack =
+            users.world.commit(users.shop, partition, &batch_of((7, 0, sequence), "record", 1));
+        assert_eq!(ack.base_offset, Offset(sequence.into()));
+        users.world.send(users.other, &large);
+        assert_eq!(users.world.take_one(users.other).offset(), Err(ErrorCode::BatchTooLarge));
+    }
 }
 
 #[test]
