@@ -24,6 +24,7 @@
 //! tag 21 TopicCreate beside another: as tag 1, then that topic u32, has_creator u8, and the creator
 //! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
 //! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20 or 21), the fields of that tag; from cluster version 3 on
+//! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up
@@ -40,7 +41,7 @@ use corelog_protocol::ids::{LaneId, TopicId};
 use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
 use super::broker::BrokerRecord;
-use super::command::{Command, read_creator, read_group, read_name};
+use super::command::{Command, read_creator, read_group, read_marks, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
 use super::group_configs::GroupConfigEdit;
 use super::operation::{self, Observed};
@@ -89,6 +90,7 @@ pub enum Change {
     TopicSetQueues {
         topic: TopicId,
         digest: u32,
+        marks: Vec<u64>,
     },
     /// Sets or deletes configs of a group.
     GroupAlter {
@@ -191,11 +193,14 @@ impl Change {
                 Some(found) if found.has_ordered_queue == is_ordered => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
-            &Self::TopicSetQueues { topic, digest } => match state.topic_with_id(topic) {
-                None => Err(Outcome::UnknownTopic),
-                Some(found) if found.queues_digest == digest => Err(Outcome::Done(topic)),
-                Some(_) => Ok(Command::TopicSetQueues { topic, digest }),
-            },
+            &Self::TopicSetQueues { topic, digest, ref marks } => {
+                match state.topic_with_id(topic) {
+                    None => Err(Outcome::UnknownTopic),
+                    Some(found) if found.queues_digest == digest => Err(Outcome::Done(topic)),
+                    Some(_) if marks.is_empty() => Ok(Command::TopicSetQueues { topic, digest }),
+                    Some(_) => Ok(Command::TopicMarkQueues { topic, digest, marks: marks.clone() }),
+                }
+            }
             Self::GroupAlter { group, edits } => {
                 Ok(Command::GroupAlter { group: group.clone(), edits: edits.clone() })
             }
@@ -249,7 +254,8 @@ impl Variants for Change {
             Self::TopicExtend { creator: None, .. } => 11,
             Self::TopicExtend { .. } => 18,
             Self::TopicSetOrdered { .. } => 12,
-            Self::TopicSetQueues { .. } => 19,
+            Self::TopicSetQueues { marks, .. } if marks.is_empty() => 19,
+            Self::TopicSetQueues { .. } => 45,
             Self::GroupAlter { .. } => 20,
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
@@ -291,7 +297,12 @@ impl Variants for Change {
                 writer.put(topic);
                 writer.put(is_ordered);
             }
-            Self::TopicSetQueues { topic, digest } => writer.put(&(*topic, *digest)),
+            Self::TopicSetQueues { topic, digest, marks } => {
+                writer.put(&(*topic, *digest));
+                if !marks.is_empty() {
+                    writer.put(marks);
+                }
+            }
             Self::GroupAlter { group, edits } => {
                 writer.put(group);
                 writer.put(edits);
@@ -336,7 +347,11 @@ impl Variants for Change {
                 creator: (tag == 18).then(|| read_creator(reader)).transpose()?,
             },
             12 => Self::TopicSetOrdered { topic: reader.get()?, is_ordered: reader.get()? },
-            19 => Self::TopicSetQueues { topic: reader.get()?, digest: reader.get()? },
+            19 | 45 => Self::TopicSetQueues {
+                topic: reader.get()?,
+                digest: reader.get()?,
+                marks: if tag == 45 { read_marks(reader)? } else { Vec::new() },
+            },
             20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
@@ -475,7 +490,8 @@ mod tests {
             Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
-            Change::TopicSetQueues { topic: TopicId(3), digest: 64 },
+            Change::TopicSetQueues { topic: TopicId(3), digest: 64, marks: Vec::new() },
+            Change::TopicSetQueues { topic: TopicId(3), digest: 64, marks: vec![5, 6] },
             Change::GroupAlter { group: "mails".into(), edits: Vec::new() },
             Change::Access {
                 now: Wall(5),

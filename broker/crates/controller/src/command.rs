@@ -32,6 +32,7 @@
 //! tag 31 SetCopyRate:       bytes per second u64
 //! tag 32 Upgrade:           version u16
 //! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
+//! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64    from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -53,7 +54,9 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
-use corelog_protocol::message::{AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier};
+use corelog_protocol::message::{
+    AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier, QUEUES_PER_TOPIC_MAX,
+};
 
 use super::broker::BrokerRecord;
 use super::config::{ConfigEdit, TopicConfigs};
@@ -117,6 +120,12 @@ pub enum Command {
     TopicSetQueues {
         topic: TopicId,
         digest: u32,
+    },
+    /// The same, with `Topic::queue_marks`.
+    TopicMarkQueues {
+        topic: TopicId,
+        digest: u32,
+        marks: Vec<u64>,
     },
     /// Sets or deletes configs of a group, which need not exist.
     GroupAlter {
@@ -285,7 +294,12 @@ variants!(Command {
     31 => SetCopyRate { bytes_per_second },
     32 => Upgrade { version },
     40 => Charged { account, command(read_charged, write_charged) },
+    45 => TopicMarkQueues { topic, digest, marks(read_marks) },
 });
+
+pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
+    reader.get_if(|marks: &Vec<u64>| (1..=QUEUES_PER_TOPIC_MAX).contains(&marks.len()))
+}
 
 /// The tag is checked first, so that forged bytes cannot nest commands without end.
 fn read_charged(reader: &mut Reader<'_>) -> Result<Box<Command>, DecodeError> {
@@ -352,6 +366,7 @@ mod tests {
             Command::TopicDelete { name: "orders".into() },
             Command::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
             Command::TopicSetQueues { topic: TopicId(3), digest: 64 },
+            Command::TopicMarkQueues { topic: TopicId(3), digest: 64, marks: vec![5, 6] },
             Command::TopicAlter {
                 topic: TopicId(7),
                 changes: TopicChanges {

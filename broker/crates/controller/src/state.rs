@@ -372,8 +372,9 @@ impl State {
             Command::TopicSetOrdered { topic, is_ordered } => {
                 self.mark_topic(*topic, |topic| topic.has_ordered_queue = *is_ordered)
             }
-            Command::TopicSetQueues { topic, digest } => {
-                self.mark_topic(*topic, |topic| topic.queues_digest = *digest)
+            Command::TopicSetQueues { topic, digest } => self.set_queues(*topic, *digest, &[]),
+            Command::TopicMarkQueues { topic, digest, marks } => {
+                self.set_queues(*topic, *digest, marks)
             }
             Command::GroupAlter { group, edits } => self.alter_group(group, edits),
             Command::BrokerRegister { record } => self.register(record),
@@ -459,6 +460,7 @@ impl State {
             assignments: links,
             has_ordered_queue: false,
             queues_digest: 0,
+            queue_marks: Vec::new(),
         };
         self.topics.insert_mut(id, Arc::new(topic));
         self.config_bytes += configs.stored_bytes();
@@ -507,13 +509,15 @@ impl State {
 
         // All checks are above this line, since a refused command must change nothing.
         let mut topic = Topic::clone(topic);
+        self.config_bytes = config_bytes;
         // Leaders keep the digest up to date only under one policy.
         if topic.settings.cleanup.policy != settings.cleanup.policy {
+            self.config_bytes -= topic.mark_bytes();
             topic.queues_digest = 0;
+            topic.queue_marks.clear();
         }
         topic.settings = settings;
         topic.configs = configs;
-        self.config_bytes = config_bytes;
         if !lanes.is_empty() {
             let (range, links) = self.allocate_partitions(id, lanes);
             topic.ranges.push(range);
@@ -597,7 +601,7 @@ impl State {
         self.topics.remove_mut(&id);
         self.access.forget_topic(id);
         self.recount(Item::Topic(id));
-        self.config_bytes -= topic.configs.stored_bytes();
+        self.config_bytes -= topic.config_bytes();
         for link in &topic.assignments {
             self.partition_counts[link.lane.0 as usize - 1] -= 1;
         }

@@ -148,6 +148,9 @@ pub struct Topic {
     /// Checksum of the names of the topic's queues. 0: unknown. The leader of partition 0 keeps this up to date while the
     /// policy is `queue`.
     pub queues_digest: u32,
+    /// A keyed hash of each name behind `queues_digest`. Empty without a cluster key, before cluster version 3, or if the
+    /// topic's holder has no room among the configs.
+    pub queue_marks: Vec<u64>,
 }
 
 /// Why a change is refused unless it is forced: records of one key would lie in two partitions.
@@ -162,6 +165,18 @@ pub enum KeyConflict {
 }
 
 impl Topic {
+    /// The part of `CONFIG_BYTES_MAX` that this topic takes.
+    pub(crate) fn config_bytes(&self) -> usize {
+        self.configs.stored_bytes() + self.mark_bytes()
+    }
+
+    pub(crate) fn mark_bytes(&self) -> usize {
+        match self.queue_marks.len() {
+            0 => 0,
+            count => size_of::<u32>() + count * size_of::<u64>(),
+        }
+    }
+
     pub fn timestamp_type(&self) -> TimestampType {
         match self.configs.value(ConfigKey::MESSAGE_TIMESTAMP_TYPE) {
             "LogAppendTime" => TimestampType::LogAppendTime,

@@ -15,7 +15,8 @@
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
-//!        | count u32, count x (lane u32, first_offset u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows
+//!        | count u32, count x (lane u32, first_offset u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
+//!          4 their marks follow: count u32, count x u64
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
@@ -26,7 +27,7 @@ use corelog_base::limits::CONFIG_BYTES_MAX;
 use corelog_protocol::ids::{LaneId, TopicId};
 
 use super::State;
-use crate::command::read_group;
+use crate::command::{read_group, read_marks};
 use crate::config::TopicConfigs;
 use crate::group_configs::GroupConfigs;
 use crate::lane::LaneRecord;
@@ -76,9 +77,15 @@ impl State {
             writer.put(&topic.ranges);
             writer.put(&topic.assignments);
             let has_digest = topic.queues_digest != 0;
-            writer.u8(u8::from(topic.has_ordered_queue) | u8::from(has_digest) << 1);
+            let has_marks = !topic.queue_marks.is_empty();
+            writer.u8(u8::from(topic.has_ordered_queue)
+                | u8::from(has_digest) << 1
+                | u8::from(has_marks) << 2);
             if has_digest {
                 writer.u32(topic.queues_digest);
+            }
+            if has_marks {
+                writer.put(&topic.queue_marks);
             }
         }
 
@@ -160,7 +167,7 @@ impl State {
             if state.topic_by_name.contains_key(&topic.name) {
                 return Err(DecodeError);
             }
-            state.config_bytes += topic.configs.stored_bytes();
+            state.config_bytes += topic.config_bytes();
             state.topic_by_name.insert_mut(topic.name.clone(), topic.id);
             state.topics.insert_mut(topic.id, Arc::new(topic));
         }
@@ -237,8 +244,9 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
-    let flags: u8 = reader.get_if(|flags| *flags < 4)?;
+    let flags: u8 = reader.get_if(|flags| *flags < 8)?;
     let queues_digest = if flags & 2 == 0 { 0 } else { reader.get_if(|digest| *digest != 0)? };
+    let queue_marks = if flags & 4 == 0 { Vec::new() } else { read_marks(reader)? };
     Ok(Topic {
         id,
         name,
@@ -248,5 +256,6 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         assignments: links,
         has_ordered_queue: flags & 1 != 0,
         queues_digest,
+        queue_marks,
     })
 }

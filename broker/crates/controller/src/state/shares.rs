@@ -118,6 +118,34 @@ impl State {
         outcome
     }
 
+    /// Stores the digest of a topic's queues. Their marks count as its configs, and are left out if they have no room.
+    pub(super) fn set_queues(&mut self, id: TopicId, digest: u32, marks: &[u64]) -> Outcome {
+        let outcome = self.replace_queues(id, digest, marks);
+
+        let holder = self.holders.items.get(&Item::Topic(id));
+        let is_over = |share: &Share<'_>| {
+            share.resource == Resource::ConfigBytes && share.held > share.ceiling
+        };
+        let is_over_share =
+            holder.is_some_and(|held| self.shares_of(&held.account).iter().any(is_over));
+        if is_over_share || self.config_bytes > CONFIG_BYTES_MAX {
+            return self.replace_queues(id, digest, &[]);
+        }
+        outcome
+    }
+
+    fn replace_queues(&mut self, id: TopicId, digest: u32, marks: &[u64]) -> Outcome {
+        let mark_bytes = |state: &Self| state.topics.get(&id).map_or(0, |topic| topic.mark_bytes());
+        self.config_bytes -= mark_bytes(self);
+        let outcome = self.mark_topic(id, |topic| {
+            topic.queues_digest = digest;
+            topic.queue_marks = marks.into();
+        });
+        self.config_bytes += mark_bytes(self);
+        self.recount(Item::Topic(id));
+        outcome
+    }
+
     /// The shares of all holders.
     pub fn shares(&self) -> impl Iterator<Item = Share<'_>> {
         self.holders.accounts.keys().flat_map(|account| self.shares_of(account))
@@ -148,7 +176,7 @@ impl State {
                 let topic = self.topics.get(id)?;
                 amounts.topics = 1;
                 amounts.partitions = topic.assignments.len();
-                amounts.config_bytes += topic.configs.stored_bytes();
+                amounts.config_bytes += topic.config_bytes();
             }
             Item::GroupConfigs(group) => {
                 amounts.config_bytes += self.group_configs(group)?.stored_bytes(group)

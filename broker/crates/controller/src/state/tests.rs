@@ -325,6 +325,7 @@ fn image_of_the_largest_state_fits_into_one_entry() {
             assignments: vec![link; each as usize],
             has_ordered_queue: false,
             queues_digest: u32::MAX,
+            queue_marks: Vec::new(),
         };
         state.topics.insert_mut(topic.id, Arc::new(topic));
     }
@@ -494,6 +495,29 @@ fn holder_pays_for_growth_and_gets_all_back_at_the_deletion() {
     refuse_flipped_bits(&state);
 
     state.apply(&alter_group(None));
+    delete(&mut state, "a");
+    assert_eq!((state.shares().count(), state.config_bytes), (0, 0));
+}
+
+#[test]
+fn marks_of_queues_count_as_configs_of_their_holder_and_are_left_out_without_room() {
+    let mut state = booted(1);
+    let creation = state.topic_create("a", settings(1)).unwrap();
+    let Outcome::Done(topic) = apply_for(&mut state, 1, creation) else { panic!("no topic") };
+    let mark = Command::TopicMarkQueues { topic, digest: 7, marks: vec![5, 6] };
+
+    let bytes_before = state.config_bytes;
+    state.apply(&mark);
+    assert_eq!(state.config_bytes, bytes_before + 20);
+    assert_eq!(State::from_image(&state.image()).as_ref(), Ok(&state));
+
+    let mut full = state.clone();
+    full.apply(&Command::TopicSetQueues { topic, digest: 0 });
+    full.config_bytes = CONFIG_BYTES_MAX;
+    full.apply(&mark);
+    let unmarked = full.topic("a").unwrap();
+    assert_eq!((unmarked.queues_digest, unmarked.queue_marks.len()), (7, 0));
+
     delete(&mut state, "a");
     assert_eq!((state.shares().count(), state.config_bytes), (0, 0));
 }

@@ -284,7 +284,14 @@ impl PartitionQueuesHandler<'_> {
             topic.filter(|topic| topic.settings.cleanup.policy == CleanupPolicy::Queue)
         {
             let existing = queues.keys().map(|name| &**name);
-            storage::check_creator(cx, subject, topic, is_first_partition, existing)?;
+            storage::check_creator(
+                cx,
+                subject,
+                topic,
+                is_first_partition,
+                &request.queue,
+                existing,
+            )?;
             if start > log_start && queues.is_empty() && !request.restart {
                 return Err(BACKLOG_SKIPPED);
             }

@@ -3,6 +3,8 @@
 //! A new partition gets each queue only when a worker of that queue comes by, and must keep its records until then. So the leader
 //! of partition 0, which has every queue, keeps a digest of their names in the metadata. Another partition frees space only
 //! while its own queues have that digest. The digest is cleared before a queue is created.
+//!
+//! With a cluster key the metadata also has a *mark* of each name. By these, a partition tells a copy from a reader's own queue.
 
 use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
 use corelog_api::{Refusal, Rights, Subject};
@@ -44,6 +46,7 @@ pub fn check_creator<'a>(
     subject: &Subject,
     topic: &Topic,
     is_first_partition: bool,
+    name: &str,
     existing: impl Iterator<Item = &'a str>,
 ) -> Result<(), Refusal> {
     if Rights::new(subject, cx.view.state()).on_topic(Operation::Delete, &topic.name) {
@@ -55,7 +58,8 @@ pub fn check_creator<'a>(
 
     let names: Vec<_> = existing.collect();
     let lacks_queues = topic.queues_digest != 0 && topic.queues_digest != digest_of(cx, &names);
-    if lacks_queues { Ok(()) } else { Err(NO_ORIGINAL) }
+    let is_original = mark_of(cx, name).is_none_or(|mark| topic.queue_marks.contains(&mark));
+    if lacks_queues && is_original { Ok(()) } else { Err(NO_ORIGINAL) }
 }
 
 /// Never 0, which stands for no digest.
@@ -64,12 +68,22 @@ pub fn check_creator<'a>(
 /// digest of the real ones, and so delete the jobs there.
 fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
     let names = sorted_names.join("/");
-    let is_keyed = cx.view.state().settings().version >= KEYED_QUEUE_DIGEST_VERSION;
-    let digest = match cx.config.security.as_ref().filter(|_| is_keyed) {
-        Some(security) => crc32c(&security.cluster_secret.derive(&[b"queues", names.as_bytes()])),
+    let digest = match keyed_hash(cx, b"queues", &names) {
+        Some(hash) => crc32c(&hash),
         None => crc32c(names.as_bytes()),
     };
     digest.max(1)
+}
+
+fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
+    keyed_hash(cx, b"queue", name)?.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+/// `None` without a cluster key, and before the cluster version that has such hashes.
+fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
+    let is_keyed = cx.view.state().settings().version >= KEYED_QUEUE_DIGEST_VERSION;
+    let security = cx.config.security.as_ref().filter(|_| is_keyed)?;
+    Some(security.cluster_secret.derive(&[purpose, text.as_bytes()]))
 }
 
 /// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
@@ -91,15 +105,25 @@ impl Storage {
         if must_wait { Err(NOT_CLEARED_YET) } else { Ok(()) }
     }
 
-    /// Returns the change that makes the metadata right, if one is due. `digest` is that of the committed queues.
-    fn next_change(&mut self, topic: &Topic, digest: u32, now: Monotonic) -> Option<Change> {
-        let digest = if now < self.creation_until { 0 } else { digest };
+    /// Returns the change that makes the metadata right, if one is due. `digest` is that of `names`, the committed queues.
+    fn next_change(
+        &mut self,
+        cx: &Cx<'_>,
+        topic: &Topic,
+        names: &[&str],
+        digest: u32,
+    ) -> Option<Change> {
+        let now = cx.now.monotonic;
+        let is_cleared = now < self.creation_until || names.is_empty();
+        let (names, digest) = if is_cleared { (&[][..], 0) } else { (names, digest) };
         let has_just_asked = self.asked.is_some_and(|(asked, at)| asked == digest && now < at);
         if digest == topic.queues_digest || has_just_asked {
             return None;
         }
         self.asked = Some((digest, now + ASK_PAUSE));
-        Some(Change::TopicSetQueues { topic: topic.id, digest })
+
+        let marks = names.iter().filter_map(|name| mark_of(cx, name)).collect();
+        Some(Change::TopicSetQueues { topic: topic.id, digest, marks })
     }
 }
 
@@ -134,9 +158,6 @@ impl PartitionQueuesHandler<'_> {
 
         // A deletion that is not committed may be undone by the next leader.
         let is_committed = *queues_changed_end <= self.context.committed_end;
-        let digest = if names.is_empty() { 0 } else { digest };
-        (is_first && is_committed)
-            .then(|| storage.next_change(topic, digest, cx.now.monotonic))
-            .flatten()
+        (is_first && is_committed).then(|| storage.next_change(cx, topic, &names, digest)).flatten()
     }
 }

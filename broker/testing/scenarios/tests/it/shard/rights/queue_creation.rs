@@ -66,6 +66,22 @@ fn reader_copies_and_works_on_a_queue_but_creates_none() {
 }
 
 #[test]
+fn reader_copies_only_the_queues_of_partition_0_to_a_partition_that_lacks_them() {
+    let (mut scene, [first, second]) = scene_with_jobs();
+    let superuser = scene.superuser;
+    for queue in ["mail", "post"] {
+        assert_eq!(create(&mut scene, superuser, first, queue), None);
+    }
+
+    for queue in ["post", "mail"] {
+        let reader = scene.native(0, "reader");
+        assert_eq!(create(&mut scene, reader, second, "idle"), Some(Recovering));
+        assert_eq!(create(&mut scene, reader, second, queue), None);
+        scene.restart();
+    }
+}
+
+#[test]
 fn share_group_of_a_reader_gets_jobs_only_from_an_existing_queue() {
     let (mut scene, [first, _]) = scene_with_jobs();
     let superuser = scene.superuser;
