@@ -180,6 +180,11 @@ impl Work {
         left_in_round.min(self.slice(now).saturating_sub(spent))
     }
 
+    /// Whether an account may go on beyond its slice. That ends once it has caused the work of a whole round by itself.
+    pub(crate) fn may_overdraw(&self, payer: &Payer) -> bool {
+        payer.by_round.get().at(self.round).current < ROUND_WORK
+    }
+
     /// The work of a slice. Each round costs the driver a poll, so an account without a rival gets longer slices.
     #[inline]
     pub(crate) fn slice(&self, now: Monotonic) -> u64 {

@@ -408,6 +408,7 @@ fn read_next(
     let opened_at = usage.opened_at;
     let bytes = rest.map_or(&[][..], |rest| cx.memory.piece(rest));
     let read = if !kafka.produces.is_arriving() {
+        let mut undecoded_bytes = None;
         let new_exchange = |request: &[u8]| {
             Exchange::new(
                 request,
@@ -416,13 +417,19 @@ fn read_next(
                 random,
                 Surroundings { room_bytes: borrowed.room(cx), ..surroundings(cx, grants) },
             )
+            .inspect_err(|_| undecoded_bytes = Some(request.len()))
         };
         let screened = match cx.config.security {
             Some(_) => login.screen(*phase, bytes)?,
             None => Screened::Ordinary,
         };
         let read = match screened {
-            Screened::Ordinary => begin_request(kafka, bytes, new_exchange, || borrowed.room(cx))?,
+            Screened::Ordinary => {
+                let begun = begin_request(kafka, bytes, new_exchange, || borrowed.room(cx));
+                // The fault may lie in the last byte, so a failed attempt can cost as much as a successful one.
+                cx.work.add(undecoded_bytes.map_or(0, cost::message));
+                begun?
+            }
             Screened::Need(bytes) => Read::Need(bytes),
             // The responses of a login, too, leave in the order of the requests.
             _ if kafka.exchange.is_some() || !kafka.produces.is_empty() => Read::WaitForResults,

@@ -64,10 +64,15 @@ impl Session {
         payer.inflow().add(now, bytes);
         self.work.inflow.add(now, bytes);
 
-        // Bytes that wait need a buffer. When memory is short, handling them is the lesser harm.
+        // Bytes that wait need a buffer. When memory is short, handling them is the lesser harm, up to an overdraft.
+        // Beyond that they wait, and `limit_paused_bytes` protects the memory.
         let mut allowed = cx.work.admit(now, payer);
         let needs_buffer = !is_held && bytes as usize > SLOT_BYTES_MIN;
-        if allowed < TURN_WORK && needs_buffer && cx.is_memory_short() {
+        if allowed < TURN_WORK
+            && needs_buffer
+            && cx.is_memory_short()
+            && cx.work.may_overdraw(payer)
+        {
             allowed = TURN_WORK;
         }
         self.work.stop_at = cx.work.total().saturating_add(allowed);

@@ -1,8 +1,9 @@
 //! Processor time and disk time: steps are short (I25), and accounts take turns by the work that they cause.
 
 use corelog_base::io::connection::Transport;
+use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{SLICE_WORK, STEP_WORK_MAX};
+use corelog_base::limits::{SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -16,7 +17,7 @@ use corelog_protocol::compression::pack_batch;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    Hello, OffsetSearch, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueFetch,
+    Encoder, Hello, OffsetSearch, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueFetch,
     QueueFetchReply, QueueSettings, TopicConfig, TopicCreate,
 };
 use corelog_sim::check::work::WorkCheck;
@@ -209,6 +210,39 @@ fn queue_takes_a_long_batch_in_parts_and_skips_an_oversized_record_without_readi
 }
 
 #[test]
+fn queues_of_one_account_with_long_batches_delay_the_job_of_another_by_a_few_runs() {
+    let mut world = World::new(1);
+    let (_, partitions) = world.orders(41);
+    let [flood, shop] = ["flood", "shop"].map(|application| native(&mut world, 0, application));
+    let workers = || partitions.iter().copied().zip(std::iter::repeat_n(flood, 40).chain([shop]));
+
+    let long = long_batch(5_000);
+    for (partition, client) in workers() {
+        let settings = Some(QueueSettings::default());
+        world.call(
+            client,
+            1,
+            &QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() },
+        );
+        let jobs = if client == shop { &batch("job", 1) } else { &long };
+        world.commit(client, partition, jobs);
+    }
+
+    let before = world.nodes[0].shard.work().total();
+    for (partition, client) in workers() {
+        let fetch =
+            QueueFetch { partition, queue: "q".into(), records_max: 1, ..Default::default() };
+        world.queue(client, Encoder::new().encode(&fetch, 2));
+    }
+    let work = work_until_answered(&mut world, shop);
+
+    world.run();
+    assert_eq!(world.take(flood).len(), 40);
+    let all_work = world.nodes[0].shard.work().total() - before;
+    assert!(work < STEP_WORK_MAX && 4 * work < all_work, "{work} of {all_work}");
+}
+
+#[test]
 fn lookup_by_time_opens_a_costly_batch_on_the_helper_thread() {
     let mut world = World::new(1);
     let (shop, partitions) = world.orders(1);
@@ -230,8 +264,9 @@ fn lookup_by_time_opens_a_costly_batch_on_the_helper_thread() {
 
 #[test]
 fn compaction_opens_a_costly_batch_only_on_the_helper_thread() {
-    let mut world = World::new(1);
-    let client = world.client(0);
+    let mut world = World::with(1, |config| config.lanes_per_shard = 1);
+    let (_, orders) = world.orders(1);
+    let [client, shop] = ["loader", "shop"].map(|application| native(&mut world, 0, application));
     let configs = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "2000")];
     let configs =
         configs.map(|(name, value)| TopicConfig { name: name.into(), value: value.into() });
@@ -248,10 +283,17 @@ fn compaction_opens_a_costly_batch_only_on_the_helper_thread() {
     let mut tasks = 0;
     for _ in 0..60 {
         world.pass(Nanos::from_secs(1));
-        tasks += world.held_tasks.as_ref().map_or(0, Vec::len);
+        let held = world.held_tasks.as_ref().map_or(0, Vec::len);
+        tasks += held;
+
+        // Another account writes to the same lane while the cleaner waits for the thread.
+        if held > 0 {
+            world.commit(shop, orders[0], &batch("order", 1));
+        }
         run_held_tasks(&mut world);
     }
     assert_eq!((tasks, compacted(&world)), (3, 19_990));
+    assert_eq!(world.committed_end(shop, orders[0]), 3);
 }
 
 #[test]
@@ -273,6 +315,37 @@ fn five_hundred_connections_of_one_account_delay_another_account_by_a_few_slices
 
     world.run();
     assert!(flood.iter().all(|client| world.take(*client).len() == 20));
+}
+
+#[test]
+fn account_that_keeps_memory_short_still_takes_turns() {
+    const BUDGET_BYTES: usize = 64 << 20;
+    let mut world = World::with(1, |config| config.memory_bytes = BUDGET_BYTES);
+    let (_, partitions) = world.orders(50);
+    let flood: Vec<_> = (0..300).map(|_| native(&mut world, 0, "flood")).collect();
+    let shop = native(&mut world, 0, "shop");
+
+    // The requests behind a long poll stay in memory.
+    let poll = FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..kafka_fetch("orders", 1, 0) };
+    let mut polls = encode_request(&poll, VERSION, 1, "flood").repeat(1_000);
+    polls.truncate(60_000);
+    let used_bytes =
+        |world: &World| world.nodes[0].memory.used_bytes() + world.nodes[0].shard.held_bytes();
+    while used_bytes(&world) < BUDGET_BYTES / 64 * 39 {
+        let hoarder = world.connect_kafka(0);
+        world.send(hoarder, &polls);
+    }
+
+    // Each read is too large for the smallest buffer.
+    let offsets =
+        Offsets { partitions: partitions.iter().copied().map(OffsetsQuery::bounds).collect() };
+    let frame = Encoder::new().encode(&offsets, 2).to_vec();
+    for &client in &flood {
+        world.queue(client, &frame.repeat(SLOT_BYTES_MIN / frame.len() + 1));
+    }
+    world.queue(shop, &produce(partitions[0], Durability::QuorumDurable, 2, &batch("x", 1)));
+    let work = work_until_answered(&mut world, shop);
+    assert!(work < 16 * SLICE_WORK, "{work}");
 }
 
 fn metadata_of(name: &str, count: usize) -> MetadataRequest {
@@ -322,9 +395,23 @@ fn fetch_of_thousands_of_topics_is_planned_in_slices() {
 #[test]
 fn kafka_request_with_more_elements_than_a_cluster_has_partitions_is_not_decoded() {
     let mut world = World::new(1);
-    let client = kafka(&mut world, 0, "flood", &metadata_of("", 270_000));
+    let (_, partitions) = world.orders(1);
+    let shop = native(&mut world, 0, "shop");
+    let request = encode_request(&metadata_of("", 270_000), VERSION, 1, "flood");
+    let (start, end) = request.split_at(request.len() - 1);
+    let flood = [(); 20].map(|()| world.connect_kafka(0));
+    flood.iter().for_each(|client| world.send(*client, start));
+
+    let before = world.nodes[0].shard.work().total();
+    flood.iter().for_each(|client| world.queue(*client, end));
+    world.queue(shop, &produce(partitions[0], Durability::QuorumDurable, 2, &batch("x", 1)));
+    let work = work_until_answered(&mut world, shop);
+
+    // The failed attempts count as work, and so take turns.
     world.run();
-    assert!(world.is_closed(client));
+    let all_work = world.nodes[0].shard.work().total() - before;
+    assert!(4 * work < all_work, "{work} of {all_work}");
+    assert!(flood.iter().all(|client| world.is_closed(*client)));
     assert!(world.step_work_max <= STEP_WORK_MAX);
 }
 
