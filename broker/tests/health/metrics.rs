@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
+use corelog::access::{Pattern, Quota, QuotaEntity, QuotaKind};
 use corelog::group::{GroupConfig, ResetTo};
 use corelog::queue::{QueueConfig, QueueStart};
-use corelog::{Position, Record};
+use corelog::{Client, Position, Record};
 use corelog_health::Condition;
 use serde_json::{Value, json};
 
@@ -196,4 +197,40 @@ fn partitions_lanes_and_the_driver_have_series() {
     }
     let counters = &broker.json(&["status", "--counters"])["shards"][0]["counters"];
     assert!(counters["driver_disk_writes"].as_u64() >= Some(3));
+}
+
+#[test]
+fn accounts_and_disk_quotas_have_series() {
+    let mut brokers = prepared::<1>();
+    let client = start(&mut brokers);
+    let [broker] = &brokers;
+    let shop = Client::builder().address(broker.address).name("shop-7").connect().unwrap();
+    let plan = shop.admin().plan_reset("shop", "orders", ResetTo::Position(Position::End));
+    shop.admin().reset_group("shop", &plan.unwrap()).unwrap();
+
+    let account = r#"account="shop-*@127.0.0.1""#;
+    for (series, least) in [
+        (format!(r#"account_memory_bytes{{{account},use="groups"}}"#), 100.0),
+        (format!("account_connections{{{account}}}"), 1.0),
+        (format!("account_share_ratio{{{account}}}"), 0.0),
+        (format!("account_work_cores{{{account}}}"), 0.0),
+    ] {
+        until(|| broker.metric(&series), |value| *value >= least);
+    }
+
+    let entity = QuotaEntity::Topics(Pattern::from_text("orders"));
+    client.admin().set_quotas(&[Quota { entity, kind: QuotaKind::Disk, limit: 50_000 }]).unwrap();
+    until(
+        || broker.metric(r#"quota_disk_limit_bytes{topics="orders"}"#),
+        |bytes| *bytes == 50_000.0,
+    );
+
+    let value = vec![b'x'; 60_000];
+    let send = || client.producer().send(&Record::to("orders").value(&value)).unwrap().wait();
+    send().unwrap();
+    let used = r#"quota_disk_used_bytes{topics="orders"}"#;
+    until(|| broker.metric(used), |bytes| (60_000.0..100_000.0).contains(bytes));
+    until(|| send().is_err(), |is_refused| *is_refused);
+    until(|| broker.metric(r#"quota_disk_refusals_total{shard="0"}"#), |count| *count >= 1.0);
+    lint(broker);
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use corelog::group::GroupConfig;
+use corelog::group::{GroupConfig, ResetTo};
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
-use corelog::{Header, Record};
+use corelog::{Header, Position, Record};
 
 use super::actions::{FORMS, post_all};
 use super::{ATTACK, ATTACK_SHOWN, Scene, hostile};
@@ -156,4 +156,31 @@ fn views_follow_the_rights_of_their_user_and_report_a_lost_quorum() {
     browser.assert_no_script_errors();
     scene.brokers[0].kill();
     browser.sees("#banner", "does not answer");
+}
+
+#[test]
+fn page_of_clients_shows_the_largest_accounts_and_leads_to_the_connections_of_one() {
+    let scene = Scene::<1>::start();
+    let admin = scene.client.admin();
+    admin.create_topic("orders", 300).unwrap();
+    let plan = admin.plan_reset("shop", "orders", ResetTo::Position(Position::End)).unwrap();
+    admin.reset_group("shop", &plan).unwrap();
+
+    let browser = &scene.browser;
+    scene.log_in("monitor");
+    browser.visit("clients");
+    browser.sees("#content h2", "Largest accounts");
+    let groups_of_admin = "[...document.querySelector('#content tbody').rows]
+        .find((row) => row.cells[0].textContent === 'User:admin')?.cells[7].textContent ?? ''";
+    until(
+        || browser.evaluate(groups_of_admin),
+        |text| text.as_str().is_some_and(|text| text.contains("KiB")),
+    );
+
+    browser.click("User:admin");
+    until(
+        || browser.text("#content"),
+        |text| text.contains(ATTACK_SHOWN) && !text.contains("superuser"),
+    );
+    browser.assert_no_script_errors();
 }

@@ -500,6 +500,40 @@ fn denials_stop_no_producer_and_reach_the_topic_while_the_log_cannot_be_written(
 }
 
 #[test]
+fn recovery_advises_a_review_of_users_and_is_audited_as_each_start_is() {
+    let Some(broker) = Secured::start("info") else { return };
+    let folder = broker.folder.path().to_owned();
+    let key = ClusterKey::load(&folder.join("cluster/cluster.key")).unwrap();
+    let of_host = |broker: &Secured, operation: &str| -> Vec<Value> {
+        let is_wanted = |line: &Value| line["port"] == "host" && line["operation"] == operation;
+        broker.logged_lines().into_iter().filter(is_wanted).collect()
+    };
+
+    broker.stored_lines_until("load cluster key");
+    let loads = of_host(&broker, "load cluster key");
+    assert_eq!(loads[0]["details"]["fingerprint"], key.fingerprint().to_string());
+    assert_eq!(of_host(&broker, "recover cluster").len(), 0);
+
+    drop((broker.admin, broker.process));
+    let mut recover = Command::new(env!("CARGO_BIN_EXE_corelogd"));
+    recover.arg("recover").arg(folder.join("data")).arg("--yes");
+    // The kernel may release the killed broker's lock a moment after its end.
+    let output = eventually(PATIENCE, || {
+        let output = recover.output().unwrap();
+        if output.status.success() { Ok(output) } else { Err(output) }
+    });
+    let advice = String::from_utf8_lossy(&output.stdout);
+    assert!(advice.contains("review `corelog user list` and `corelog acl list`"), "{advice}");
+
+    let process = Process::start(&folder.join("corelogd.toml"), |command| command);
+    let profile = Profile { addresses: vec![process.address.clone()], ..broker.profile };
+    let admin = Client::builder().profile(&profile).connect().unwrap();
+    let broker = Secured { admin, process, profile, ..broker };
+    broker.stored_lines_until("recover cluster");
+    assert_eq!(of_host(&broker, "recover cluster").len(), 1);
+}
+
+#[test]
 fn lines_reach_the_topic_without_a_failed_handshake_after_a_rotation_of_the_key() {
     let Some(broker) = Secured::start("info") else { return };
     broker.stored_lines_until("create user");

@@ -109,4 +109,26 @@ mod tests {
         assert_eq!(start_all(&mut limit, now), 1);
         assert_eq!(start_all(&mut limit, now + COMMITS_EXPECTED_FOR), READS_MAX - 4);
     }
+
+    #[test]
+    fn reader_of_recent_records_and_a_producer_pass_the_readers_of_old_ones() {
+        let (old, recent) = (FileId(1), FileId(2));
+        let slot = Slot { index: 0, generation: 0 };
+        let read = |file| DiskOrder::Read { file, position: 0, slot, len: 1 << 20 };
+        let now = Monotonic(1);
+
+        let mut limit = ReadLimit::default();
+        for op in 0..100 {
+            limit.pass(now, OpId(op), read(old));
+        }
+        assert!(limit.pass(now, OpId(100), DiskOrder::Flush { file: recent }).is_some());
+        limit.pass(now, OpId(101), read(recent));
+
+        for expected in [0, 101, 1] {
+            let (op, _) = limit.next_read(now).unwrap();
+            assert_eq!(op, OpId(expected));
+            assert!(limit.next_read(now).is_none());
+            limit.on_done(op);
+        }
+    }
 }

@@ -17,7 +17,8 @@ use corelog_protocol::message::{
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::cluster::Cluster;
 use corelog_sim::scene::{
-    ADMIN, Client, World, batch, kafka_fetch, kafka_produce, produce, security, topic_create,
+    ADMIN, Client, World, batch, batch_of, kafka_fetch, kafka_produce, produce, security,
+    topic_create,
 };
 
 use crate::shard::data::{fetch_of, records};
@@ -149,25 +150,46 @@ fn long_polls_are_not_answered_early_for_a_batch_of_a_larger_account() {
     assert_eq!(world.take(victim), []);
 }
 
+/// Sends each request from this byte on, all at once. Returns the acknowledged offsets.
+fn finish_produces<'a>(
+    world: &mut World,
+    producers: impl Iterator<Item = (Client, &'a Vec<u8>)> + Clone,
+    from: usize,
+) -> Vec<i64> {
+    producers.clone().for_each(|(client, request)| world.queue(client, &request[from..]));
+    world.pass(MOMENT);
+
+    let offset_of = |(client, _)| {
+        let (_, response) = world.kafka_take::<ProduceRequest>(client, 9).expect("a response");
+        let answer = &response.responses[0].partition_responses[0];
+        assert_eq!(answer.error_code, KafkaError::NONE);
+        answer.base_offset
+    };
+    producers.map(offset_of).collect()
+}
+
 #[test]
 fn large_records_of_many_producers_are_paced_stored_once_and_read_within_the_budget() {
-    for shards in [1, 2] {
+    for (shards, is_idempotent) in [(1, false), (2, false), (1, true), (2, true)] {
         let mut world = small_world(shards);
         let (victim, partitions) = world.orders(2);
-        let request = kafka_produce("orders", 1, &batch(&"z".repeat(LARGE_BYTES), 1));
-        let request = encode_request(&request, 9, 1, "test");
-        let (start, rest) = request.split_at(LARGE_BYTES / 2);
+        let text = "z".repeat(LARGE_BYTES);
+        let request_of = |id| {
+            let batch =
+                if is_idempotent { batch_of((id, 0, 0), &text, 1) } else { batch(&text, 1) };
+            encode_request(&kafka_produce("orders", 1, &batch), 9, 1, "test")
+        };
+        let requests: Vec<_> = (0..30).map(request_of).collect();
 
         let clients = [(); 30].map(|()| world.connect_kafka(0));
-        clients.iter().for_each(|client| world.send(*client, start));
+        let producers = || clients.into_iter().zip(&requests);
+        producers().for_each(|(client, request)| world.send(client, &request[..LARGE_BYTES / 2]));
         assert!(world.counter(0, "memory_waits") > 15);
         expect_served(&mut world, victim, partitions[0], 100);
 
-        clients.iter().for_each(|client| world.queue(*client, rest));
-        world.pass(MOMENT);
-        for client in clients {
-            let (_, response) = world.kafka_take::<ProduceRequest>(client, 9).expect("a response");
-            assert_eq!(response.responses[0].partition_responses[0].error_code, KafkaError::NONE);
+        let offsets = finish_produces(&mut world, producers(), LARGE_BYTES / 2);
+        if is_idempotent {
+            assert_eq!(finish_produces(&mut world, producers(), 0), offsets, "of the retries");
         }
         assert_eq!(world.committed_end(victim, partitions[1]), 30);
 

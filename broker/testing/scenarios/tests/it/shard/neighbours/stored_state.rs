@@ -1,23 +1,25 @@
-//! One application fills its share of the groups, the queues or the topics. All clients are on one host.
+//! One application fills its share of the groups, the queues or the topics. Clients without a login are on one host.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::io::time::Nanos;
+use corelog_base::io::connection::Transport;
+use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     JoinGroupRequest, JoinGroupRequestProtocol, decode_response, encode_request,
 };
 use corelog_protocol::ErrorCode;
+use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    CommittedOffset, GROUPS_TOPIC, GroupCommit, GroupHeartbeat, GroupHeartbeatReply, GroupOffsets,
-    GroupOffsetsReply, GroupPrune, Hello, Message, QueueConfigure, QueueFetch, QueueFetchReply,
-    QueueSettings, QueueWatch, Subscription, TopicDescribe,
+    AccessEdit, CommittedOffset, GROUPS_TOPIC, GroupCommit, GroupHeartbeat, GroupHeartbeatReply,
+    GroupOffsets, GroupOffsetsReply, GroupPrune, Hello, Message, QueueConfigure, QueueFetch,
+    QueueFetchReply, QueueSettings, QueueWatch, Subscription, TopicDescribe,
 };
-use corelog_sim::scene::{Client, Frame, World, batch, topic_create};
+use corelog_sim::scene::{Client, Frame, World, batch, security, topic_create};
 
 const MEMORY_BYTES: usize = 8 << 20;
 const PARTITIONS: usize = 20;
@@ -71,23 +73,13 @@ impl Scene {
         if frame.kind == FrameKind::Error { Err(frame.error().code) } else { Ok(frame) }
     }
 
-    /// Commits an offset for each partition, with a text of this length.
     fn commit(
         &mut self,
         application: &str,
         group: &str,
         text_bytes: usize,
     ) -> Result<(), ErrorCode> {
-        let text = "x".repeat(text_bytes);
-        let at = |&partition| CommittedOffset {
-            partition,
-            offset: Offset(1),
-            text: text.clone(),
-            ..Default::default()
-        };
-        let offsets = self.partitions.iter().map(at).collect();
-        self.call(application, &GroupCommit { group: group.into(), offsets, ..Default::default() })
-            .map(drop)
+        self.call(application, &commit_of(&self.partitions, group, text_bytes)).map(drop)
     }
 
     /// Commits to new groups of the application "pods" until that is refused. Returns their names.
@@ -105,14 +97,7 @@ impl Scene {
 
     /// Returns the number of partitions that the new member gets.
     fn join(&mut self, application: &str, group: &str) -> Result<usize, ErrorCode> {
-        let subscription =
-            Some(Subscription { topics: vec!["orders".into()], pattern: String::new() });
-        let join = GroupHeartbeat {
-            group: group.into(),
-            member: "a".into(),
-            subscription,
-            ..Default::default()
-        };
+        let join = join_of(group);
         let reply = GroupHeartbeatReply::decode(&self.call(application, &join)?.control).unwrap();
         Ok(reply.assignment.unwrap().len())
     }
@@ -173,6 +158,27 @@ impl Scene {
     }
 }
 
+/// An offset for each partition, with a text of this length.
+fn commit_of(partitions: &[PartitionId], group: &str, text_bytes: usize) -> GroupCommit {
+    let text = "x".repeat(text_bytes);
+    let at = |&partition| CommittedOffset {
+        partition,
+        offset: Offset(1),
+        text: text.clone(),
+        ..Default::default()
+    };
+    GroupCommit {
+        group: group.into(),
+        offsets: partitions.iter().map(at).collect(),
+        ..Default::default()
+    }
+}
+
+fn join_of(group: &str) -> GroupHeartbeat {
+    let subscription = Some(Subscription { topics: vec!["orders".into()], pattern: String::new() });
+    GroupHeartbeat { group: group.into(), member: "a".into(), subscription, ..Default::default() }
+}
+
 fn offsets_of(group: &str) -> GroupOffsets {
     GroupOffsets { group: group.into(), first: PartitionId(0) }
 }
@@ -197,6 +203,96 @@ fn dead_groups_of_one_application_keep_out_no_other_also_after_a_restart() {
         scene.prune(group, "", 1_000).unwrap();
     }
     assert_eq!(scene.commit("pods", "further", 1_000), Ok(()));
+}
+
+/// A broker with a key. The users "pods" and "billing" may read all topics in all groups.
+struct Users {
+    world: World,
+    partitions: Vec<PartitionId>,
+}
+
+impl Users {
+    fn new() -> Self {
+        let mut world = World::with(1, |config| {
+            config.memory_bytes = MEMORY_BYTES;
+            config.security = Some(security());
+        });
+        let superuser = world.superuser(0);
+        let places = world.create_topic(superuser, "orders", PARTITIONS as u32).places;
+        world.call(superuser, 2, &TopicDescribe { name: GROUPS_TOPIC.into() });
+        world.pass(Nanos::from_secs(1));
+
+        for name in ["pods", "billing"] {
+            let rules = [ResourceKind::Topic, ResourceKind::Group].map(|kind| {
+                let user = Principal::user(name).unwrap();
+                AccessEdit::AddRule(Rule::allow(
+                    user,
+                    Operation::Read,
+                    kind,
+                    Pattern::from_text("*"),
+                ))
+            });
+            world.add_user(name, &rules);
+        }
+        Self { world, partitions: places.iter().map(|place| place.partition).collect() }
+    }
+
+    fn commit(&mut self, client: Client, group: &str, text_bytes: usize) -> bool {
+        let request = commit_of(&self.partitions, group, text_bytes);
+        self.world.ask(client, 2, &request);
+        self.world.pass(MOMENT);
+        self.world.take_one(client).kind != FrameKind::Error
+    }
+}
+
+#[test]
+fn groups_of_a_deleted_user_keep_out_no_other_also_after_a_restart() {
+    let mut users = Users::new();
+    let pods = users.world.user(0, "pods");
+    let dead_count =
+        (0..).find(|number| !users.commit(pods, &format!("pod-{number}"), 100)).unwrap();
+    assert!((0..dead_count).any(|number| !users.commit(pods, &format!("pod-{number}"), 1_000)));
+
+    users.world.change_access(&[AccessEdit::DeleteUser { name: "pods".into() }]);
+    users.world.crash_and_restart(1);
+    users.world.pass(Nanos::from_secs(2));
+
+    let billing = users.world.user(0, "billing");
+    assert!(users.commit(billing, "new", 4_000));
+    let reply = users.world.call(billing, 3, &join_of("new"));
+    let assignment = GroupHeartbeatReply::decode(&reply.control).unwrap().assignment;
+    assert_eq!(assignment.unwrap().len(), PARTITIONS);
+}
+
+#[test]
+fn user_with_new_client_ids_and_addresses_does_not_stop_the_large_groups_of_another() {
+    let mut users = Users::new();
+    let user = Principal::certificate("CN=pods").unwrap();
+    users.world.change_access(&[ResourceKind::Topic, ResourceKind::Group].map(|kind| {
+        AccessEdit::AddRule(Rule::allow(
+            user.clone(),
+            Operation::Read,
+            kind,
+            Pattern::from_text("*"),
+        ))
+    }));
+
+    let mut refusals = 0;
+    for (host, letter) in (1..).zip('a'..='z') {
+        let certificate =
+            Transport::ClientCertificate { name: "CN=pods".into(), expires_at: Wall(i64::MAX) };
+        let client = users.world.connect_from(0, [host; 16], certificate);
+        users.world.call(client, 1, &Hello::new(&format!("pod-{letter}"))).login().unwrap();
+        let is_refused =
+            (0..3).any(|number| !users.commit(client, &format!("{letter}{number}"), 4_000));
+        refusals += usize::from(is_refused);
+    }
+    assert!(refusals > 10, "{refusals}");
+
+    let billing = users.world.user(0, "billing");
+    for group in ["first", "second"] {
+        assert!(users.commit(billing, group, 4_000));
+    }
 }
 
 #[test]

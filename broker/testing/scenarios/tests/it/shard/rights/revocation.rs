@@ -227,6 +227,15 @@ fn remembered_rights_count_against_the_budget_and_take_only_a_part_of_it() {
     assert!((BUDGET_BYTES / 64..=BUDGET_BYTES / 32).contains(&grown), "{grown}");
     let orders = [scene.orders[0]];
     assert_eq!(scene.fetch(clients[39], &orders), [Ok(true)]);
+
+    // Another user has its rights, and no others, although the shard remembers no more.
+    scene.allow("billing", &[(Read, Topic, "secret")]);
+    let (billing, both) = (scene.native(0, "billing"), [scene.secret[0], orders[0]]);
+    assert_eq!(scene.fetch(billing, &both), [Ok(true), Err(AccessDenied)]);
+    scene.revoke("billing", (Read, Topic, "secret"));
+    assert_eq!(scene.fetch(billing, &both), [Err(AccessDenied); 2]);
+    scene.world.hang_up(billing);
+
     clients.into_iter().for_each(|client| scene.world.hang_up(client));
     scene.world.pass(MOMENT);
     assert_eq!(held_bytes(&scene), before);
