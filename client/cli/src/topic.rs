@@ -6,6 +6,7 @@ use corelog_admin::topic::{
     ListedTopic, Topic, TopicDescription, TrimTopic, Trimmed,
 };
 use corelog_admin::units::{age, bytes, count, counted, millis};
+use corelog_protocol::message::KAFKA_FACTOR_CONFIG;
 use serde_json::json;
 
 use crate::cluster::erase;
@@ -131,8 +132,14 @@ fn settings_text(topic: &Topic) -> String {
     ];
     let mut parts = vec![retention_text(topic)];
     for (name, value) in &topic.configs {
-        if !IN_WORDS.contains(&name.as_str()) {
-            parts.push(format!("{name}={value}"));
+        match name.as_str() {
+            KAFKA_FACTOR_CONFIG if *value == topic.replicas.to_string() => {}
+            KAFKA_FACTOR_CONFIG => parts.push(format!(
+                "{} (Kafka's clients have asked for {value})",
+                counted(topic.replicas.into(), "replica")
+            )),
+            name if IN_WORDS.contains(&name) => {}
+            name => parts.push(format!("{name}={value}")),
         }
     }
     parts.join(", ")

@@ -9,6 +9,10 @@ use crate::malformed::MalformedError;
 /// Maximum number of configs, or of changes of configs, in a message.
 pub const TOPIC_CONFIGS_MAX: usize = 64;
 
+/// The topic config with the replication factor that a Kafka client has asked for. Kafka's port lists at most so many
+/// replicas. The topic still has all replicas of its lanes.
+pub const KAFKA_FACTOR_CONFIG: &str = "kafka.replication.factor";
+
 /// A config that is set for a topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TopicConfig {

@@ -42,7 +42,9 @@ pub use brokers::{
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use clients::*;
 pub use cluster::*;
-pub use configs::{ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicConfig};
+pub use configs::{
+    ConfigAction, ConfigChange, KAFKA_FACTOR_CONFIG, TOPIC_CONFIGS_MAX, TopicConfig,
+};
 pub use data::{
     AbortedRange, FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,
     OffsetSearch, Offsets, OffsetsAnswer, OffsetsQuery, OffsetsReply,

@@ -10,7 +10,7 @@
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::broker::BrokerRecord;
 use crate::view::{View, lane_shard};
@@ -183,12 +183,21 @@ impl View {
         self.replica_node(lane, self.lane(lane)?.leader_id()?)
     }
 
-    /// The node of the lane's first follower in this rack. `None` if the rack has the leader, or no replica.
-    pub fn follower_node_in_rack(&self, lane: LaneId, rack: &str) -> Option<Node<'_>> {
+    /// The node of the partition's first follower in this rack. `None` if the rack has the leader, or no replica.
+    ///
+    /// Only the followers that Metadata lists count. Java's consumer ignores any other, and asks the leader without end.
+    pub fn follower_node_in_rack(&self, partition: PartitionId, rack: &str) -> Option<Node<'_>> {
+        let topic = self.state().topic_of(partition)?;
+        let lane = topic.assignment(partition)?.lane;
         let is_in_rack = |node: &Node<'_>| node.rack == Some(rack);
-        self.leader_node(lane).filter(|leader| !is_in_rack(leader))?;
+        let leader = self.leader_node(lane).filter(|leader| !is_in_rack(leader))?;
+
         let replicas = self.lane(lane)?.replicas.iter();
-        replicas.filter_map(|replica| self.replica_node(lane, replica.broker)).find(is_in_rack)
+        let followers = replicas.filter(|replica| replica.broker != leader.broker);
+        followers
+            .filter_map(|replica| self.replica_node(lane, replica.broker))
+            .take(topic.configs.listed_replicas_max() - 1)
+            .find(is_in_rack)
     }
 
     /// The leader epoch to report for the partitions of this lane.

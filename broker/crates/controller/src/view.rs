@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use corelog_base::limits::{PRODUCER_OWNERS_VERSION, TRANSACTIONS_VERSION};
+use corelog_base::limits::{
+    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, TRANSACTIONS_VERSION,
+};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
 use super::access::AccessTable;
@@ -141,6 +143,11 @@ impl View {
     /// Whether all brokers can read the owners of producer ids and transactional ids.
     pub fn has_producer_owners(&self) -> bool {
         self.state.settings().version >= PRODUCER_OWNERS_VERSION
+    }
+
+    /// Whether all brokers can read the topic configs that Kafka lacks.
+    pub fn has_own_topic_configs(&self) -> bool {
+        self.state.settings().version >= OWN_TOPIC_CONFIGS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

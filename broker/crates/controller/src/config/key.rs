@@ -1,4 +1,4 @@
-//! The table of topic configs: Kafka's names, each with its number in the metadata, its rule and its default.
+//! The table of topic configs: Kafka's names and a few of Corelog's own, each with its number in the metadata, its rule and its default.
 
 use corelog_protocol::message::STRING_BYTES_MAX;
 
@@ -109,12 +109,22 @@ keys! {
     35 SEGMENT_MS "segment.ms" "604800000": Rule::Long(1), "an integer from 1";
     36 UNCLEAN_LEADER_ELECTION_ENABLE "unclean.leader.election.enable" "false": Rule::Boolean, "true or false";
     37 INTERNAL_SEGMENT_BYTES "internal.segment.bytes" "": Rule::Int(i32::MIN, i32::MAX), "a 32-bit integer";
+    38 KAFKA_FACTOR "kafka.replication.factor" "32767": Rule::Int(1, 32_767), "an integer from 1 to 32767";
 }
 
 impl ConfigKey {
     /// All keys, by number.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..DEFINITIONS.len() as u8).map(Self)
+    }
+
+    /// The keys that Kafka has too. Its port neither shows nor changes the others, so its tools see no drift in them.
+    pub fn all_of_kafka() -> impl Iterator<Item = Self> {
+        Self::all().filter(|key| key.is_of_kafka())
+    }
+
+    pub fn is_of_kafka(self) -> bool {
+        self != Self::KAFKA_FACTOR
     }
 
     pub fn with_name(name: &str) -> Option<Self> {

@@ -106,6 +106,11 @@ impl TopicConfigs {
         self.value(key).parse().expect("values are checked before they are stored")
     }
 
+    /// The most replicas that Kafka's port lists for a partition: the factor that a Kafka client has asked for, if any.
+    pub fn listed_replicas_max(&self) -> usize {
+        self.integer(ConfigKey::KAFKA_FACTOR) as usize
+    }
+
     /// The configs that are set, by key.
     pub fn iter(&self) -> impl Iterator<Item = (ConfigKey, &str)> {
         self.entries.iter().map(|(key, value)| (*key, &**value))

@@ -176,9 +176,8 @@ fn topic_alteration(
     check_name(name)?;
 
     // As in Kafka, the deletion of an unknown config succeeds.
-    configs.retain(|change| {
-        change.action != ConfigAction::Delete || ConfigKey::with_name(&change.name).is_some()
-    });
+    configs
+        .retain(|change| change.action != ConfigAction::Delete || is_known_to_kafka(&change.name));
     for change in &configs {
         check_config(&change.name, change.action, &change.value)?;
     }
@@ -187,7 +186,7 @@ fn topic_alteration(
     }
 
     if unnamed == Unnamed::Delete {
-        for key in ConfigKey::all() {
+        for key in ConfigKey::all_of_kafka() {
             if configs.iter().all(|change| change.name != key.name()) {
                 configs.push(ConfigChange::delete(key.name()));
             }
@@ -202,7 +201,15 @@ fn topic_alteration(
 /// Checks a change of a topic's config. `dispatch` does that too, but Kafka reports this error first.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
     ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
+    if !is_known_to_kafka(name) {
+        let reason = "Kafka's protocol cannot change it: see `corelog topic --help`";
+        return Err(Failure::of_config(KafkaError::INVALID_CONFIG, name, reason));
+    }
     Ok(())
+}
+
+fn is_known_to_kafka(topic_config: &str) -> bool {
+    ConfigKey::with_name(topic_config).is_some_and(ConfigKey::is_of_kafka)
 }
 
 /// A change of a config that is the same for all groups is accepted only if it is true already.

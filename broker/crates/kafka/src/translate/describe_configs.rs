@@ -200,11 +200,16 @@ fn configs_of(
 
 /// Returns all configs of a topic, set or not.
 pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterator<Item = Config> {
-    ConfigKey::all().filter_map(move |key| {
+    ConfigKey::all_of_kafka().filter_map(move |key| {
         let (value, source) = match configs.get(key) {
             Some(value) => (value.into(), Source::Topic),
             // Kafka hides this config unless it is set.
             None if key == ConfigKey::INTERNAL_SEGMENT_BYTES => return None,
+            // Tools raise an alarm if fewer replicas are listed as in sync.
+            None if key == ConfigKey::MIN_INSYNC_REPLICAS => {
+                let count = view.state().smallest_quorum().min(configs.listed_replicas_max());
+                (count.to_string(), Source::Default)
+            }
             None => (default_value(view, key), Source::Default),
         };
         Some(Config {

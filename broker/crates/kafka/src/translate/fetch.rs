@@ -160,7 +160,7 @@ fn build_response(
             let bytes_max = not_negative(wanted.position.bytes_max);
             answer.records = Records::Stored(room.admit(found.batches, bytes_max));
             if found.result.error == Some(ErrorCode::Moved) {
-                let follower = view.follower_node_in_rack(partition.lane, &request.rack_id);
+                let follower = view.follower_node_in_rack(partition.id, &request.rack_id);
                 answer.preferred_read_replica = follower.map_or(NO_NODE, |node| node.id);
             }
         }

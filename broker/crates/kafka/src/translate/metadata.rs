@@ -1,5 +1,6 @@
 //! Metadata, DescribeCluster and DescribeTopicPartitions: the nodes, the topics, and where their partitions are.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use corelog_api::AdminRequest;
@@ -258,7 +259,7 @@ pub(super) fn metadata_topic(
         name: Some(topic.name.to_string()),
         topic_id: cluster.uuid_of(topic),
         partitions: partitions
-            .map(|(index, placement)| metadata_partition(index, placement, version))
+            .map(|(index, placement)| metadata_partition(index, &placement, version))
             .collect(),
         ..MetadataResponseTopic::default()
     }
@@ -423,7 +424,7 @@ fn failed_topic(name: &str, error_code: KafkaError) -> DescribeTopicPartitionsRe
 }
 
 fn described_partition(
-    (index, placement): (i32, &Placement),
+    (index, placement): (i32, Cow<'_, Placement>),
 ) -> DescribeTopicPartitionsResponsePartition {
     DescribeTopicPartitionsResponsePartition {
         error_code: KafkaError::NONE,

@@ -3,6 +3,8 @@
 //! All of it comes from a view that a quorum has just confirmed. A client takes "unknown topic" as final, and a list of
 //! topics as complete.
 
+use std::borrow::Cow;
+
 use corelog_api::{AdminRequest, LiveView, Reply};
 use corelog_controller::nodes::Node;
 use corelog_controller::topic::{is_internal_name, is_valid_name};
@@ -17,6 +19,7 @@ use crate::{Broker, KafkaError, ids};
 pub(super) const NO_NODE: i32 = -1;
 
 /// The nodes of the partitions of one lane.
+#[derive(Clone)]
 pub(super) struct Placement {
     /// [`NO_NODE`] during an election, or if the leader is dead.
     pub leader: i32,
@@ -26,6 +29,26 @@ pub(super) struct Placement {
     /// The replicas on live brokers. Only the controller knows which of them have caught up.
     pub in_sync: Vec<i32>,
     pub offline: Vec<i32>,
+}
+
+impl Placement {
+    /// The placement as it is listed for a topic with this replication factor.
+    ///
+    /// The leader is always listed. Replicas in sync come next: a topic that has its copies must not look short of them.
+    fn limited_to(&self, factor: usize) -> Cow<'_, Self> {
+        if self.replicas.len() <= factor {
+            return Cow::Borrowed(self);
+        }
+        let mut listed = self.replicas.clone();
+        listed.sort_by_key(|node| (*node != self.leader, !self.in_sync.contains(node)));
+        listed.truncate(factor);
+
+        let mut limited = self.clone();
+        for nodes in [&mut limited.replicas, &mut limited.in_sync, &mut limited.offline] {
+            nodes.retain(|node| listed.contains(node));
+        }
+        Cow::Owned(limited)
+    }
 }
 
 /// The cluster at one moment, as far as the client may describe it.
@@ -104,10 +127,11 @@ impl Cluster {
     pub fn partitions<'a>(
         &'a self,
         topic: &'a Topic,
-    ) -> impl Iterator<Item = (i32, &'a Placement)> {
-        (0..).zip(&topic.assignments).filter_map(|(index, assignment)| {
+    ) -> impl Iterator<Item = (i32, Cow<'a, Placement>)> {
+        let factor = topic.configs.listed_replicas_max();
+        (0..).zip(&topic.assignments).filter_map(move |(index, assignment)| {
             let lane = (assignment.lane.0 as usize).checked_sub(1)?;
-            Some((index, self.placements.get(lane)?))
+            Some((index, self.placements.get(lane)?.limited_to(factor)))
         })
     }
 }

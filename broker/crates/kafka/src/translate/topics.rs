@@ -10,8 +10,8 @@ use corelog_controller::{TopicConfigs, View};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    ConfigAction, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges, TopicConfig, TopicCreate,
-    TopicDelete, TopicSettings, check_topic_name, is_state_topic,
+    ConfigAction, KAFKA_FACTOR_CONFIG, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges,
+    TopicConfig, TopicCreate, TopicDelete, TopicSettings, check_topic_name, is_state_topic,
 };
 
 use super::alter_configs::check_config;
@@ -82,7 +82,8 @@ pub(super) async fn create_topics(
         };
         if let (Ok(view), Ok(new), Ok(id)) = (&view, checked, &result) {
             answer.num_partitions = new.create.settings.partitions.cast_signed();
-            answer.replication_factor = view.state().new_topic_replicas().into();
+            let copies = view.state().new_topic_replicas();
+            answer.replication_factor = new.configs.listed_replicas_max().min(copies.into()) as i16;
             if lists_configs {
                 answer.configs = Some(created_configs(view, &new.configs));
             }
@@ -126,14 +127,22 @@ fn check_new_topic(
         create.configs.retain(|earlier| earlier.name != config.name);
         create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
     }
+    new_topic_configs(&create)?;
+
+    let (partitions, factor) = match topic.assignments.first() {
+        None => {
+            check_replicas(broker, view, topic.replication_factor)?;
+            (topic.num_partitions, usize::try_from(topic.replication_factor).ok())
+        }
+        Some(first) => (count_assigned_partitions(view, topic)?, Some(first.broker_ids.len())),
+    };
+    // Applications must be able to create their topics before `cluster upgrade` too. The factor is not remembered then.
+    if let Some(factor) = factor.filter(|_| view.has_own_topic_configs()) {
+        let config = TopicConfig { name: KAFKA_FACTOR_CONFIG.into(), value: factor.to_string() };
+        create.configs.push(config);
+    }
     let configs = new_topic_configs(&create)?;
 
-    let partitions = if topic.assignments.is_empty() {
-        check_replicas(broker, view, topic.replication_factor)?;
-        topic.num_partitions
-    } else {
-        count_assigned_partitions(view, topic)?
-    };
     create.settings.partitions = match u32::try_from(partitions) {
         _ if partitions == DEFAULT => create.settings.partitions,
         Ok(count @ 1..=PARTITIONS_PER_TOPIC_MAX) => count,
@@ -152,8 +161,8 @@ fn partition_limit() -> String {
     format!("a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions")
 }
 
-/// Every topic gets the replicas of the lanes. A client may ask for fewer. It may ask a lone broker for more, since
-/// applications such as Kafka Connect ask for 3 by default, and could not be tried out otherwise.
+/// Every topic gets the replicas of the lanes. A client may ask for fewer, and then sees no more. It may ask a lone
+/// broker for more, since Kafka Connect and others ask for 3 by default, and could not be tried out otherwise.
 fn check_replicas(broker: &Broker, view: &View, wanted: i16) -> Result<(), Failure> {
     let real = i32::from(view.state().new_topic_replicas());
     match i32::from(wanted) {

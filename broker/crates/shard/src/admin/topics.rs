@@ -9,7 +9,7 @@ use corelog_api::{Refusal, Reply, Rights, Subject, TopicCheck, config_edits, new
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
 use corelog_controller::view::View;
-use corelog_controller::{Change, Topic, TopicConfigs, TopicSettings};
+use corelog_controller::{Change, ConfigEdit, ConfigKey, Topic, TopicConfigs, TopicSettings};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
@@ -29,6 +29,16 @@ const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 const NO_NEIGHBOR: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "`beside` names it, but it does not exist: create it first",
+);
+
+const OWN_CONFIGS_NEED_UPGRADE: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "this change of a topic needs cluster version 3: upgrade all brokers, then run `corelog cluster upgrade`",
+);
+
+const FACTOR_ABOVE_COPIES: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the replication factor is above the cluster's number of copies: see `corelog cluster replicas`",
 );
 
 const TOPIC_PENDING: Refusal =
@@ -124,10 +134,14 @@ pub(crate) fn creation(
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
+    let configs = new_topic_configs(&create)?;
+    check_own_configs(cx.view, configs.iter().map(|(key, _)| key))?;
+    check_new_values(cx, &TopicConfigs::default(), &configs)?;
+
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
     let change = Change::TopicCreate {
         beside: beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?,
-        configs: new_topic_configs(&create)?,
+        configs,
         partitions: create.settings.partitions,
         name: create.name.into(),
         creator: subject.principal().cloned(),
@@ -154,14 +168,44 @@ pub(crate) fn alteration(
     alter: TopicAlter,
 ) -> Result<Change, Refusal> {
     let edits = config_edits(&alter)?;
+    check_own_configs(cx.view, edits.iter().map(ConfigEdit::key))?;
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
-        && let Err(rule) = topic.altered(alter.changes, &edits)
     {
-        return Err(Refusal::new(ErrorCode::InvalidConfig, rule));
+        let altered = topic.altered(alter.changes, &edits);
+        let (_, configs) = altered.map_err(|rule| Refusal::new(ErrorCode::InvalidConfig, rule))?;
+        check_new_values(cx, &topic.configs, &configs)?;
     }
+
     let change = Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() };
     Ok(Rights::new(subject, cx.view.state()).within_share(change))
+}
+
+/// A broker of an older release cannot decode a command with a config that Kafka lacks.
+fn check_own_configs(
+    view: &View,
+    mut keys: impl Iterator<Item = ConfigKey>,
+) -> Result<(), Refusal> {
+    match view.has_own_topic_configs() || keys.all(ConfigKey::is_of_kafka) {
+        true => Ok(()),
+        false => Err(OWN_CONFIGS_NEED_UPGRADE),
+    }
+}
+
+/// Refuses the values that this cluster cannot put in force.
+///
+/// A value that the topic has already is never refused: tools send all configs again to change one of them.
+fn check_new_values(cx: &Cx<'_>, old: &TopicConfigs, new: &TopicConfigs) -> Result<(), Refusal> {
+    let copies = usize::from(cx.view.state().new_topic_replicas());
+    for (key, _) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
+        if key == ConfigKey::KAFKA_FACTOR
+            && cx.config.is_clustered()
+            && new.listed_replicas_max() > copies
+        {
+            return Err(FACTOR_ABOVE_COPIES);
+        }
+    }
+    Ok(())
 }
 
 /// Makes a change in a copy of the view, and returns its refusal if there is one.

@@ -114,9 +114,9 @@ impl FetchJob {
 
     /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower refuses
     /// comes back to the leader, so only a follower that has kept up for a while is named.
-    fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane) -> bool {
+    fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane, partition: PartitionId) -> bool {
         let FetchDialect::Kafka { rack: Some(rack) } = &self.dialect else { return false };
-        let follower = cx.view.follower_node_in_rack(lane.id(), rack);
+        let follower = cx.view.follower_node_in_rack(partition, rack);
         lane.leader()
             .zip(follower)
             .is_some_and(|(leader, node)| leader.is_ready_to_lead(node.broker))
@@ -231,7 +231,7 @@ impl FetchHandler<'_> {
         };
         local.set_log_index(log_index);
 
-        if job.has_closer_follower(cx, &self.lanes[lane])
+        if job.has_closer_follower(cx, &self.lanes[lane], wanted.partition)
             && (bounds.log_start..=bounds.committed_end).contains(&wanted.offset)
         {
             return Some(ReadPlan::Redirect(bounds));

@@ -416,7 +416,7 @@ fn cluster_refuses_more_replicas_than_it_has_and_outlasts_the_loss_of_its_contro
         topics.iter().map(|topic| (topic.error_code, topic.replication_factor)).collect();
     assert_eq!(
         results,
-        [(OK, 3), (KafkaError::INVALID_REPLICATION_FACTOR, -1), (KafkaError::INVALID_CONFIG, -1)]
+        [(OK, 1), (KafkaError::INVALID_REPLICATION_FACTOR, -1), (KafkaError::INVALID_CONFIG, -1)]
     );
 }
 
