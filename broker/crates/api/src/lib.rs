@@ -41,5 +41,5 @@ pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_reply_bytes};
 pub use request::{
     AdminRequest, Batch, Dialect, FetchDialect, GroupAlter, ProduceRequest, Request, RequestClass,
-    SpacePage, TopicCheck,
+    SpacePage, TopicEdit, TopicInLanes,
 };

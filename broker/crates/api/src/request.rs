@@ -6,7 +6,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_controller::GroupConfigEdit;
-use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
     AdminCall, Call, DeleteRecords, Fetch, GroupRequest, OffsetsQuery, QueueRequest, TopicAlter,
     TopicCreate, Watch,
@@ -92,8 +92,9 @@ pub enum AdminRequest {
     Call(AdminCall),
     /// Never deletes a newer topic of the same name.
     TopicDeleteById(TopicId),
-    /// A dry run of a creation or an alteration.
-    TopicCheck(TopicCheck),
+    /// A dry run: it is refused as the change itself would be now, and changes nothing.
+    TopicCheck(TopicEdit),
+    TopicInLanes(TopicInLanes),
     GroupAlter(GroupAlter),
     /// Passes a request to the other broker that leads its partition.
     Relay(LeaderRequest),
@@ -113,9 +114,16 @@ pub struct GroupAlter {
     pub check_only: bool,
 }
 
-/// A dry run: it is refused as the change itself would be now, and changes nothing.
+/// Creates or alters a topic, and puts its new partitions into these lanes, one for each.
 #[derive(Clone, Debug)]
-pub enum TopicCheck {
+pub struct TopicInLanes {
+    pub edit: TopicEdit,
+    pub lanes: Vec<LaneId>,
+}
+
+/// The creation or an alteration of a topic.
+#[derive(Clone, Debug)]
+pub enum TopicEdit {
     Create(TopicCreate),
     Alter(TopicAlter),
 }

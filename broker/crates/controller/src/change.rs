@@ -23,7 +23,8 @@
 //! tag 20 GroupAlter:    group, count u32, count x edit
 //! tag 21 TopicCreate beside another: as tag 1, then that topic u32, has_creator u8, and the creator
 //! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
-//! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20 or 21), the fields of that tag; from cluster version 3 on
+//! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20, 21 or 41), the fields of that tag; from cluster version 3 on
+//! tag 41 InLanes:       count u32, count x lane u32, tag u8 (1, 3 or 15), the fields of that tag; from cluster version 3 on
 //! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
@@ -102,6 +103,11 @@ pub enum Change {
         account: Account,
         change: Box<Change>,
     },
+    /// Creates or alters a topic, and puts its new partitions into these lanes, one for each.
+    InLanes {
+        lanes: Vec<LaneId>,
+        change: Box<Change>,
+    },
     /// Registers a broker or updates its record.
     BrokerRegister {
         record: BrokerRecord,
@@ -142,10 +148,10 @@ pub enum ChangeResult {
 }
 
 impl Change {
-    /// The change itself, without the account that pays for it.
-    pub fn without_account(&self) -> &Self {
+    /// The change itself, without the account that pays for it and the lanes that its client has chosen.
+    pub fn innermost(&self) -> &Self {
         match self {
-            Self::Charged { change, .. } => change,
+            Self::Charged { change, .. } | Self::InLanes { change, .. } => change.innermost(),
             change => change,
         }
     }
@@ -213,6 +219,9 @@ impl Change {
                     _ => Ok(charged),
                 }
             }
+            Self::InLanes { lanes: chosen, change } => {
+                change.command(state, observed)?.in_lanes(chosen).ok_or(Outcome::Invalid)
+            }
             Self::BrokerRegister { record } => state.broker_register(record),
             Self::Access { now, edits } => match state.access().edited(edits, *now) {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
@@ -260,6 +269,7 @@ impl Variants for Change {
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
             Self::Charged { .. } => 40,
+            Self::InLanes { .. } => 41,
             Self::Operate { operation, .. } => operation.tag(),
         }
     }
@@ -277,6 +287,11 @@ impl Variants for Change {
             }
             Self::Charged { account, change } => {
                 writer.put(account);
+                writer.u8(change.tag());
+                change.write_fields(writer);
+            }
+            Self::InLanes { lanes, change } => {
+                writer.put(lanes);
                 writer.u8(change.tag());
                 change.write_fields(writer);
             }
@@ -358,8 +373,13 @@ impl Variants for Change {
             40 => {
                 let account = reader.get()?;
                 let tag =
-                    reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 11 | 15 | 18 | 20 | 21))?;
+                    reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 11 | 15 | 18 | 20 | 21 | 41))?;
                 Self::Charged { account, change: Box::new(Self::read_fields(tag, reader)?) }
+            }
+            41 => {
+                let lanes = reader.get()?;
+                let tag = reader.get_if(|tag: &u8| matches!(tag, 1 | 3 | 15))?;
+                Self::InLanes { lanes, change: Box::new(Self::read_fields(tag, reader)?) }
             }
             _ => Self::Operate {
                 check_only: reader.get()?,
@@ -487,6 +507,10 @@ mod tests {
                 change: Box::new(Change::GroupAlter { group: "mails".into(), edits: Vec::new() }),
             },
             Change::TopicDelete { name: "orders".into() },
+            Change::InLanes {
+                lanes: vec![LaneId(2), LaneId(1)],
+                change: Box::new(Change::TopicAlter { name: "a".into(), changes, edits: vec![] }),
+            },
             Change::TopicAlter { name: "orders".into(), changes, edits },
             Change::BrokerRegister { record },
             Change::TopicSetOrdered { topic: TopicId(3), is_ordered: true },

@@ -253,6 +253,21 @@ impl Command {
         }
     }
 
+    /// Puts the new partitions of a topic into these lanes. `None` unless the command adds exactly so many.
+    pub(crate) fn in_lanes(mut self, chosen: &[LaneId]) -> Option<Self> {
+        match &mut self {
+            Self::TopicCreate { lanes, .. }
+            | Self::TopicCreateAs { lanes, .. }
+            | Self::TopicAlter { lanes, .. }
+                if lanes.len() == chosen.len() =>
+            {
+                lanes.copy_from_slice(chosen);
+            }
+            _ => return None,
+        }
+        Some(self)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(FORMAT, &(), self)
     }

@@ -209,6 +209,12 @@ impl State {
         self.partition_counts.iter().sum()
     }
 
+    /// Number of partitions in one lane.
+    pub fn partition_count_of(&self, lane: LaneId) -> u32 {
+        let at = (lane.0 as usize).checked_sub(1);
+        at.and_then(|at| self.partition_counts.get(at)).copied().unwrap_or(0)
+    }
+
     /// Number of replicas of a new topic. Topics share the lanes, so it is the largest replica count of any lane.
     pub fn new_topic_replicas(&self) -> u8 {
         let most = self.lanes.iter().map(|lane| lane.replicas.len()).max();

@@ -67,8 +67,12 @@ impl KafkaError {
     pub const UNSUPPORTED_COMPRESSION_TYPE: Self = Self(76);
     pub const OFFSET_NOT_AVAILABLE: Self = Self(78);
     pub const MEMBER_ID_REQUIRED: Self = Self(79);
+    pub const PREFERRED_LEADER_NOT_AVAILABLE: Self = Self(80);
     pub const GROUP_MAX_SIZE_REACHED: Self = Self(81);
     pub const FENCED_INSTANCE_ID: Self = Self(82);
+    pub const ELIGIBLE_LEADERS_NOT_AVAILABLE: Self = Self(83);
+    pub const ELECTION_NOT_NEEDED: Self = Self(84);
+    pub const NO_REASSIGNMENT_IN_PROGRESS: Self = Self(85);
     pub const GROUP_SUBSCRIBED_TO_TOPIC: Self = Self(86);
     pub const INVALID_RECORD: Self = Self(87);
     pub const UNSTABLE_OFFSET_COMMIT: Self = Self(88);

@@ -268,6 +268,7 @@ impl AdminRequest {
             Self::Call(call) => match_admin_call!(call, request => request),
             Self::TopicDeleteById(topic) => topic,
             Self::TopicCheck(check) => check,
+            Self::TopicInLanes(placed) => placed,
             Self::GroupAlter(alter) => alter,
             Self::Relay(request) => request,
             Self::LiveView => &cluster::LiveViewRequest,

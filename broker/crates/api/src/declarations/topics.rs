@@ -12,7 +12,7 @@ use corelog_protocol::message::{
 
 use super::{AdminDeclaration, AdminRoute, Cost, Freshness, Invalid};
 use crate::refusal::{AUDIT_TOPIC_RESERVED, Detail, INTERNAL_TOPIC};
-use crate::{ChangeDescription, Refusal, TopicCheck};
+use crate::{ChangeDescription, Refusal, TopicEdit, TopicInLanes};
 
 const INVALID_NAME: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]");
@@ -89,7 +89,7 @@ declare!(TopicAlter {
     },
 });
 
-declare!(TopicCheck {
+declare!(TopicEdit {
     rights: |dry_run, check| dry_run.change().rights(check),
     cost: |dry_run| dry_run.change().cost(),
     validate: |dry_run| dry_run.change().validate(),
@@ -99,7 +99,17 @@ declare!(TopicCheck {
     heap_bytes: |dry_run| dry_run.change().heap_bytes(),
 });
 
-impl TopicCheck {
+declare!(TopicInLanes {
+    rights: |placed, check| placed.edit.change().rights(check),
+    cost: |placed| placed.edit.change().cost(),
+    validate: |placed| placed.edit.change().validate(),
+    audit: |placed, view| placed.edit.change().audit(view),
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
+    heap_bytes: |placed| placed.edit.change().heap_bytes() + size_of_val(&placed.lanes[..]),
+});
+
+impl TopicEdit {
     fn change(&self) -> &dyn AdminDeclaration {
         match self {
             Self::Create(create) => create,

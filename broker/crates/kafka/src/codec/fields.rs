@@ -86,7 +86,7 @@ macro_rules! integers {
         }
     )*};
 }
-integers!(i8, i16, i32, i64);
+integers!(i8, i16, u16, i32, i64);
 
 impl Field for bool {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::{AdminRequest, GroupAlter, TopicCheck, invalid_config};
+use corelog_api::{AdminRequest, GroupAlter, TopicEdit, invalid_config};
 use corelog_controller::{ConfigEdit, ConfigError, ConfigKey, GroupConfigEdit, GroupConfigKey};
 use corelog_protocol::access;
 use corelog_protocol::message::{
@@ -117,7 +117,7 @@ async fn alter(
     let alterations = topics.map(|topic| {
         let alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
         Ok(match request.validate_only {
-            true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
+            true => AdminRequest::TopicCheck(TopicEdit::Alter(alter)),
             false => AdminRequest::call(alter),
         })
     });

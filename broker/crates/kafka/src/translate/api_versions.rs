@@ -12,8 +12,15 @@ use crate::message::{
 use crate::{Broker, KafkaError, ids};
 
 /// These levels say that the broker has the groups of KIP-848, share groups, and the transactions of KIP-890.
-const FEATURES: [(&str, i16); 3] =
-    [("group.version", 1), ("share.version", 1), ("transaction.version", 2)];
+///
+/// Tools take `metadata.version` for the broker's release, and turn features off if they do not know the level. So it is
+/// not the newest one, but that of Kafka 4.2, the first release with all three.
+const FEATURES: [(&str, i16); 4] = [
+    ("group.version", 1),
+    ("metadata.version", 29),
+    ("share.version", 1),
+    ("transaction.version", 2),
+];
 
 pub(super) async fn api_versions(
     broker: &Broker,

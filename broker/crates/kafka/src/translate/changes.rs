@@ -46,6 +46,10 @@ impl Failure {
         Self::new(KafkaError::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name")
     }
 
+    pub fn unknown_partition() -> Self {
+        Self::new(KafkaError::UNKNOWN_TOPIC_OR_PARTITION, "the topic has no such partition")
+    }
+
     /// Explains why a topic was not found by its name or id.
     pub fn of_lookup(code: KafkaError) -> Self {
         match code {
@@ -140,7 +144,7 @@ pub(super) async fn make_changes(
 }
 
 /// Returns one result for each request, in their order.
-async fn call_with_retries(
+pub(super) async fn call_with_retries(
     broker: &Broker,
     requests: &[Result<AdminRequest, Failure>],
 ) -> Vec<Result<Reply, Failure>> {

@@ -6,12 +6,14 @@
 mod acls;
 mod alter_configs;
 mod api_versions;
+mod assignments;
 mod changes;
 mod classic_groups;
 mod consumer_groups;
 mod coordinator;
 mod delete_records;
 mod describe_configs;
+mod elections;
 mod fetch;
 mod group_lists;
 mod group_offsets;
@@ -23,7 +25,9 @@ mod metadata;
 mod partitions;
 mod placement;
 mod producer_id;
+mod quorum;
 mod quotas;
+mod reassignments;
 mod repeats;
 mod share;
 mod topic_list;
@@ -82,6 +86,12 @@ const TRANSLATIONS: &[Translation] = translations! {
     MetadataRequest => metadata::metadata, Cost::Request;
     DescribeClusterRequest => metadata::describe_cluster, Cost::Request;
     DescribeTopicPartitionsRequest => metadata::describe_topic_partitions, Cost::Request;
+
+    // Leaders and replicas.
+    ElectLeadersRequest => elections::elect_leaders, Cost::Request;
+    AlterPartitionReassignmentsRequest => reassignments::alter_reassignments, Cost::Request;
+    ListPartitionReassignmentsRequest => reassignments::list_reassignments, Cost::Request;
+    DescribeQuorumRequest => quorum::describe_quorum, Cost::Request;
 
     // Topics and configs.
     CreateTopicsRequest => topics::create_topics, Cost::Request;

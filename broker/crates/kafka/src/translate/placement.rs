@@ -123,6 +123,18 @@ impl Cluster {
         ids::topic_uuid(self.broker.identity().cluster, topic.id)
     }
 
+    /// The lane and the placement of one partition.
+    pub fn partition(
+        &self,
+        topic: &Topic,
+        index: i32,
+    ) -> Option<(&LaneRecord, Cow<'_, Placement>)> {
+        let lane =
+            self.live.view.lane(topic.assignments.get(usize::try_from(index).ok()?)?.lane)?;
+        let placement = self.placements.get((lane.id.0 as usize).checked_sub(1)?)?;
+        Some((lane, placement.limited_to(topic.configs.listed_replicas_max())))
+    }
+
     /// Index and placement of each partition of a topic.
     pub fn partitions<'a>(
         &'a self,

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use corelog_api::{AdminRequest, TopicCheck, new_topic_configs};
+use corelog_api::{AdminRequest, TopicEdit, TopicInLanes, new_topic_configs};
 use corelog_controller::{TopicConfigs, View};
 use corelog_protocol::access::Operation;
-use corelog_protocol::ids::TopicId;
+use corelog_protocol::ids::{LaneId, TopicId};
 use corelog_protocol::message::{
     ConfigAction, KAFKA_FACTOR_CONFIG, PARTITIONS_PER_TOPIC_MAX, TopicAlter, TopicChanges,
     TopicConfig, TopicCreate, TopicDelete, TopicSettings, check_topic_name, is_state_topic,
 };
 
 use super::alter_configs::check_config;
+use super::assignments::{Assigner, invalid_assignment};
 use super::changes::{Failure, confirmed_view, error_of, make_changes, repeated};
 use super::describe_configs::{CONFIG_BYTES, topic_configs};
 use crate::codec::Uuid;
@@ -37,6 +38,18 @@ const LISTS_CONFIGS_FROM: i16 = 5;
 struct NewTopic {
     create: TopicCreate,
     configs: TopicConfigs,
+    /// Empty if the controller chooses the lanes.
+    lanes: Vec<LaneId>,
+}
+
+/// Returns the request that makes a change, or its dry run. Without `lanes`, the controller places the new partitions.
+fn request_for(edit: TopicEdit, lanes: Vec<LaneId>, validate_only: bool) -> AdminRequest {
+    match edit {
+        edit if validate_only => AdminRequest::TopicCheck(edit),
+        edit if !lanes.is_empty() => AdminRequest::TopicInLanes(TopicInLanes { edit, lanes }),
+        TopicEdit::Create(create) => AdminRequest::call(create),
+        TopicEdit::Alter(alter) => AdminRequest::call(alter),
+    }
 }
 
 /// Returns the request that creates a topic which a client has only named.
@@ -51,11 +64,12 @@ pub(super) async fn create_topics(
 ) -> CreateTopicsResponse {
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
+    let mut assigner = None;
     let check = |topic: &CreateTopicsRequestCreatableTopic| {
         broker.require_creation(&topic.name)?;
         let view = view.as_ref().map_err(Failure::clone)?;
         check_unique(&duplicates, &topic.name)?;
-        check_new_topic(broker, view, topic)
+        check_new_topic(broker, view, &mut assigner, topic)
     };
     let checked: Vec<Result<NewTopic, Failure>> = topics.iter().map(check).collect();
     // The memory of the response is reserved before any topic is created.
@@ -65,11 +79,8 @@ pub(super) async fn create_topics(
         broker.reserve(per_topic * checked.iter().flatten().count()).await;
     }
     let changes = checked.iter().map(|topic| {
-        let create = topic.as_ref().map_err(Failure::clone)?.create.clone();
-        Ok(match request.validate_only {
-            true => AdminRequest::TopicCheck(TopicCheck::Create(create)),
-            false => AdminRequest::call(create),
-        })
+        let NewTopic { create, lanes, .. } = topic.as_ref().map_err(Failure::clone)?;
+        Ok(request_for(TopicEdit::Create(create.clone()), lanes.clone(), request.validate_only))
     });
     let results = make_changes(broker, changes).await;
 
@@ -98,9 +109,11 @@ pub(super) async fn create_topics(
     response
 }
 
-fn check_new_topic(
+/// `assigner` is created for the first topic of the request that has assignments.
+fn check_new_topic<'v>(
     broker: &Broker,
-    view: &View,
+    view: &'v View,
+    assigner: &mut Option<Assigner<'v>>,
     topic: &CreateTopicsRequestCreatableTopic,
 ) -> Result<NewTopic, Failure> {
     check_name(&topic.name)?;
@@ -129,12 +142,19 @@ fn check_new_topic(
     }
     new_topic_configs(&create)?;
 
+    let mut lanes = Vec::new();
     let (partitions, factor) = match topic.assignments.first() {
         None => {
             check_replicas(broker, view, topic.replication_factor)?;
             (topic.num_partitions, usize::try_from(topic.replication_factor).ok())
         }
-        Some(first) => (count_assigned_partitions(view, topic)?, Some(first.broker_ids.len())),
+        Some(first) => {
+            let factor = first.broker_ids.len();
+            let assignments = sorted_assignments(topic)?.into_iter();
+            let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
+            lanes = assigner.choose_lanes(&[], factor, assignments)?;
+            (lanes.len() as i32, Some(factor))
+        }
     };
     // Applications must be able to create their topics before `cluster upgrade` too. The factor is not remembered then.
     if let Some(factor) = factor.filter(|_| view.has_own_topic_configs()) {
@@ -149,7 +169,7 @@ fn check_new_topic(
         Ok(1..) => return Err(Failure::new(KafkaError::POLICY_VIOLATION, partition_limit())),
         _ => return Err(Failure::new(KafkaError::INVALID_PARTITIONS, partition_limit())),
     };
-    Ok(NewTopic { create, configs })
+    Ok(NewTopic { create, configs, lanes })
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
@@ -187,38 +207,23 @@ fn warn_of_missing_replicas(topic: &CreateTopicsRequestCreatableTopic, replicas:
     }
 }
 
-fn count_assigned_partitions(
-    view: &View,
-    topic: &CreateTopicsRequestCreatableTopic,
-) -> Result<i32, Failure> {
+/// Returns the nodes of each partition, in the order of the partitions.
+fn sorted_assignments(topic: &CreateTopicsRequestCreatableTopic) -> Result<Vec<&[i32]>, Failure> {
     if topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT {
         return Err(Failure::invalid_request(
             "with assignments, the number of partitions and the replication factor must be -1",
         ));
     }
-    let mut numbers: Vec<i32> =
-        topic.assignments.iter().map(|assignment| assignment.partition_index).collect();
-    numbers.sort_unstable();
-    if !numbers.iter().zip(0..).all(|(number, expected)| *number == expected) {
-        let message = "assignments must name each partition once, from 0 on";
-        return Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message));
+    if topic.assignments.len() > PARTITIONS_PER_TOPIC_MAX as usize {
+        return Err(Failure::new(KafkaError::POLICY_VIOLATION, partition_limit()));
     }
-    check_assignments(view, topic.assignments.iter().map(|assignment| &assignment.broker_ids[..]))?;
-    Ok(i32::try_from(numbers.len()).unwrap_or(i32::MAX))
-}
 
-/// The controller places partitions. So an assignment is accepted only where it has no choice: on the only node.
-fn check_assignments<'a>(
-    view: &View,
-    mut assignments: impl Iterator<Item = &'a [i32]>,
-) -> Result<(), Failure> {
-    let nodes: Vec<i32> = view.nodes().take(2).map(|node| node.id).collect();
-    if assignments.all(|assigned| nodes.len() == 1 && assigned == nodes) {
-        return Ok(());
+    let mut sorted: Vec<_> = topic.assignments.iter().collect();
+    sorted.sort_by_key(|assignment| assignment.partition_index);
+    if !sorted.iter().zip(0..).all(|(assignment, index)| assignment.partition_index == index) {
+        return Err(invalid_assignment("assignments must name each partition once, from 0 on"));
     }
-    let message =
-        "replicas cannot be assigned by hand: partitions share lanes, which the controller places";
-    Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message))
+    Ok(sorted.into_iter().map(|assignment| &assignment.broker_ids[..]).collect())
 }
 
 fn created_configs(
@@ -293,15 +298,13 @@ pub(super) async fn create_partitions(
 ) -> CreatePartitionsResponse {
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
+    let mut assigner = None;
     let changes = topics.iter().map(|topic| {
         broker.require_topic(Operation::Alter, &topic.name)?;
         let view = view.as_ref().map_err(Failure::clone)?;
         check_unique(&duplicates, &topic.name)?;
-        let alter = check_new_partitions(broker, view, topic)?;
-        Ok(match request.validate_only {
-            true => AdminRequest::TopicCheck(TopicCheck::Alter(alter)),
-            false => AdminRequest::call(alter),
-        })
+        let (alter, lanes) = check_new_partitions(broker, view, &mut assigner, topic)?;
+        Ok(request_for(TopicEdit::Alter(alter), lanes, request.validate_only))
     });
     let results = make_changes(broker, changes).await;
 
@@ -321,11 +324,13 @@ pub(super) async fn create_partitions(
     response
 }
 
-fn check_new_partitions(
+/// Returns the alteration, and the lanes of the new partitions if the client has assigned them.
+fn check_new_partitions<'v>(
     broker: &Broker,
-    view: &View,
+    view: &'v View,
+    assigner: &mut Option<Assigner<'v>>,
     wanted: &CreatePartitionsRequestTopic,
-) -> Result<TopicAlter, Failure> {
+) -> Result<(TopicAlter, Vec<LaneId>), Failure> {
     let topic =
         broker.topic_by_name(view, Operation::Alter, &wanted.name).map_err(Failure::of_lookup)?;
     let current = topic.settings.partitions;
@@ -340,18 +345,25 @@ fn check_new_partitions(
         }
     };
 
+    let mut lanes = Vec::new();
     if let Some(assignments) = &wanted.assignments {
         if assignments.len() != (count - current) as usize {
-            let message = "each new partition needs exactly one assignment";
-            return Err(Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message));
+            return Err(invalid_assignment("each new partition needs exactly one assignment"));
         }
-        check_assignments(view, assignments.iter().map(|assignment| &assignment.broker_ids[..]))?;
+        let copies = usize::from(view.state().new_topic_replicas());
+        let factor = topic.configs.listed_replicas_max().min(copies);
+        let assignments = assignments.iter().map(|assignment| &assignment.broker_ids[..]);
+        let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
+        lanes = assigner.choose_lanes(&topic.assignments, factor, assignments)?;
     }
 
     // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.
     let force = !topic.has_ordered_queue;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
-    Ok(TopicAlter { name: wanted.name.clone(), changes, configs: Vec::new(), timeout_ms: 0 })
+    Ok((
+        TopicAlter { name: wanted.name.clone(), changes, configs: Vec::new(), timeout_ms: 0 },
+        lanes,
+    ))
 }
 
 /// Keeps the first topic of each key, since a response has one result for each. Returns the repeated keys too.

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
-use corelog_api::{Refusal, Reply, Rights, Subject, TopicCheck, config_edits, new_topic_configs};
+use corelog_api::{
+    Refusal, Reply, Rights, Subject, TopicEdit, TopicInLanes, config_edits, new_topic_configs,
+};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
 use corelog_controller::view::View;
@@ -118,12 +120,36 @@ fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     }
 }
 
-/// Returns the change that creates a topic, unless the view shows already that it must fail.
-pub(crate) fn creation(
+/// Returns the change that creates or alters a topic, within the share of the subject's account.
+pub(crate) fn change(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Change, Refusal> {
+    let change = uncharged_change(cx, subject, edit)?;
+    Ok(Rights::new(subject, cx.view.state()).within_share(change))
+}
+
+/// Like [`change`], with the lanes that the client has chosen.
+pub(crate) fn change_in_lanes(
     cx: &Cx<'_>,
     subject: &Subject,
-    create: TopicCreate,
+    TopicInLanes { edit, lanes }: TopicInLanes,
 ) -> Result<Change, Refusal> {
+    // The command has an old format. Only the message to another broker is new.
+    let has_peers = cx.view.state().brokers().nth(1).is_some();
+    if has_peers && !cx.view.has_own_topic_configs() {
+        return Err(OWN_CONFIGS_NEED_UPGRADE);
+    }
+    let change = Box::new(uncharged_change(cx, subject, edit)?);
+    Ok(Rights::new(subject, cx.view.state()).within_share(Change::InLanes { lanes, change }))
+}
+
+fn uncharged_change(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Change, Refusal> {
+    match edit {
+        TopicEdit::Create(create) => creation(cx, subject, create),
+        TopicEdit::Alter(alter) => alteration(cx, alter),
+    }
+}
+
+/// Returns the change that creates a topic, unless the view shows already that it must fail.
+fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Change, Refusal> {
     let replicas = create.settings.replicas;
     if replicas > 0 && cx.view.version() > 0 && replicas != cx.view.state().new_topic_replicas() {
         return Err(Refusal::new(
@@ -139,14 +165,13 @@ pub(crate) fn creation(
     check_new_values(cx, &TopicConfigs::default(), &configs)?;
 
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
-    let change = Change::TopicCreate {
+    Ok(Change::TopicCreate {
         beside: beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?,
         configs,
         partitions: create.settings.partitions,
         name: create.name.into(),
         creator: subject.principal().cloned(),
-    };
-    Ok(Rights::new(subject, cx.view.state()).within_share(change))
+    })
 }
 
 /// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
@@ -162,11 +187,7 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 }
 
 /// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
-pub(crate) fn alteration(
-    cx: &Cx<'_>,
-    subject: &Subject,
-    alter: TopicAlter,
-) -> Result<Change, Refusal> {
+fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     let edits = config_edits(&alter)?;
     check_own_configs(cx.view, edits.iter().map(ConfigEdit::key))?;
     if cx.is_view_caught_up()
@@ -177,8 +198,7 @@ pub(crate) fn alteration(
         check_new_values(cx, &topic.configs, &configs)?;
     }
 
-    let change = Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() };
-    Ok(Rights::new(subject, cx.view.state()).within_share(change))
+    Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 
 /// A broker of an older release cannot decode a command with a config that Kafka lacks.
@@ -209,11 +229,8 @@ fn check_new_values(cx: &Cx<'_>, old: &TopicConfigs, new: &TopicConfigs) -> Resu
 }
 
 /// Makes a change in a copy of the view, and returns its refusal if there is one.
-pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, check: TopicCheck) -> Result<Reply, Refusal> {
-    let change = match check {
-        TopicCheck::Create(create) => creation(cx, subject, create)?,
-        TopicCheck::Alter(alter) => alteration(cx, subject, alter)?,
-    };
+pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Reply, Refusal> {
+    let change = change(cx, subject, edit)?;
     let mut state = cx.view.state().clone();
     let outcome = match change.command(&state, None) {
         Ok(command) => state.apply(&command),

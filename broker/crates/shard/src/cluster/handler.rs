@@ -58,7 +58,7 @@ pub(crate) enum Progress {
 impl ControllerHandler<'_> {
     /// Handles a request to change the metadata.
     pub fn on_change(&mut self, cx: &mut Cx<'_>, caller: Caller, change: Change) {
-        let subject = match change.without_account() {
+        let subject = match change.innermost() {
             Change::TopicCreate { .. } => Subject::TopicCreation,
             Change::TopicAlter { .. } => Subject::TopicAlteration,
             Change::GroupAlter { .. } => Subject::GroupAlteration,

@@ -345,7 +345,7 @@ impl Controller {
         if !self.group.has_proposals() {
             self.with_proposed_topics = None;
         }
-        if !matches!(change.without_account(), Change::TopicCreate { .. }) {
+        if !matches!(change.innermost(), Change::TopicCreate { .. }) {
             return None;
         }
         let state = self.with_proposed_topics.get_or_insert_with(|| self.metadata.state().clone());

@@ -1,6 +1,6 @@
 //! Passes each admin request to its handler. `dispatch` has applied the request's declaration by now.
 
-use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subject};
+use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subject, TopicEdit};
 use corelog_controller::Change;
 use corelog_protocol::message::{AdminAnswer, AdminCall};
 
@@ -52,6 +52,9 @@ impl Parts {
             AdminRequest::Call(call) => self.handle_call(cx, caller, subject, call)?,
             AdminRequest::TopicDeleteById(id) => Next::Change(topics::deletion_by_id(cx.view, id)?),
             AdminRequest::TopicCheck(check) => Next::Reply(topics::check(cx, subject, check)?),
+            AdminRequest::TopicInLanes(placed) => {
+                Next::Change(topics::change_in_lanes(cx, subject, placed)?)
+            }
             AdminRequest::GroupAlter(GroupAlter { group, edits, check_only }) => {
                 check_group_configs(cx.view.state(), &group, &edits)?;
                 let change = Change::GroupAlter { group: group.into(), edits };
@@ -87,8 +90,12 @@ impl Parts {
         call: AdminCall,
     ) -> Result<Next, Refusal> {
         Ok(match call {
-            AdminCall::TopicCreate(create) => Next::Change(topics::creation(cx, subject, create)?),
-            AdminCall::TopicAlter(alter) => Next::Change(topics::alteration(cx, subject, alter)?),
+            AdminCall::TopicCreate(create) => {
+                Next::Change(topics::change(cx, subject, TopicEdit::Create(create))?)
+            }
+            AdminCall::TopicAlter(alter) => {
+                Next::Change(topics::change(cx, subject, TopicEdit::Alter(alter))?)
+            }
             AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),

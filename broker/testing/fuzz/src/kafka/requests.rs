@@ -146,6 +146,11 @@ impl Draw<'_, '_> {
         batch
     }
 
+    fn named_partitions(&mut self, topic: &mut message::NamedPartitions) {
+        topic.name = self.topic();
+        self.list(&mut topic.partition_indexes, |draw, index| *index = draw.partition());
+    }
+
     fn share_topic(&mut self, topic: &mut message::ShareRequestTopic) {
         topic.topic_id = self.topic_id();
         self.list(&mut topic.partitions, |draw, part| {
@@ -512,6 +517,29 @@ pub(super) const KINDS: &[Kind] = kinds! { |draw, request|
             (upsertion.name, upsertion.mechanism) = (draw.text(&["admin", "u"]), draw.int(&[1, 2]) as i8);
             (upsertion.iterations, upsertion.salt) = (draw.int(&[4_096]), draw.opaque());
             upsertion.salted_password = vec![1; draw.pick(&[32, 64])];
+        });
+    }
+    ElectLeadersRequest {
+        request.election_type = draw.int(&[0, 1]) as i8;
+        draw.nullable(&mut request.topic_partitions, Draw::named_partitions);
+    }
+    AlterPartitionReassignmentsRequest {
+        request.allow_replication_factor_change = draw.flag();
+        draw.list(&mut request.topics, |draw, topic| {
+            topic.name = draw.topic();
+            draw.list(&mut topic.partitions, |draw, partition| {
+                partition.partition_index = draw.partition();
+                draw.nullable(&mut partition.replicas, |draw, node| *node = draw.int(&[1, 1, 2]));
+            });
+        });
+    }
+    ListPartitionReassignmentsRequest {
+        draw.nullable(&mut request.topics, Draw::named_partitions);
+    }
+    DescribeQuorumRequest {
+        draw.list(&mut request.topics, |draw, topic| {
+            topic.topic_name = draw.text(&["__cluster_metadata"]);
+            draw.list(&mut topic.partitions, |draw, partition| partition.partition_index = draw.int(&[0]));
         });
     }
 };

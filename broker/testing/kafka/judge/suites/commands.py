@@ -48,6 +48,37 @@ def test_topics(check, cluster):
     check("no partition lacks replicas", tool, "--describe --under-replicated-partitions", absent="orders|Exception")
 
 
+def test_replicas(trial, commands, cluster):
+    check, quorum = commands.check, "MetadataQuorumCommand"
+    check("describe features", "FeatureCommand", "describe", r"metadata.version\s.*FinalizedVersionLevel: 4\.\d")
+    check("describe the quorum", quorum, "describe --status", r"^LeaderId:\s+\d+", r"^MaxFollowerLag:\s+0", r'^CurrentVoters:\s+\[\{"id": \d+')
+    check("describe the quorum's members", quorum, "describe --replication", r"^\d+\s.*\sLeader")
+    for kind in ["preferred", "unclean"]:
+        election = f"--election-type {kind} --topic orders --partition 0"
+        check(f"{kind} election", "LeaderElectionCommand", election, "Valid replica already elected|Successfully completed")
+
+    nodes = []
+    with trial.test("the replicas are known"):
+        described = commands.output("TopicCommand", "--describe --topic orders")
+        nodes = [int(node) for node in re.search(r"Replicas: ([\d,]+)", described)[1].split(",")]
+    if not nodes:
+        return
+
+    def reassign(name, action, replicas, *patterns, **options):
+        file = trial.folder / "reassignment.json"
+        file.write_text(json.dumps({"version": 1, "partitions": [{"topic": "placed", "partition": 0, "replicas": replicas}]}))
+        check(name, "reassign.ReassignPartitionsCommand", f"--{action} --reassignment-json-file {file}", *patterns, **options)
+
+    check("assign a replica", "TopicCommand", f"--create --topic placed --replica-assignment {nodes[0]}", "Created topic placed")
+    check("the assigned node leads", "TopicCommand", "--describe --topic placed", rf"Leader: {nodes[0]}\s+Replicas: {nodes[0]}\s")
+    reassign("reassign to another leader", "execute", nodes[-1:], "Successfully started")
+    reassign("verify the reassignment", "verify", nodes[-1:], "placed-0 is completed")
+    reassign("raise the replication factor", "execute", nodes[::-1], "Successfully started")
+    check("the factor is raised", "TopicCommand", "--describe --topic placed", rf"ReplicationFactor: {len(nodes)}\s")
+    check("list reassignments", "reassign.ReassignPartitionsCommand", "--list", "No partition reassignments found")
+    check("delete the assigned topic", "TopicCommand", "--delete --topic placed")
+
+
 def test_configs(check):
     tool, topic = "ConfigCommand", "--entity-type topics --entity-name orders"
     alter = f"{topic} --alter --add-config max.message.bytes=500000,segment.ms=3600000 --delete-config retention.ms"
@@ -156,12 +187,13 @@ def test_transactions(trial, commands, cluster):
 
 @needs(downloads.kafka, downloads.transactions, downloads.kcat)
 def suite(trial):
-    """Kafka's commands for topics, configs, offsets, log directories, deleting records, groups, share groups and transactions"""
+    """Kafka's commands for topics, replicas, leaders, the quorum, features, configs, offsets, log directories, deleting records, groups, share groups and transactions"""
     with trial.cluster() as cluster:
         commands = Commands(trial, cluster)
         check = commands.check
         check("versions", "BrokerApiVersionsCommand", "", r"Produce\(0\): 0 to 13", r"ConsumerGroupHeartbeat\(68\): 0 to 1")
         test_topics(check, cluster)
+        test_replicas(trial, commands, cluster)
         test_configs(check)
         test_offsets(check, cluster, trial.folder)
         for protocol in ["classic", "consumer"]:

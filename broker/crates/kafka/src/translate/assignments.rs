@@ -1,0 +1,122 @@
+//! An *assignment* is a client's list of nodes for one partition, the wished leader first.
+//!
+//! A partition has the replicas of its lane. So an assignment can only choose among the lanes that exist.
+
+use std::collections::BTreeMap;
+
+use corelog_controller::{LaneAssignment, LaneRecord, REPLICAS_MAX, View};
+use corelog_protocol::ids::{BrokerId, LaneId};
+
+use super::changes::{Failure, repeated};
+use crate::KafkaError;
+
+/// Checks the assignments of one request, and chooses lanes for new partitions.
+pub(super) struct Assigner<'a> {
+    brokers_by_node: BTreeMap<i32, BrokerId>,
+    /// The lanes with a replica on each broker.
+    lanes_by_broker: BTreeMap<BrokerId, Vec<Candidate<'a>>>,
+    /// Partitions of each lane, with those that this request has placed.
+    partition_counts: BTreeMap<LaneId, u32>,
+}
+
+struct Candidate<'a> {
+    lane: &'a LaneRecord,
+    /// The nodes of the replicas, the preferred leader first.
+    nodes: Vec<i32>,
+}
+
+impl<'a> Assigner<'a> {
+    pub fn new(view: &'a View) -> Self {
+        let mut lanes_by_broker: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut partition_counts = BTreeMap::new();
+        for lane in view.state().lanes() {
+            let replicas = lane.replicas.iter();
+            let nodes = replicas.filter_map(|replica| view.replica_node(lane.id, replica.broker));
+            let nodes: Vec<i32> = nodes.map(|node| node.id).collect();
+            for replica in lane.replicas.iter() {
+                let candidate = Candidate { lane, nodes: nodes.clone() };
+                lanes_by_broker.entry(replica.broker).or_default().push(candidate);
+            }
+            partition_counts.insert(lane.id, view.state().partition_count_of(lane.id));
+        }
+
+        let brokers_by_node = view.nodes().map(|node| (node.id, node.broker)).collect();
+        Self { brokers_by_node, lanes_by_broker, partition_counts }
+    }
+
+    pub fn broker_of(&self, node: i32) -> Option<BrokerId> {
+        self.brokers_by_node.get(&node).copied()
+    }
+
+    /// Returns the broker of each node of a valid assignment, which is never empty.
+    pub fn brokers_of(&self, nodes: &[i32]) -> Result<Vec<BrokerId>, Failure> {
+        if !(1..=REPLICAS_MAX).contains(&nodes.len()) {
+            return Err(invalid_assignment(format!("an assignment has 1 to {REPLICAS_MAX} nodes")));
+        }
+        if let Some(node) = repeated(nodes).first() {
+            return Err(invalid_assignment(format!("the assignment names node {node} twice")));
+        }
+        let unknown = |node| invalid_assignment(format!("the cluster has no node {node}"));
+        nodes.iter().map(|&node| self.broker_of(node).ok_or_else(|| unknown(node))).collect()
+    }
+
+    /// Chooses a lane for each new partition of a topic. `existing`: the lanes of its present partitions.
+    ///
+    /// A lane that the wished leader leads comes first, then one whose followers read back as assigned, then the emptiest.
+    pub fn choose_lanes<'n>(
+        &mut self,
+        existing: &[LaneAssignment],
+        factor: usize,
+        assignments: impl Iterator<Item = &'n [i32]>,
+    ) -> Result<Vec<LaneId>, Failure> {
+        let mut of_topic: BTreeMap<LaneId, u32> = BTreeMap::new();
+        for assignment in existing {
+            *of_topic.entry(assignment.lane).or_default() += 1;
+        }
+
+        let mut chosen = Vec::new();
+        for nodes in assignments {
+            let brokers = self.brokers_of(nodes)?;
+            if nodes.len() != factor {
+                let message = format!("each partition of the topic must have {factor} replicas");
+                return Err(invalid_assignment(message));
+            }
+
+            let rank = |candidate: &&Candidate<'_>| {
+                let id = candidate.lane.id;
+                (
+                    Some(&candidate.lane.preferred_leader()) != brokers.first(),
+                    candidate.nodes.first() != nodes.first(),
+                    !candidate.nodes.starts_with(nodes),
+                    of_topic.get(&id).copied(),
+                    self.partition_counts.get(&id).copied(),
+                )
+            };
+            let of_leader = brokers.first().and_then(|leader| self.lanes_by_broker.get(leader));
+            let candidates = of_leader.into_iter().flatten();
+            let best =
+                candidates.filter(|other| has_brokers(other.lane, &brokers)).min_by_key(rank);
+            let Some(lane) = best.map(|candidate| candidate.lane.id) else {
+                return Err(invalid_assignment(format!(
+                    "no lane has replicas on the nodes {nodes:?}: partitions share lanes, which \
+                     `corelog cluster status --all` lists"
+                )));
+            };
+
+            *of_topic.entry(lane).or_default() += 1;
+            *self.partition_counts.entry(lane).or_default() += 1;
+            chosen.push(lane);
+        }
+        Ok(chosen)
+    }
+}
+
+/// Whether the lane has a replica on each of these brokers, and at least so many replicas.
+pub(super) fn has_brokers(lane: &LaneRecord, brokers: &[BrokerId]) -> bool {
+    brokers.len() <= lane.replicas.len()
+        && brokers.iter().all(|broker| lane.replica(*broker).is_some())
+}
+
+pub(super) fn invalid_assignment(message: impl Into<String>) -> Failure {
+    Failure::new(KafkaError::INVALID_REPLICA_ASSIGNMENT, message)
+}
