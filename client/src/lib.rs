@@ -40,7 +40,7 @@ pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batc
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
 pub use corelog_protocol::message::{
     AccountUse, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ClientConnection,
-    ClientListReply, ConfigAction, ConfigChange, DirectorySpace, Disturbance,
+    ClientListReply, ConfigAction, ConfigChange, DirectorySpace, Disturbance, NoEffect,
     PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SlowOutcome,
     SlowRequest, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,
     TopicSettings, TopicSpace, TopicSummary,

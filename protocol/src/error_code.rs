@@ -102,6 +102,8 @@ error_codes! {
     KeyRequired = 36, definite, final_;
     /// The batch exceeds the size limit of its topic. Nothing was appended.
     BatchTooLarge = 37, definite, final_;
+    /// The timestamp of a record is further from the broker's time than its topic allows. Nothing was appended.
+    InvalidTimestamp = 38, definite, final_;
 
     // State of the broker.
     /// The broker is short of memory or its queue is full. Retry after the suggested delay.

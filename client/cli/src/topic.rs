@@ -82,6 +82,9 @@ fn list_text(topics: &[ListedTopic]) -> String {
 fn description_text(TopicDescription { topic, brokers, places }: &TopicDescription) -> String {
     let is_cluster = !brokers.is_empty();
     let mut text = vec![format!("topic {}: {}", topic.name, settings_text(topic))];
+    for (name, reason) in &topic.configs_without_effect {
+        text.push(format!("{name} has no effect: {reason}"));
+    }
     let mut columns = vec![">PARTITION"];
     if is_cluster {
         text.push(brokers_text(brokers));
@@ -139,6 +142,9 @@ fn settings_text(topic: &Topic) -> String {
                 counted(topic.replicas.into(), "replica")
             )),
             name if IN_WORDS.contains(&name) => {}
+            name if topic.configs_without_effect.contains_key(name) => {
+                parts.push(format!("{name}={value} (without effect)"));
+            }
             name => parts.push(format!("{name}={value}")),
         }
     }

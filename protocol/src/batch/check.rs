@@ -61,6 +61,10 @@ impl RecordCheck {
 pub struct RecordSummary {
     /// The greatest timestamp of the records. Some Kafka clients write another value into the header.
     pub max_timestamp: i64,
+    /// The least timestamp of the records, apart from -1, which stands for none. `i64::MAX` if no record has one.
+    pub min_timestamp: i64,
+    /// Size of the largest record, uncompressed, with its length.
+    pub record_bytes_max: usize,
     /// Every record has a key.
     pub has_keys: bool,
     /// The delays that the records ask of work queues.
@@ -101,7 +105,17 @@ impl Delays {
     }
 }
 
+/// The timestamp of a record that has none.
+const NO_TIMESTAMP: i64 = -1;
+
 impl RecordSummary {
+    /// Whether a record has more than so many bytes behind its length.
+    #[must_use]
+    pub fn has_record_above(&self, bytes: u32) -> bool {
+        // A length is stored in zigzag form, which doubles it.
+        self.record_bytes_max > bytes as usize + super::varint::varint_bytes(2 * u64::from(bytes))
+    }
+
     /// Checks all records, given uncompressed. Ignores the maximum timestamp of the header.
     pub(crate) fn of(
         header: &BatchHeader,
@@ -109,11 +123,21 @@ impl RecordSummary {
         effort: &mut Effort,
     ) -> Result<Self, BatchError> {
         header.check_produced()?;
-        let mut summary =
-            Self { max_timestamp: i64::MIN, has_keys: true, delays: Delays::default() };
+        let mut summary = Self {
+            max_timestamp: i64::MIN,
+            min_timestamp: i64::MAX,
+            record_bytes_max: 0,
+            has_keys: true,
+            delays: Delays::default(),
+        };
         for index in 0..header.record_count {
             let may_read = |headers| effort.spend_on_items(1 + headers);
+            let bytes_before = records.len();
             let record = take_produced(&mut records, header, index, may_read)?;
+            summary.record_bytes_max = summary.record_bytes_max.max(bytes_before - records.len());
+            if record.timestamp != NO_TIMESTAMP {
+                summary.min_timestamp = summary.min_timestamp.min(record.timestamp);
+            }
             summary.max_timestamp = summary.max_timestamp.max(record.timestamp);
             summary.has_keys &= record.key.is_some();
             summary.delays.add(record.headers());

@@ -1,4 +1,4 @@
-//! Configs of a topic by name, as in Kafka: `max.message.bytes=2000000`. Only the broker knows the names and their rules.
+//! Configs of a topic by name, as in Kafka: `max.message.bytes=2000000`. Only the broker knows the rules of their values.
 
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
@@ -21,6 +21,65 @@ pub struct TopicConfig {
     /// The value as text. Commas separate the items of a list.
     pub value: String,
 }
+
+/// Why a value of one of Kafka's topic configs is not in force. Each variant has the reason, as a text for the user.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoEffect {
+    /// The config only tunes Kafka's files. A broker accepts it.
+    Harmless(&'static str),
+    /// The topic may take more space than its owner expects. A broker accepts the value, with a warning.
+    Costly(&'static str),
+    /// A broker refuses the value. A topic has it only if an earlier release has stored it.
+    Refused(&'static str),
+}
+
+impl NoEffect {
+    /// `None` if a broker obeys this value, or does not know the name.
+    #[must_use]
+    pub fn of(name: &str, value: &str) -> Option<Self> {
+        Some(match (name, value) {
+            ("compression.type", "producer")
+            | ("local.retention.bytes" | "local.retention.ms", "-2")
+            | ("unclean.leader.election.enable", "false")
+            | ("remote.storage.enable", _) => return None,
+            _ if name.starts_with("compression.") => {
+                Self::Costly("batches are stored as they are sent, so let the producers compress")
+            }
+            _ if name.starts_with("local.retention.") => Self::Costly(
+                "records stay on the brokers' disks until retention.ms or retention.bytes deletes them",
+            ),
+            ("unclean.leader.election.enable", _) => Self::Refused(
+                "only a replica with all committed records is elected, so leave it at false",
+            ),
+            _ if name.ends_with(".throttled.replicas") && !value.is_empty() => Self::Refused(
+                "replicas are copied by lane, and `corelog cluster copy-rate` limits their speed",
+            ),
+            ("flush.messages" | "flush.ms", _) => Self::Harmless(
+                "a Kafka producer is acknowledged after a flush, and a native one at the level that it asks for",
+            ),
+            _ if name.starts_with("remote.") => Self::Harmless("there is no remote storage"),
+            _ if name.starts_with("segment.") => Self::Harmless(SHARED_FILES),
+            (
+                "file.delete.delay.ms"
+                | "index.interval.bytes"
+                | "internal.segment.bytes"
+                | "preallocate",
+                _,
+            ) => Self::Harmless(SHARED_FILES),
+            _ => return None,
+        })
+    }
+
+    /// The reason, as a text for the user.
+    #[must_use]
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Harmless(reason) | Self::Costly(reason) | Self::Refused(reason) => reason,
+        }
+    }
+}
+
+const SHARED_FILES: &str = "partitions share their files, which the broker sizes by itself";
 
 /// A change of one config.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -52,6 +52,7 @@ pub use operation::{LiveCluster, Observed};
 pub use settings::{ClusterSettings, replicas_possible};
 pub use state::{Outcome, State};
 pub use topic::{
-    KeyConflict, LaneAssignment, PartitionRange, TimestampType, Topic, TopicChanges, TopicSettings,
+    KeyConflict, LaneAssignment, PartitionRange, RecordLimits, TimestampType, Topic, TopicChanges,
+    TopicSettings,
 };
 pub use view::View;

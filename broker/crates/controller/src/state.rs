@@ -293,8 +293,8 @@ impl State {
         let added = partitions.checked_sub(lanes_from).ok_or(Outcome::FewerPartitions)?;
         let (_, configs) = topic.altered(changes, edits).or(Err(Outcome::Invalid))?;
         // A lane may have lost replicas since the config was set. That must not block other changes.
-        let sets_copies = edits.iter().any(|edit| edit.key() == ConfigKey::MIN_INSYNC_REPLICAS);
-        if sets_copies && !self.has_quorum_for(&configs) {
+        let key = ConfigKey::MIN_INSYNC_REPLICAS;
+        if configs.get(key) != topic.configs.get(key) && !self.has_quorum_for(&configs) {
             return Err(Outcome::QuorumTooSmall);
         }
         Ok(Command::TopicAlter {

@@ -1,6 +1,7 @@
 //! The metadata of one topic: settings, partitions, and the lane of each partition.
 
 use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_protocol::compression::UNPACKED_BYTES_MAX;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
@@ -86,6 +87,17 @@ pub enum TimestampType {
     CreateTime,
     /// The time at which the leader has appended the batch.
     LogAppendTime,
+}
+
+/// The limits of a topic that only the records of a batch can be compared with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecordLimits {
+    /// How far a timestamp may lie behind the leader's clock.
+    pub before_ms_max: i64,
+    /// How far a timestamp may lie ahead of the leader's clock.
+    pub after_ms_max: i64,
+    /// Size of the largest record in a compressed batch, after decompression.
+    pub unpacked_bytes_max: u32,
 }
 
 /// The topic with the audit log of a cluster with a key.
@@ -187,6 +199,34 @@ impl Topic {
     /// Size of the largest batch that the topic accepts, with its header and after compression.
     pub fn batch_bytes_max(&self) -> u32 {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
+    }
+
+    /// `None` if the topic takes any record, so that no batch has to be opened for this.
+    pub fn record_limits(&self) -> Option<RecordLimits> {
+        let time_limit = |key| match self.timestamp_type() {
+            TimestampType::CreateTime => self.configs.integer(key),
+            TimestampType::LogAppendTime => i64::MAX,
+        };
+        let limits = RecordLimits {
+            before_ms_max: time_limit(ConfigKey::TIMESTAMP_BEFORE_MAX_MS),
+            after_ms_max: time_limit(ConfigKey::TIMESTAMP_AFTER_MAX_MS),
+            unpacked_bytes_max: self.configs.integer(ConfigKey::MAX_DECOMPRESSED_MESSAGE_BYTES)
+                as u32,
+        };
+        let has_limit = limits.before_ms_max.min(limits.after_ms_max) < i64::MAX
+            || (limits.unpacked_bytes_max as usize) < UNPACKED_BYTES_MAX;
+        has_limit.then_some(limits)
+    }
+
+    /// The part of a compacted partition that must be new before it is compacted again, in thousandths.
+    pub fn dirty_permille_min(&self) -> u16 {
+        let ratio: f64 =
+            self.configs.value(ConfigKey::MIN_CLEANABLE_DIRTY_RATIO).parse().unwrap_or(0.5);
+        (ratio * 1_000.0).round() as u16
+    }
+
+    pub fn accepts_dead_letters(&self) -> bool {
+        self.configs.value(ConfigKey::DEAD_LETTER_GROUP_ENABLE) == "true"
     }
 
     /// Returns the settings and configs after an alteration.

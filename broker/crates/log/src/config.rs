@@ -27,6 +27,8 @@ pub struct Compaction {
     pub lag_ms_max: Option<u64>,
     /// A tombstone stays this long after the values before it have left all replicas.
     pub tombstone_ms: u64,
+    /// Without a greatest lag, a round waits until this part of the partition is new, in thousandths.
+    pub dirty_permille_min: u16,
 }
 
 /// Which records the cleaner removes from the middle of a partition.

@@ -68,12 +68,13 @@ const renderPartitions = ({ rows, total, has_quorum }, { topic }) => [
   session.rights.cluster && h("p.muted", `Sizes are those of the replicas on broker ${session.broker}.`),
 ];
 
-const renderSettings = ({ configs, config_defaults: defaults, has_quorum }) => [
+const renderSettings = ({ configs, config_defaults: defaults, configs_without_effect: reasons, has_quorum }) => [
   quorumNotice(has_quorum, "whether the settings have changed"),
   table(Object.keys(defaults), "", {
     Config: (name) => name,
     Value: (name) => ([undefined, defaults[name]].includes(configs[name]) ? defaults[name] : h("strong", configs[name])),
     Default: (name) => defaults[name],
+    ...(Object.keys(reasons).length > 0 && { Note: (name) => (reasons[name] ? `Without effect: ${reasons[name]}.` : "") }),
   }),
   h("p.muted", "The names are Kafka's, and -1 means no limit. All other configs have their defaults."),
 ];

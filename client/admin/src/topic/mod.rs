@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use corelog::engine::PartitionOffsets;
 use corelog::{
-    Admin, BrokerId, BrokerPlace, ErrorCode, PartitionPlace, Position, TopicId, TopicInfo,
-    TopicSettings, TopicSummary,
+    Admin, BrokerId, BrokerPlace, ErrorCode, NoEffect, PartitionPlace, Position, TopicId,
+    TopicInfo, TopicSettings, TopicSummary,
 };
 pub use removal::{DeleteTopic, TrimTopic, Trimmed};
 pub use settings::{AlterTopic, CreateTopic, Created};
@@ -36,6 +36,11 @@ results! {
         compaction_lag_ms_min: u64 = settings.cleanup.lag_ms_min,
         compaction_lag_ms_max: Option<u64> = settings.cleanup.lag_ms_max,
         tombstone_grace_ms: u64 = settings.cleanup.tombstone_ms,
+        /// Those of `configs` that are stored but not in force, each with the reason.
+        configs_without_effect: BTreeMap<String, &'static str> = configs
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), NoEffect::of(name, value)?.reason())))
+            .collect(),
         /// The configs that are set, under Kafka's names.
         configs: BTreeMap<String, String>,
     }

@@ -3,8 +3,8 @@
 use clap::Args;
 use clap::builder::RangedI64ValueParser;
 use corelog::{
-    Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, ErrorCode, PARTITIONS_PER_TOPIC_MAX,
-    Position, TopicChanges, TopicConfig, TopicInfo, TopicSettings,
+    Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, ErrorCode, NoEffect,
+    PARTITIONS_PER_TOPIC_MAX, Position, TopicChanges, TopicConfig, TopicInfo, TopicSettings,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -72,6 +72,15 @@ impl Retention {
     }
 }
 
+/// Warns of the configs that a broker accepts, although the topic may then take more space than its owner expects.
+fn warn_of_costly(session: &Session, configs: &[Pair]) {
+    for Pair { name, value } in configs {
+        if let Some(NoEffect::Costly(reason)) = NoEffect::of(name, value.trim()) {
+            session.warn(format!("{name} has no effect: {reason}"));
+        }
+    }
+}
+
 /// Parses a number of partitions within the limit of a topic.
 fn partitions() -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_PER_TOPIC_MAX))
@@ -130,6 +139,7 @@ impl Operation for CreateTopic {
     type Output = Created;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
+        warn_of_costly(session, &self.configs);
         let configs =
             self.configs.iter().cloned().map(|Pair { name, value }| TopicConfig { name, value });
         let configs: Vec<_> =
@@ -281,6 +291,7 @@ impl Operation for AlterTopic {
     type Output = Topic;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
+        warn_of_costly(session, &self.configs);
         let deleted = self.deleted_configs.iter().map(|name| ConfigChange::delete(name));
         let set = self.configs.iter().map(|config| ConfigChange::set(&config.name, &config.value));
         let configs: Vec<_> = deleted.chain(set).collect();

@@ -97,8 +97,10 @@ impl<T> Producer<T> {
         if is_gap && batch.sequence.is_some() {
             return self.on_out_of_sequence(cx, at, id, refusal, effects);
         }
-        if matches!(code, ErrorCode::KeyRequired | ErrorCode::BatchTooLarge)
-            && batch.record_count > 1
+        if matches!(
+            code,
+            ErrorCode::KeyRequired | ErrorCode::BatchTooLarge | ErrorCode::InvalidTimestamp
+        ) && batch.record_count > 1
             && !batch.outcome_unknown
             && batch.state != BatchState::Expired
         {

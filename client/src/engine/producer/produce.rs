@@ -421,8 +421,11 @@ impl<T> Producer<T> {
         if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::KeyRequired)) {
             return self.fail_keyless(cx, at, batch, &bytes, error, effects);
         }
-        if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::BatchTooLarge)) {
-            return self.split_or_fail(cx, at, batch, &bytes, error, effects);
+        // Halving the batch finds the records that are at fault.
+        for code in [ErrorCode::BatchTooLarge, ErrorCode::InvalidTimestamp] {
+            if let Some(error) = batch.refusal.take_if(has_code(code)) {
+                return self.split_or_fail(cx, at, batch, &bytes, error, effects);
+            }
         }
         if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
             let is_missing = matches!(&batch.refusal, Some(Error::Refused(it)) if it.code == ErrorCode::BatchMissing);

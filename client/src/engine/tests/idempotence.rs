@@ -406,6 +406,29 @@ fn lingering_scene() -> Scene {
 }
 
 #[test]
+fn record_with_a_refused_timestamp_fails_alone() {
+    let mut scene = lingering_scene();
+    send_mixed(&mut scene, 1..=5, LeaderDurable);
+    let (mut stored, mut next) = (Vec::new(), (0, 1));
+    for _ in 0..20 {
+        for request in scene.requests().iter().filter(|it| !it.payload.is_empty()) {
+            let (epoch, first) = sequence(request);
+            let values = request.values();
+            if (epoch, first) != next && (epoch <= next.0 || first > 0) {
+                scene.refuse(request, ErrorCode::OutOfOrder, 0);
+            } else if values.iter().any(|value| value == "r2") {
+                scene.refuse(request, ErrorCode::InvalidTimestamp, 0);
+            } else {
+                next = (epoch, first + values.len() as u32);
+                scene.ack(request, 1 + stored.len() as u64);
+                stored.extend(values);
+            }
+        }
+    }
+    assert_eq!(stored, ["r1", "r3", "r4", "r5"]);
+}
+
+#[test]
 fn records_without_a_key_fail_alone_and_their_neighbors_keep_their_order() {
     let mut scene = lingering_scene();
     send_mixed(&mut scene, 1..=5, LeaderDurable);

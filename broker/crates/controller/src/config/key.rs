@@ -69,7 +69,8 @@ macro_rules! keys {
 const NEVER: &str = "9223372036854775807";
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
-// A new key gets the next number. The defaults are Kafka's, except `retention.ms` and `message.timestamp.after.max.ms`.
+// A new key gets the next number. The defaults are Kafka's, except `retention.ms`, `message.timestamp.after.max.ms` and
+// `errors.deadletterqueue.group.enable`. A rule never gets stricter, since stored values must decode: see `NoEffect`.
 keys! {
     0 CLEANUP_POLICY "cleanup.policy" "delete": Rule::ListOf(&["compact", "delete", "queue"]), "a list of delete and either compact or queue";
     1 RETENTION_MS "retention.ms" "2592000000": Rule::Long(-1), "an integer from -1";
@@ -87,7 +88,7 @@ keys! {
     13 COMPRESSION_GZIP_LEVEL "compression.gzip.level" "-1": Rule::Int(-1, 9), "-1, or an integer from 1 to 9";
     14 COMPRESSION_LZ4_LEVEL "compression.lz4.level" "9": Rule::Int(1, 17), "an integer from 1 to 17";
     15 COMPRESSION_ZSTD_LEVEL "compression.zstd.level" "3": Rule::Int(-131_072, 22), "an integer from -131072 to 22";
-    16 DEAD_LETTER_GROUP_ENABLE "errors.deadletterqueue.group.enable" "false": Rule::Boolean, "true or false";
+    16 DEAD_LETTER_GROUP_ENABLE "errors.deadletterqueue.group.enable" "true": Rule::Boolean, "true or false";
     17 FILE_DELETE_DELAY_MS "file.delete.delay.ms" "60000": Rule::Long(0), "an integer from 0";
     18 FOLLOWER_THROTTLED_REPLICAS "follower.replication.throttled.replicas" "": Rule::Replicas, "* or a list of partition:broker, up to 1,024 bytes";
     19 LEADER_THROTTLED_REPLICAS "leader.replication.throttled.replicas" "": Rule::Replicas, "* or a list of partition:broker, up to 1,024 bytes";

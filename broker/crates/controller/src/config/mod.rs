@@ -7,7 +7,7 @@
 //! configs by name ─────────────── edit ─▶ TopicConfigs ─ settings ─▶ TopicSettings ─▶ retention, compaction
 //! settings of the native protocol ─ adopt ─▶
 //! ```
-//! `key.rs` has the names and their rules. Configs for which no code asks are stored and returned without an effect.
+//! `key.rs` has the names and their rules. `NoEffect` in the protocol's crate lists the values that are not in force.
 
 mod key;
 

@@ -280,6 +280,7 @@ impl From<Refusal> for BatchRefusal {
             | ErrorCode::KeyRequired
             | ErrorCode::Unsupported
             | ErrorCode::UpgradeRequired => KafkaError::INVALID_RECORD,
+            ErrorCode::InvalidTimestamp => KafkaError::INVALID_TIMESTAMP,
             ErrorCode::LimitReached => KafkaError::POLICY_VIOLATION,
             ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
             ErrorCode::BatchTooLarge => KafkaError::MESSAGE_TOO_LARGE,

@@ -90,7 +90,7 @@ impl Unconfirmed {
     /// A batch was refused. Later batches need not wait for it if no retry can store its records.
     pub fn on_refused(&mut self, batch: Sequenced, error: KafkaError) {
         // A producer may split a large batch of several records.
-        let is_final = error == KafkaError::INVALID_RECORD
+        let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
         if is_final && self.0.get(&batch.key) == Some(&batch.position) {
             self.0.remove(&batch.key);

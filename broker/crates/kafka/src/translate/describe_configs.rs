@@ -5,7 +5,7 @@ use corelog_api::Denial;
 use corelog_controller::{ConfigKey, ConfigType, GroupConfigKey, TopicConfigs, View};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::RETENTION_MS_DEFAULT;
+use corelog_protocol::message::{NoEffect, RETENTION_MS_DEFAULT};
 
 use super::changes::{Failure, confirmed_view, error_of};
 use super::topics::check_name;
@@ -332,6 +332,13 @@ fn describe(
     include_documentation: bool,
 ) -> DescribeConfigsResponseResourceResult {
     let read_only = config.is_read_only;
+    let documentation = match NoEffect::of(config.name, config.value.as_deref().unwrap_or("")) {
+        _ if !include_documentation => None,
+        _ if read_only => Some(READ_ONLY_HELP.into()),
+        no_effect => {
+            no_effect.map(|cause| format!("Without effect in Corelog: {}.", cause.reason()))
+        }
+    };
     DescribeConfigsResponseResourceResult {
         name: config.name.into(),
         synonyms: if include_synonyms { synonyms(view, &config) } else { Vec::new() },
@@ -347,7 +354,7 @@ fn describe(
             ConfigType::Double => 6,
             ConfigType::List => 7,
         },
-        documentation: (include_documentation && read_only).then(|| READ_ONLY_HELP.into()),
+        documentation,
     }
 }
 

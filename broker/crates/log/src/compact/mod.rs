@@ -493,7 +493,7 @@ impl Progress {
             && removed_bytes >= (clean_bytes + self.superseded_bytes()) / 2
     }
 
-    /// A round reads the whole partition. So it waits until half of that is new, as with Kafka's default dirty ratio,
+    /// A round reads the whole partition. So it waits until enough of that is new, as with Kafka's dirty ratio,
     /// or until half of the time is used that the greatest lag allows.
     fn is_round_due(
         &self,
@@ -503,13 +503,14 @@ impl Progress {
         at: RoundTime<'_>,
     ) -> bool {
         let since_last_ms = u64::try_from(since_last_ms).unwrap_or(0);
-        let Compaction { lag_ms_min, lag_ms_max, .. } = policy;
+        let Compaction { lag_ms_min, lag_ms_max, dirty_permille_min, .. } = policy;
         let has_new = at.transactions.stable_end(partition).0 > self.findings.end;
         let is_overdue =
             lag_ms_max.is_some_and(|max| since_last_ms >= max.saturating_sub(lag_ms_min) / 2);
         let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
-        let is_dirty =
-            partition.bytes >= 2 * scanned_bytes || partition.log_start.0 >= self.findings.end;
+        let new_bytes = partition.bytes.saturating_sub(scanned_bytes);
+        let is_dirty = 1_000 * new_bytes >= u64::from(dirty_permille_min) * partition.bytes
+            || partition.log_start.0 >= self.findings.end;
         let has_cooled_down = at.now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
         is_overdue && (has_new || self.superseded_bytes() > 0)
             || has_new && is_dirty && has_cooled_down

@@ -8,8 +8,12 @@ use super::replica::leader;
 use super::rig::{Disk, P, Rig, config};
 use crate::{Compaction, LogConfig, Thinning};
 
-const STRICT: Compaction =
-    Compaction { lag_ms_min: 0, lag_ms_max: Some(5_000), tombstone_ms: 60_000 };
+const STRICT: Compaction = Compaction {
+    lag_ms_min: 0,
+    lag_ms_max: Some(5_000),
+    tombstone_ms: 60_000,
+    dirty_permille_min: 500,
+};
 
 fn put(rig: &mut Rig, key: u64, value: Option<&[u8]>) {
     let mut builder = BatchBuilder::new(1 << 20, 1);
@@ -54,6 +58,22 @@ fn without_a_greatest_lag_sealed_segments_are_compacted_and_then_left_alone() {
     assert!(left.len() < 14 && left.ends_with(&[98, 99]), "{left:?}");
     settle(&mut rig, 150);
     assert_eq!(rig.log.next_lsn(), end);
+}
+
+#[test]
+fn partition_is_compacted_again_once_its_dirty_ratio_is_reached() {
+    for (dirty_permille_min, is_compacted) in [(500, false), (100, true)] {
+        let mut rig = Rig::fresh();
+        let compaction = Compaction { lag_ms_max: None, dirty_permille_min, ..STRICT };
+        rig.log.set_thinning(P, Some(Thinning::ByKey(compaction)));
+        (0..100).for_each(|key| put(&mut rig, key, Some(&[1; 3_000])));
+        settle(&mut rig, 150);
+
+        // About a quarter of the partition is new, and supersedes its first segment.
+        (0..35).for_each(|key| put(&mut rig, key, Some(&[2; 3_000])));
+        settle(&mut rig, 150);
+        assert_eq!(offsets(&mut rig)[0] > 0, is_compacted, "{dirty_permille_min}");
+    }
 }
 
 #[test]

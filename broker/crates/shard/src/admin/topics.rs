@@ -16,7 +16,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    BESIDE_CONFIG, GROUP_HOMES, GROUPS_TOPIC, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES,
+    BESIDE_CONFIG, GROUP_HOMES, GROUPS_TOPIC, NoEffect, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES,
     TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicDescribeReply, TopicList,
     TopicListReply, TopicSummary, is_state_topic,
 };
@@ -162,7 +162,7 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     }
     let configs = new_topic_configs(&create)?;
     check_own_configs(cx.view, configs.iter().map(|(key, _)| key))?;
-    check_new_values(cx, &TopicConfigs::default(), &configs)?;
+    check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
     Ok(Change::TopicCreate {
@@ -195,7 +195,7 @@ fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     {
         let altered = topic.altered(alter.changes, &edits);
         let (_, configs) = altered.map_err(|rule| Refusal::new(ErrorCode::InvalidConfig, rule))?;
-        check_new_values(cx, &topic.configs, &configs)?;
+        check_new_values(cx, &topic.name, &topic.configs, &configs)?;
     }
 
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
@@ -212,17 +212,40 @@ fn check_own_configs(
     }
 }
 
-/// Refuses the values that this cluster cannot put in force.
+/// Refuses the values that this cluster cannot put in force, and warns of those that it accepts at a cost.
 ///
 /// A value that the topic has already is never refused: tools send all configs again to change one of them.
-fn check_new_values(cx: &Cx<'_>, old: &TopicConfigs, new: &TopicConfigs) -> Result<(), Refusal> {
+fn check_new_values(
+    cx: &Cx<'_>,
+    topic: &str,
+    old: &TopicConfigs,
+    new: &TopicConfigs,
+) -> Result<(), Refusal> {
     let copies = usize::from(cx.view.state().new_topic_replicas());
-    for (key, _) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
+    for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
         if key == ConfigKey::KAFKA_FACTOR
             && cx.config.is_clustered()
             && new.listed_replicas_max() > copies
         {
             return Err(FACTOR_ABOVE_COPIES);
+        }
+
+        let config = key.name();
+        match NoEffect::of(config, value) {
+            Some(NoEffect::Refused(reason)) => {
+                let refusal = Refusal::new(ErrorCode::InvalidConfig, reason);
+                return Err(refusal.about(Detail::Config(config.into())));
+            }
+            Some(NoEffect::Costly(reason)) => {
+                tracing::warn!(
+                    topic,
+                    config,
+                    value,
+                    reason,
+                    "a client sets a config without effect"
+                );
+            }
+            Some(NoEffect::Harmless(_)) | None => {}
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ use corelog_base::account::{Account, Tenant};
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::limits::{BODY_BYTES_HARD, SLICE_WORK};
-use corelog_controller::{ConfigKey, TimestampType, Topic};
+use corelog_controller::{ConfigKey, RecordLimits, TimestampType, Topic};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, Compression, Delays, Effort, RecordSummary};
 use corelog_protocol::compression::{Codec, PackFault};
@@ -47,6 +47,18 @@ const INVALID_RECORDS: Refusal = Refusal::new(
     "the records of the batch are invalid; nothing was appended",
 );
 
+const TIMESTAMP_TOO_OLD: Refusal = Refusal::new(
+    ErrorCode::InvalidTimestamp,
+    "a record's timestamp is older than the topic's `message.timestamp.before.max.ms` allows; nothing was appended",
+);
+const TIMESTAMP_TOO_NEW: Refusal = Refusal::new(
+    ErrorCode::InvalidTimestamp,
+    "a record's timestamp is further ahead than the topic's `message.timestamp.after.max.ms` allows: check that it \
+     is in milliseconds; nothing was appended",
+);
+const RECORD_TOO_LARGE: &str =
+    "a record exceeds the topic's `max.decompressed.message.bytes`; nothing was appended";
+
 const INVALID_DELAY: Refusal = Refusal::new(
     ErrorCode::InvalidBatch,
     "a header `corelog-delay-ms` or `corelog-not-before-ms` is no integer of milliseconds; nothing was appended",
@@ -66,6 +78,8 @@ pub struct BatchRules {
     requires_keys: bool,
     /// The append time replaces the producer's timestamps.
     stamps_append_time: bool,
+    /// The topic has [`RecordLimits`]. They are rare, so they take no room in each partition.
+    limits_records: bool,
     /// No record may be delayed for so long.
     retention_ms: Option<NonZeroU64>,
 }
@@ -81,6 +95,7 @@ impl BatchRules {
             bytes_max: bytes_max.min(storable_bytes_max(config)) as u32,
             requires_keys: topic.settings.cleanup.policy.compacts(),
             stamps_append_time: topic.timestamp_type() == TimestampType::LogAppendTime,
+            limits_records: topic.record_limits().is_some(),
             retention_ms: topic.settings.retention_ms.and_then(NonZeroU64::new),
         }
     }
@@ -88,7 +103,8 @@ impl BatchRules {
     /// Whether any valid batch of this size can be appended as it is.
     #[inline]
     pub fn allows_plain_append(&self, bytes: u32) -> bool {
-        self.allows_size(bytes) && !self.requires_keys && !self.stamps_append_time
+        self.allows_size(bytes)
+            && !(self.requires_keys | self.stamps_append_time | self.limits_records)
     }
 
     #[inline]
@@ -111,6 +127,20 @@ impl BatchRules {
             _ => Ok(()),
         }
     }
+}
+
+fn check_timestamps(
+    limits: RecordLimits,
+    summary: &RecordSummary,
+    now: Wall,
+) -> Result<(), Refusal> {
+    if now.0.saturating_sub(summary.min_timestamp) > limits.before_ms_max {
+        return Err(TIMESTAMP_TOO_OLD);
+    }
+    if summary.max_timestamp.saturating_sub(now.0) > limits.after_ms_max {
+        return Err(TIMESTAMP_TOO_NEW);
+    }
+    Ok(())
 }
 
 /// Largest batch that a shard takes for any topic. It must fit into one frame to a follower or a consumer, and a queue
@@ -199,7 +229,7 @@ impl Inspector {
                     || header.max_timestamp < header.base_timestamp
             }
         };
-        if !must_open && !rules.requires_keys {
+        if !must_open && !rules.requires_keys && !rules.limits_records {
             return Ok(Inspected::Valid { corrected_max: None });
         }
 
@@ -220,6 +250,20 @@ impl Inspector {
             };
         }
         rules.check_delays(summary.delays, cx.now.wall)?;
+        if rules.limits_records
+            && let Some(topic) = cx.view.state().topic_of(new.produce.partition)
+            && let Some(limits) = topic.record_limits()
+        {
+            check_timestamps(limits, &summary, cx.now.wall)?;
+            if header.compression != Compression::None
+                && summary.has_record_above(limits.unpacked_bytes_max)
+            {
+                // A native client then splits the batch, so that only that record fails.
+                let code =
+                    if is_native { ErrorCode::BatchTooLarge } else { ErrorCode::InvalidBatch };
+                return Err(Refusal::new(code, RECORD_TOO_LARGE));
+            }
+        }
 
         // A native batch keeps its checksum, by which its retry is recognized.
         let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;

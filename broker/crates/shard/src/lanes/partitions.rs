@@ -275,7 +275,8 @@ pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) 
         log.set_holds_state(partition);
     }
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
-    let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms };
+    let dirty_permille_min = topic.dirty_permille_min();
+    let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms, dirty_permille_min };
     let thinning = match policy {
         CleanupPolicy::Delete => None,
         CleanupPolicy::Compact | CleanupPolicy::CompactDelete => Some(Thinning::ByKey(compaction)),

@@ -96,6 +96,7 @@ var validConfigs = []config{
 	{"message.timestamp.type", "LogAppendTime"}, {"message.timestamp.type", "CreateTime"}, {"delete.retention.ms", "3600000"},
 	{"min.compaction.lag.ms", "3600000"}, {"max.compaction.lag.ms", "864000000000"}, {"segment.bytes", "52428800"},
 	{"min.insync.replicas", "1"}, {"min.cleanable.dirty.ratio", "0.25"}, {"compression.type", "producer"}, {"preallocate", "false"},
+	{"message.timestamp.after.max.ms", "3600000"}, {"max.decompressed.message.bytes", "5000"},
 }
 
 var oddConfigs = map[string]config{
@@ -105,12 +106,16 @@ var oddConfigs = map[string]config{
 	"config is no choice":    {"cleanup.policy", "shred"},
 	"more in-sync replicas":  {"min.insync.replicas", "2"},
 	"unused config is wrong": {"segment.bytes", "1"},
+	"unclean election":       {"unclean.leader.election.enable", "true"},
+	"throttled replicas":     {"leader.replication.throttled.replicas", "*"},
 }
-var configOddities = list("unknown config", "config is no number", "config is too low", "config is no choice", "more in-sync replicas", "unused config is wrong")
+var configOddities = list(
+	"unknown config", "config is no number", "config is too low", "config is no choice", "more in-sync replicas", "unused config is wrong",
+	"unclean election", "throttled replicas")
 
 // onlyValidates keeps the episode going where the brokers are known to decide differently.
 func (e *episode) onlyValidates(oddity string, oneIn int) bool {
-	return e.oneIn(oneIn) || oddity == "more in-sync replicas" || oddity == "three replicas"
+	return e.oneIn(oneIn) || slices.Contains(list("more in-sync replicas", "three replicas", "unclean election", "throttled replicas"), oddity)
 }
 
 func (e *episode) configs(oddity string) []config {

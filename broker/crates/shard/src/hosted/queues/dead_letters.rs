@@ -44,6 +44,10 @@ const COMPACTED: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the dead-letter topic is compacted, which would delete dead letters: choose another topic",
 );
+const NOT_ENABLED: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the dead-letter topic has `errors.deadletterqueue.group.enable=false`: delete that config, or choose another topic",
+);
 const LACKS_PARTITION: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the dead-letter topic lacks a partition in a lane of the queue, and adding one would move its keys: \
@@ -95,6 +99,7 @@ fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<Part
     let Some(topic) = metadata.topic(name) else { return Ok(None) };
     match topic.partition_in(lane) {
         _ if topic.settings.cleanup.policy.compacts() => Err(COMPACTED),
+        _ if !topic.accepts_dead_letters() => Err(NOT_ENABLED),
         None if !topic.grows_for_dead_letters() => Err(LACKS_PARTITION),
         target => Ok(target),
     }

@@ -336,6 +336,52 @@ fn append_time_is_in_every_record_and_every_acknowledgment_also_of_a_retry() {
     assert_eq!(lease(&mut world, partition).timestamp_ms, time);
 }
 
+#[test]
+fn timestamp_outside_the_topics_limits_is_refused_in_both_protocols() {
+    let limits =
+        [("message.timestamp.before.max.ms", "60000"), ("message.timestamp.after.max.ms", "1000")];
+    let mut world = World::with(1, |config| config.kafka.check_compressed = false);
+    let partition = create(&mut world, &limits);
+    world.pass(Nanos::from_secs(100));
+    let now = world.now.wall.0;
+    for (timestamp, is_valid) in [
+        (now - 60_001, false),
+        (now - 60_000, true),
+        (now + 1_000, true),
+        (now + 1_001, false),
+        (-1, true),
+    ] {
+        for compression in [Compression::None, Compression::Lz4] {
+            let batch = pack_batch(compression, batch_at(&[now, timestamp, now]));
+            let kafka = produce_kafka(&mut world, 0, &batch).err();
+            assert_eq!(kafka, (!is_valid).then_some(KafkaError::INVALID_TIMESTAMP), "{timestamp}");
+            let native = produce_native(&mut world, partition, &batch).offset().err();
+            assert_eq!(native, (!is_valid).then_some(ErrorCode::InvalidTimestamp), "{timestamp}");
+        }
+    }
+
+    let mut world = World::new(1);
+    create(&mut world, &[limits[1], ("message.timestamp.type", "LogAppendTime")]);
+    assert_eq!(produce_kafka(&mut world, 0, &batch_at(&[1_000 * now])), Ok(0));
+}
+
+#[test]
+fn record_above_the_decompressed_limit_is_refused_in_both_protocols() {
+    // The length of the record takes two bytes, and does not count.
+    let with_record = |bytes| batch_of_len(BATCH_HEADER_BYTES + 2 + bytes);
+    let mut world = World::new(1);
+    let partition = create(&mut world, &[("max.decompressed.message.bytes", "1000")]);
+
+    let large = pack_batch(Compression::Zstd, with_record(1_001));
+    assert_eq!(produce_kafka(&mut world, 0, &large), Err(KafkaError::INVALID_RECORD));
+    let native = produce_native(&mut world, partition, &large).offset();
+    assert_eq!(native, Err(ErrorCode::BatchTooLarge));
+
+    let largest = pack_batch(Compression::Zstd, with_record(1_000));
+    assert_eq!(produce_kafka(&mut world, 0, &largest), Ok(0));
+    assert_eq!(produce_kafka(&mut world, 0, &with_record(1_001)), Ok(1), "it is not compressed");
+}
+
 fn new_queue(partition: PartitionId) -> QueueConfigure {
     let settings = Some(QueueSettings::default());
     QueueConfigure { partition, queue: "q".into(), settings, ..QueueConfigure::default() }

@@ -5,8 +5,9 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    AckAction, CleanupPolicy, QueueAck, QueueConfigure, QueueDescribe, QueueDescribeReply,
-    QueueFetch, QueueFetchReply, QueueSettings, Status, StatusReply, TopicAlter, TopicChanges,
+    AckAction, CleanupPolicy, ConfigChange, QueueAck, QueueConfigure, QueueDescribe,
+    QueueDescribeReply, QueueFetch, QueueFetchReply, QueueSettings, Status, StatusReply,
+    TopicAlter, TopicChanges,
 };
 use corelog_sim::scene::{Client, World, batch, topic_create};
 
@@ -106,6 +107,26 @@ fn unfit_dead_letter_topic_is_refused_before_any_partition_has_the_queue() {
     assert_eq!(scene.configure("orders.dead", false), []);
     assert_eq!(scene.configure("users", true), [ErrorCode::InvalidConfig]);
     assert_eq!(scene.configure("users", false), [], "an existing queue ignores these settings");
+}
+
+#[test]
+fn topic_that_forbids_dead_letters_gets_none() {
+    let mut scene = Scene::new();
+    scene.create_topic("orders.dead", 2, CleanupPolicy::Delete);
+    let enable = |scene: &mut Scene, value| {
+        let configs = vec![ConfigChange::set("errors.deadletterqueue.group.enable", value)];
+        let changes = TopicChanges::default();
+        let alter = TopicAlter { name: "orders.dead".into(), changes, configs, timeout_ms: 0 };
+        scene.world.call(scene.client, 1, &alter);
+    };
+    enable(&mut scene, "false");
+    assert_eq!(scene.configure("orders.dead", false), [ErrorCode::InvalidConfig]);
+
+    enable(&mut scene, "true");
+    assert_eq!(scene.configure("orders.dead", false), []);
+    enable(&mut scene, "false");
+    scene.reject_both_jobs();
+    scene.assert_waiting("orders.dead", 2);
 }
 
 #[test]

@@ -54,6 +54,7 @@ mod silence;
 mod status;
 mod tail_cache;
 mod timestamps;
+mod topic_configs;
 mod topic_lists;
 mod transactions;
 mod users;
