@@ -87,6 +87,8 @@ error_codes! {
     LimitReached = 21, definite, final_;
     /// The change would leave records of one key in two partitions, under compaction or order by key. It can be forced.
     KeysWouldMove = 22, definite, final_;
+    /// The topic is protected against deletion.
+    TopicProtected = 23, definite, final_;
 
     // Data.
     /// The offset is below the log start or above the high watermark.

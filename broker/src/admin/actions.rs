@@ -32,6 +32,8 @@ pub fn allowed(site: &Site, viewer: &Viewer, target: Target<'_>) -> Actions {
         Target::Topic(topic) => vec![
             ("produce", rights.on_topic(Write, topic)),
             ("topic/alter", rights.on_topic(AlterConfigs, topic) || rights.on_topic(Alter, topic)),
+            ("topic/protect", rights.on_topic(AlterConfigs, topic)),
+            ("topic/unprotect", rights.on_topic(AlterConfigs, topic)),
             ("topic/delete", rights.on_topic(Delete, topic)),
         ],
         Target::Group(group) => vec![

@@ -40,6 +40,8 @@ pub const OPERATIONS: &[Route] = &[
     Route::change::<topic::CreateTopic>("topic/create"),
     Route::change::<topic::AlterTopic>("topic/alter"),
     Route::change::<topic::TrimTopic>("topic/trim"),
+    Route::change::<topic::ProtectTopic>("topic/protect"),
+    Route::change::<topic::UnprotectTopic>("topic/unprotect"),
     Route::change::<topic::DeleteTopic>("topic/delete"),
     Route::change::<produce::Produce>("produce"),
     Route::report::<group::ListGroups>("group/list"),

@@ -1,12 +1,12 @@
-//! `corelog topic`: create, list, describe, alter, trim and delete.
+//! `corelog topic`: create, list, describe, alter, trim, protect and delete.
 
 use clap::Subcommand;
 use corelog_admin::topic::{
     AlterTopic, BrokerAddress, CreateTopic, Created, DeleteTopic, DescribeTopic, ListTopics,
-    ListedTopic, Topic, TopicDescription, TrimTopic, Trimmed,
+    ListedTopic, ProtectTopic, Topic, TopicDescription, TrimTopic, Trimmed, UnprotectTopic,
 };
 use corelog_admin::units::{age, bytes, count, counted, millis};
-use corelog_protocol::message::KAFKA_FACTOR_CONFIG;
+use corelog_protocol::message::{KAFKA_FACTOR_CONFIG, PROTECTED_CONFIG};
 use serde_json::json;
 
 use crate::cluster::erase;
@@ -21,6 +21,8 @@ pub enum TopicCommand {
     Describe(DescribeTopic),
     Alter(Guarded<AlterTopic>),
     Trim(Guarded<TrimTopic>),
+    Protect(Guarded<ProtectTopic>),
+    Unprotect(Guarded<UnprotectTopic>),
     Delete {
         #[command(flatten)]
         delete: Guarded<DeleteTopic>,
@@ -49,6 +51,14 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
                     trim.topic
                 )
             }))
+        }),
+        TopicCommand::Protect(protect) => {
+            runner.change(protect, of_topic(&protect.topic), |topic| {
+                format!("topic {} is protected against deletion", topic.name)
+            })
+        }
+        TopicCommand::Unprotect(lift) => runner.change(lift, of_topic(&lift.topic), |topic| {
+            format!("topic {} can be deleted again", topic.name)
         }),
         TopicCommand::Delete { delete, erase: true } => erase::delete(runner, delete),
         TopicCommand::Delete { delete, .. } => {
@@ -141,6 +151,7 @@ fn settings_text(topic: &Topic) -> String {
                 "{} (Kafka's clients have asked for {value})",
                 counted(topic.replicas.into(), "replica")
             )),
+            PROTECTED_CONFIG if topic.protected => parts.push("protected against deletion".into()),
             name if IN_WORDS.contains(&name) => {}
             name if topic.configs_without_effect.contains_key(name) => {
                 parts.push(format!("{name}={value} (without effect)"));

@@ -90,6 +90,7 @@ impl Admin {
         describe_topic(name: &str) -> TopicInfo;
         alter_topic(name: &str, changes: TopicChanges) -> TopicInfo;
         alter_topic_with_configs(name: &str, changes: TopicChanges, configs: &[ConfigChange]) -> TopicInfo;
+        protect_topic(name: &str, is_protected: bool) -> TopicInfo;
         delete_topic(name: &str) -> ();
         offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
         offsets_of(topic: &str, partitions: &[u32], at: Position) -> Vec<PartitionOffsets>;

@@ -178,6 +178,19 @@ impl AsyncAdmin {
         Ok(self.call(request).await?.topic)
     }
 
+    /// Protects a topic against deletion by any client, or lifts that. Its records still expire, and can be trimmed.
+    ///
+    /// # Errors
+    /// As for [`Self::alter_topic`]. `UpgradeRequired` before cluster version 3.
+    pub async fn protect_topic(&self, name: &str, is_protected: bool) -> Result<TopicInfo, Error> {
+        let config = corelog_protocol::message::PROTECTED_CONFIG;
+        let change = match is_protected {
+            true => ConfigChange::set(config, "true"),
+            false => ConfigChange::delete(config),
+        };
+        self.alter_topic_with_configs(name, TopicChanges::default(), &[change]).await
+    }
+
     /// Deletes a topic and its data.
     ///
     /// # Errors

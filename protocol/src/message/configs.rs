@@ -13,6 +13,9 @@ pub const TOPIC_CONFIGS_MAX: usize = 64;
 /// replicas. The topic still has all replicas of its lanes.
 pub const KAFKA_FACTOR_CONFIG: &str = "kafka.replication.factor";
 
+/// The topic config that makes brokers refuse the deletion of the topic while it is `true`. Kafka's port cannot change it.
+pub const PROTECTED_CONFIG: &str = "deletion.protected";
+
 /// A config that is set for a topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TopicConfig {

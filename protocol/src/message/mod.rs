@@ -43,7 +43,8 @@ pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use clients::*;
 pub use cluster::*;
 pub use configs::{
-    ConfigAction, ConfigChange, KAFKA_FACTOR_CONFIG, NoEffect, TOPIC_CONFIGS_MAX, TopicConfig,
+    ConfigAction, ConfigChange, KAFKA_FACTOR_CONFIG, NoEffect, PROTECTED_CONFIG, TOPIC_CONFIGS_MAX,
+    TopicConfig,
 };
 pub use data::{
     AbortedRange, FETCH_PARTITIONS_MAX, Fetch, FetchPartition, FetchReply, FetchedPartition,

@@ -28,7 +28,7 @@
 //! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
-//!           13 refused change of access, with its reason as u8, 14 share used up
+//!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected
 //! precondition: number u8, lane u32, broker u32, entries u64, as in an OperateReply
 //! ```
 //! Names, configs, changes and brokers are encoded as in commands, see `command.rs`.
@@ -424,6 +424,7 @@ impl Field for Outcome {
             Outcome::QuorumTooSmall => (12, 0),
             Outcome::AccessRefused(_) => (13, 0),
             Outcome::ShareUsedUp => (14, 0),
+            Outcome::Protected => (15, 0),
         };
         writer.u8(number);
         writer.u32(topic);
@@ -462,6 +463,7 @@ impl Field for Outcome {
             (12, 0) => Outcome::QuorumTooSmall,
             (13, 0) => Outcome::AccessRefused(reader.get()?),
             (14, 0) => Outcome::ShareUsedUp,
+            (15, 0) => Outcome::Protected,
             _ => return Err(DecodeError),
         })
     }
@@ -546,6 +548,7 @@ mod tests {
             decided(Outcome::FewerPartitions),
             decided(Outcome::LimitReached),
             decided(Outcome::ShareUsedUp),
+            decided(Outcome::Protected),
             decided(Outcome::QuorumTooSmall),
             decided(Outcome::AccessRefused(crate::access::AccessError::LastAdmin)),
             decided(Outcome::CheckPassed),

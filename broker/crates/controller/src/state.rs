@@ -48,6 +48,8 @@ pub enum Outcome {
     FewerPartitions,
     /// The change would break a promise about keys, and is not forced.
     KeysWouldMove(KeyConflict),
+    /// The topic is protected against deletion.
+    Protected,
     /// `min.insync.replicas` asks for more copies than the quorum that acknowledges a record.
     QuorumTooSmall,
     /// Limit of topics, partitions, configs or brokers reached.
@@ -603,6 +605,11 @@ impl State {
         let Some(id) = self.topic_by_name.get(name).copied() else { return Outcome::UnknownTopic };
         let topic =
             Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
+        // Checked only here: the protection may have come since the command was proposed.
+        if topic.is_protected() {
+            return Outcome::Protected;
+        }
+
         self.topic_by_name.remove_mut(name);
         self.topics.remove_mut(&id);
         self.access.forget_topic(id);

@@ -225,6 +225,11 @@ impl Topic {
         (ratio * 1_000.0).round() as u16
     }
 
+    /// Whether the deletion of the topic is refused.
+    pub fn is_protected(&self) -> bool {
+        self.configs.value(ConfigKey::PROTECTED) == "true"
+    }
+
     pub fn accepts_dead_letters(&self) -> bool {
         self.configs.value(ConfigKey::DEAD_LETTER_GROUP_ENABLE) == "true"
     }

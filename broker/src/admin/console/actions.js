@@ -70,6 +70,16 @@ const ACTIONS = {
     }),
     done: ({ name }) => `Changed topic ${name}.`,
   },
+  "topic/protect": {
+    button: "Protect",
+    title: ({ topic }) => `Protect ${topic} against deletion`,
+    done: ({ name }) => `Topic ${name} is protected against deletion.`,
+  },
+  "topic/unprotect": {
+    button: "Lift protection",
+    title: ({ topic }) => `Lift the protection of ${topic}`,
+    done: ({ name }) => `Topic ${name} can be deleted again.`,
+  },
   "topic/delete": {
     button: "Delete topic",
     title: ({ topic }) => `Delete ${topic}`,

@@ -47,7 +47,9 @@ export const topics = {
 
 function renderSummary(topic) {
   const { name, partitions, policy, retention_text: retention, retention_bytes_text: retention_bytes } = topic;
-  const buttons = topic.has_quorum ? actionButtons(topic.actions, { topic: name }, { current: { partitions, policy, retention, retention_bytes } }) : [];
+  const unfit = topic.protected ? ["topic/protect", "topic/delete"] : ["topic/unprotect"];
+  const actions = topic.actions.filter((action) => !unfit.includes(action));
+  const buttons = topic.has_quorum ? actionButtons(actions, { topic: name }, { current: { partitions, policy, retention, retention_bytes } }) : [];
   return h("section.card",
     figures({ Partitions: count(partitions), Keeps: keeps(topic), Size: bytes(topic.live_bytes), ...traffic(topic.rates) }),
     buttons.length > 0 && h("div.line", buttons));

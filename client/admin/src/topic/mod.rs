@@ -1,4 +1,4 @@
-//! Operations on topics. This file has the reports, `settings` creates and alters, and `removal` trims and deletes.
+//! Operations on topics. This file has the reports, `settings` creates and alters, and `removal` trims, protects and deletes.
 
 mod removal;
 mod settings;
@@ -11,7 +11,8 @@ use corelog::{
     Admin, BrokerId, BrokerPlace, ErrorCode, NoEffect, PartitionPlace, Position, TopicId,
     TopicInfo, TopicSettings, TopicSummary,
 };
-pub use removal::{DeleteTopic, TrimTopic, Trimmed};
+use corelog_protocol::message::PROTECTED_CONFIG;
+pub use removal::{DeleteTopic, ProtectTopic, TrimTopic, Trimmed, UnprotectTopic};
 pub use settings::{AlterTopic, CreateTopic, Created};
 
 use crate::{Error, ErrorKind, Operation, Result, Session, input, results};
@@ -36,7 +37,9 @@ results! {
         compaction_lag_ms_min: u64 = settings.cleanup.lag_ms_min,
         compaction_lag_ms_max: Option<u64> = settings.cleanup.lag_ms_max,
         tombstone_grace_ms: u64 = settings.cleanup.tombstone_ms,
-        /// Those of `configs` that are stored but not in force, each with the reason.
+        /// No client can delete the topic.
+        protected: bool = configs.get(PROTECTED_CONFIG).is_some_and(|value| value == "true"),
+        /// The configs that are set but not in force, each with the reason.
         configs_without_effect: BTreeMap<String, &'static str> = configs
             .iter()
             .filter_map(|(name, value)| Some((name.clone(), NoEffect::of(name, value)?.reason())))

@@ -1,11 +1,11 @@
-//! Deletes the oldest records of a topic, or the whole topic.
+//! Deletes the oldest records of a topic, or the whole topic, and protects a topic against that.
 
 use std::time::Duration;
 
 use corelog::engine::PartitionOffsets;
 use corelog::{CleanupPolicy, Offset, Position, TopicInfo};
 
-use super::OffsetLookup;
+use super::{OffsetLookup, Topic};
 use crate::place::Place;
 use crate::units::counted;
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
@@ -96,6 +96,52 @@ impl Change for TrimTopic {
 }
 
 input! {
+    /// Protect a topic against deletion by any client. Its records still expire, and can be trimmed.
+    pub struct ProtectTopic {
+        /// Name of the topic.
+        pub topic: String,
+    }
+}
+
+impl Operation for ProtectTopic {
+    type Output = Topic;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(Topic::from(&session.admin.protect_topic(&self.topic, true)?))
+    }
+}
+
+impl Change for ProtectTopic {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        session.admin.describe_topic(&self.topic)?;
+        Ok(Preview::default())
+    }
+}
+
+input! {
+    /// Lift the protection of a topic, so that it can be deleted again.
+    pub struct UnprotectTopic {
+        /// Name of the topic.
+        pub topic: String,
+    }
+}
+
+impl Operation for UnprotectTopic {
+    type Output = Topic;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(Topic::from(&session.admin.protect_topic(&self.topic, false)?))
+    }
+}
+
+impl Change for UnprotectTopic {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        session.admin.describe_topic(&self.topic)?;
+        Ok(Preview::default())
+    }
+}
+
+input! {
     /// Delete a topic and its records.
     pub struct DeleteTopic {
         /// Name of the topic.
@@ -116,6 +162,13 @@ impl Change for DeleteTopic {
     fn preview(&self, session: &Session) -> Result<Preview> {
         let topic = &self.topic;
         let info = session.admin.describe_topic(topic)?;
+        if Topic::from(&info).protected {
+            return Err(ErrorKind::Refused.error(
+                format!("topic {topic} is protected against deletion"),
+                format!("lift that with `corelog topic unprotect {topic}`"),
+            ));
+        }
+
         let (count, records) = count_records(session, &info, Position::End);
         let partitions = counted(info.settings.partitions.into(), "partition");
         let queues = match session.admin.list_queues(topic) {

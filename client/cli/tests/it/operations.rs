@@ -259,6 +259,36 @@ fn confirmed_changes_have_the_same_result_in_both_front_ends() {
 }
 
 #[test]
+fn protected_topic_is_deleted_by_neither_front_end_until_the_protection_is_lifted() {
+    let Some(host) = Host::start() else { return };
+    let topic = r#"{"topic":"t"}"#;
+    assert_eq!(host.json("topic protect t")["protected"], true);
+    for line in ["topic delete t --yes", "topic delete t --dry-run"] {
+        assert!(host.run(line).stderr.contains("corelog topic unprotect"), "{line}");
+    }
+    assert_eq!(host.http("POST", "topic/delete?confirm=true", topic).0, 409);
+
+    assert_eq!(host.http("POST", "topic/unprotect", topic).1["protected"], false);
+    assert_eq!(host.http("POST", "topic/delete?confirm=true", topic).0, 200);
+}
+
+#[test]
+fn config_without_effect_is_marked_and_a_costly_one_warns() {
+    let Some(host) = Host::start() else { return };
+    let configs =
+        "--config compression.type=zstd --config segment.ms=5 --config retention.ms=9000000000";
+    let warnings = host.run(&format!("topic create marked {configs}")).stderr;
+    assert!(warnings.contains("compression.type has no effect"), "{warnings}");
+    assert!(!warnings.contains("segment.ms"), "{warnings}");
+
+    let described = host.run("topic describe marked").stdout;
+    assert!(described.contains("segment.ms=5 (without effect)"), "{described}");
+    let (_, answer) = host.http("GET", "topic/describe?topic=marked", "");
+    let marked: Vec<_> = answer["configs_without_effect"].as_object().unwrap().keys().collect();
+    assert_eq!(marked, ["compression.type", "segment.ms"]);
+}
+
+#[test]
 fn terminal_shows_the_count_and_accepts_only_the_name_of_the_topic() {
     if Command::new("script").arg("--version").output().is_err() {
         return corelog_testhost::skip("script is not installed");

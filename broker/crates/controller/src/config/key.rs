@@ -111,6 +111,7 @@ keys! {
     36 UNCLEAN_LEADER_ELECTION_ENABLE "unclean.leader.election.enable" "false": Rule::Boolean, "true or false";
     37 INTERNAL_SEGMENT_BYTES "internal.segment.bytes" "": Rule::Int(i32::MIN, i32::MAX), "a 32-bit integer";
     38 KAFKA_FACTOR "kafka.replication.factor" "32767": Rule::Int(1, 32_767), "an integer from 1 to 32767";
+    39 PROTECTED "deletion.protected" "false": Rule::Boolean, "true or false";
 }
 
 impl ConfigKey {
@@ -119,13 +120,13 @@ impl ConfigKey {
         (0..DEFINITIONS.len() as u8).map(Self)
     }
 
-    /// The keys that Kafka has too. Its port neither shows nor changes the others, so its tools see no drift in them.
+    /// The keys that Kafka has too. Its port neither shows nor changes any other key, so its tools see no drift in them.
     pub fn all_of_kafka() -> impl Iterator<Item = Self> {
         Self::all().filter(|key| key.is_of_kafka())
     }
 
     pub fn is_of_kafka(self) -> bool {
-        self != Self::KAFKA_FACTOR
+        !matches!(self, Self::KAFKA_FACTOR | Self::PROTECTED)
     }
 
     pub fn with_name(name: &str) -> Option<Self> {

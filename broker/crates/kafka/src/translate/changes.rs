@@ -74,7 +74,9 @@ impl From<Refusal> for Failure {
             ErrorCode::UnknownTopic => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
             ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,
             ErrorCode::InvalidConfig => KafkaError::INVALID_CONFIG,
-            ErrorCode::LimitReached | ErrorCode::KeysWouldMove => KafkaError::POLICY_VIOLATION,
+            ErrorCode::LimitReached | ErrorCode::KeysWouldMove | ErrorCode::TopicProtected => {
+                KafkaError::POLICY_VIOLATION
+            }
             ErrorCode::SecurityDisabled => KafkaError::SECURITY_DISABLED,
             ErrorCode::UpgradeRequired => KafkaError::INVALID_REQUEST,
             ErrorCode::UnknownUser => KafkaError::RESOURCE_NOT_FOUND,

@@ -154,6 +154,10 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         }
         Outcome::QuorumTooSmall => (ErrorCode::InvalidConfig, QUORUM_TOO_SMALL),
         Outcome::KeysWouldMove(conflict) => (ErrorCode::KeysWouldMove, reason_of(conflict)),
+        Outcome::Protected => (
+            ErrorCode::TopicProtected,
+            "the topic is protected against deletion: `corelog topic unprotect` lifts that",
+        ),
         Outcome::ShareUsedUp => (ErrorCode::LimitReached, SHARE_USED_UP),
         Outcome::LimitReached => {
             (ErrorCode::LimitReached, "the limit of topics, partitions or configs is reached")

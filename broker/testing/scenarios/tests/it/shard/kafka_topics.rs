@@ -7,8 +7,10 @@ use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::*;
+use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{
-    CleanupPolicy, ConfigAction, QueueConfigure, QueueSettings, TopicAlter, TopicChanges,
+    CleanupPolicy, ConfigAction, ConfigChange, PROTECTED_CONFIG, QueueConfigure, QueueSettings,
+    TopicAlter, TopicChanges, TopicDelete,
 };
 use corelog_shard::ShardConfig;
 use corelog_sim::cluster::Cluster;
@@ -257,6 +259,45 @@ fn deletion_by_id_spares_a_newer_topic_of_the_same_name() {
     assert_eq!(delete(&mut world, None, old).error_code, KafkaError::UNKNOWN_TOPIC_ID);
     assert_eq!(delete(&mut world, None, new).name.as_deref(), Some("t"));
     assert_eq!(topic_count(&world), 0);
+}
+
+#[test]
+fn protected_topic_outlasts_deletions_rewrites_and_restarts_until_the_protection_is_lifted() {
+    let mut world = lone_broker();
+    let topic_id = create(&mut world, &[]);
+    let change_natively = |world: &mut World, change| {
+        let (changes, configs) = (TopicChanges::default(), vec![change]);
+        let client = world.client(0);
+        world.call(client, 1, &TopicAlter { name: "t".into(), changes, configs, timeout_ms: 0 });
+    };
+    let delete = |world: &mut World, name: Option<&str>, topic_id| {
+        let topic = DeleteTopicsRequestDeleteTopicState { name: name.map(String::from), topic_id };
+        let request = DeleteTopicsRequest { topics: vec![topic], ..Default::default() };
+        call(world, &request).responses[0].error_code
+    };
+    change_natively(&mut world, ConfigChange::set(PROTECTED_CONFIG, "true"));
+    assert_eq!(set_configs(&mut world), [""; 0], "a tool would see drift");
+
+    let lift = |action| [(action, PROTECTED_CONFIG, "false")];
+    assert_eq!(alter(&mut world, &lift(ConfigAction::Set)), KafkaError::INVALID_CONFIG);
+    alter(&mut world, &lift(ConfigAction::Delete));
+    let resource = AlterConfigsRequestResource {
+        resource_type: TOPIC,
+        resource_name: "t".into(),
+        configs: Vec::new(),
+    };
+    let rewrite = AlterConfigsRequest { resources: vec![resource], validate_only: false };
+    assert_eq!(call(&mut world, &rewrite).responses[0].error_code, OK);
+    world.crash_and_restart(2);
+
+    assert_eq!(delete(&mut world, Some("t"), Uuid::default()), KafkaError::POLICY_VIOLATION);
+    assert_eq!(delete(&mut world, None, topic_id), KafkaError::POLICY_VIOLATION);
+    let native = world.client(1);
+    let refused = world.call(native, 1, &TopicDelete { name: "t".into(), timeout_ms: 0 });
+    assert_eq!(refused.error().code, ErrorCode::TopicProtected);
+
+    change_natively(&mut world, ConfigChange::delete(PROTECTED_CONFIG));
+    assert_eq!(delete(&mut world, None, topic_id), OK);
 }
 
 #[test]
