@@ -26,6 +26,7 @@ mod kafka_consumers;
 mod kafka_metadata;
 mod kafka_partitions;
 mod kafka_safety;
+mod kafka_tools;
 mod kafka_topics;
 mod kafka_users;
 mod leadership_transfer;
