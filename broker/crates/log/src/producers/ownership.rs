@@ -48,7 +48,7 @@ impl Producers {
             return;
         };
 
-        // An owner without a name cannot be told from the others, and so replaces them.
+        // An owner without a name cannot be told from other owners, and so replaces their pairs.
         while !is_proved(&announced.owner)
             && let Some(at) = self.find(announced.partition, announced.producer, &announced.owner)
         {

@@ -202,7 +202,7 @@ fn aborted_atomic_writes_hold_up_only_their_user_until_their_topic_is_deleted() 
     lagging.cleanup.lag_ms_min = 365 * 86_400_000;
     let places = users.world.create_topic_with(superuser, "table", lagging).places;
 
-    // The last batch is too large for its topic, so the lane has stored the others when it aborts.
+    // The last batch is too large for its topic, so the lane has stored the first two when it aborts.
     let configs = vec![TopicConfig { name: "max.message.bytes".into(), value: "1000".into() }];
     users.call(superuser, &TopicCreate { configs, ..topic_create("small", 1) }).unwrap();
     let small = users.world.describe(superuser, "small").places[0].partition;

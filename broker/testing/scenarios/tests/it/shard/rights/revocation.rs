@@ -228,7 +228,7 @@ fn remembered_rights_count_against_the_budget_and_take_only_a_part_of_it() {
     let orders = [scene.orders[0]];
     assert_eq!(scene.fetch(clients[39], &orders), [Ok(true)]);
 
-    // Another user has its rights, and no others, although the shard remembers no more.
+    // Another user has exactly its rights, although the shard remembers no further ones.
     scene.allow("billing", &[(Read, Topic, "secret")]);
     let (billing, both) = (scene.native(0, "billing"), [scene.secret[0], orders[0]]);
     assert_eq!(scene.fetch(billing, &both), [Ok(true), Err(AccessDenied)]);
