@@ -230,12 +230,11 @@ fn dead_broker_is_left_out_until_it_returns_under_its_new_name() {
         (1..).zip(&addresses).map(|(id, at)| (id, "127.0.0.1", at.port())).collect();
     assert_eq!((nodes(&all), all.controller_id), (expected, 2));
     assert_eq!(all.brokers[2].rack.as_deref(), Some("r2"));
-    assert!(
-        all.topics[0]
-            .partitions
-            .iter()
-            .all(|part| part.leader_epoch > 0 && part.isr_nodes.len() == 3)
-    );
+    eventually(PATIENCE, || {
+        let all = settled(addresses[1], 3);
+        let are_in_sync = all.topics[0].partitions.iter().all(|part| part.isr_nodes.len() == 3);
+        if are_in_sync { Ok(()) } else { Err(all) }
+    });
 
     cluster.kill(2);
     for partition in &settled(addresses[0], 2).topics[0].partitions {

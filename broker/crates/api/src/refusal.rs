@@ -140,6 +140,19 @@ pub const KEY_REQUIRED: Refusal = Refusal::new(
 pub const RECOVERING: Refusal =
     Refusal::retry_soon(ErrorCode::Recovering, "the lane is being recovered");
 
+pub const NOT_CAUGHT_UP: Refusal = Refusal {
+    message: "this broker has not caught up with the metadata: it is starting, the cluster has no quorum, or the \
+              cluster has refused it (see its log)",
+    ..RECOVERING
+};
+
+/// No other broker can confirm the metadata either.
+pub const MAJORITY_DOWN: Refusal = Refusal {
+    code: ErrorCode::NoQuorum,
+    message: "this broker has no contact with a quorum, so its metadata may be out of date: too many brokers are down",
+    ..RECOVERING
+};
+
 /// Definite: nothing was changed. Another broker leads the partition, or soon will.
 pub const NOT_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "this broker does not lead the partition");

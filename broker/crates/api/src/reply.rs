@@ -1,10 +1,11 @@
 //! [`Reply`]: the result of a request that was not refused.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corelog_base::io::memory::{Memory, Piece};
-use corelog_controller::View;
 use corelog_controller::nodes::Node;
+use corelog_controller::{LaneRecord, View};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
     AdminAnswer, FetchedPartition, GroupReply, OffsetsAnswer, QueueReply, TransactionReply,
@@ -82,11 +83,26 @@ pub struct LiveView {
     pub view: Arc<View>,
     /// The brokers that are alive, as far as this one knows. Sorted.
     pub live_brokers: Vec<BrokerId>,
+    /// The other brokers that may have been alive in the last quarter of an hour. Sorted.
+    pub recent_brokers: Vec<BrokerId>,
+    /// The followers that are far behind their leaders, by the latest health evaluation.
+    pub out_of_sync: Arc<BTreeSet<(LaneId, BrokerId)>>,
 }
 
 impl LiveView {
     pub fn is_live(&self, broker: BrokerId) -> bool {
         self.live_brokers.binary_search(&broker).is_ok()
+    }
+
+    pub fn was_recently_live(&self, broker: BrokerId) -> bool {
+        self.recent_brokers.binary_search(&broker).is_ok()
+    }
+
+    /// Whether this replica is alive, and has all but the latest entries of its lane.
+    pub fn is_in_sync(&self, lane: &LaneRecord, broker: BrokerId) -> bool {
+        // The evaluation may be older than the latest election.
+        let is_leader = lane.leader_id() == Some(broker);
+        self.is_live(broker) && (is_leader || !self.out_of_sync.contains(&(lane.id, broker)))
     }
 
     /// As [`View::leader_node`], but `None` also if the leader's broker is dead.

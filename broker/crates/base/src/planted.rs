@@ -40,7 +40,9 @@ pub enum Bug {
     KafkaAnswersOutOfOrder,
     /// A Kafka producer's batch is appended behind its refused first batch, whose retry then counts as a duplicate.
     KafkaAppendsBehindRefusedBatch,
-    /// A lane with one replica reports the leader epoch 0 to Kafka's clients, while its batches have higher ones.
+    /// A Kafka producer's batch behind a refused one is told that it is out of order.
+    KafkaReportsGapBehindRefusedBatch,
+    /// A lone broker reports the leader epoch 0 to Kafka's clients, while its batches have higher ones.
     KafkaEpochOfLoneBroker,
     /// A fetch session overlooks the change of a partition, and never reads it again.
     SessionMissesPartition,

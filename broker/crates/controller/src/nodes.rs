@@ -200,16 +200,15 @@ impl View {
             .find(is_in_rack)
     }
 
-    /// The leader epoch to report for the partitions of this lane.
+    /// The leader epoch of the partitions of this lane, in Kafka's terms.
     ///
-    /// The epoch of a lane with one copy stands still in the metadata, while the epoch in its batches grows with each start.
-    /// A Java consumer remembers the epochs of batches, and ignores metadata with a lower one. So such a lane reports
-    /// [`NO_LEADER_EPOCH`], and the epochs in requests for it must not be checked.
+    /// The epochs of a lone broker stand still in the metadata, while those in its batches grow with each start. A client may
+    /// remember the epochs of batches, and ignore metadata with a lower one. So a lone broker reports [`NO_LEADER_EPOCH`].
+    /// A cluster must not do that for a lane with one copy: franz-go would keep that lane's former leader for ever.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
-        let replicated = self
-            .lane(lane)
-            .filter(|lane| lane.is_replicated() || is_planted(Bug::KafkaEpochOfLoneBroker));
-        replicated.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
+        let has_epochs = self.single_broker().is_none() || is_planted(Bug::KafkaEpochOfLoneBroker);
+        let lane = self.lane(lane).filter(|_| has_epochs);
+        lane.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
     }
 
     fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {

@@ -334,6 +334,7 @@ impl Machine for TestMachine {
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
             | Event::DiskQuotasMeasured { .. }
+            | Event::SyncMeasured { .. }
             | Event::HealthReported { .. }
             | Event::HealthEvaluated { .. }
             | Event::Offloaded

@@ -11,7 +11,7 @@ use corelog_protocol::message::{BROKERS_MAX, FINDINGS_MAX, Finding, HealthReply,
 use super::disk_quotas::{self, DiskQuotas};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
-use super::report::{BrokerReport, Fault};
+use super::report::{BrokerReport, Fault, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
 use super::{Condition, broker_rules, cluster_rules, share_rules};
@@ -139,6 +139,23 @@ impl Evaluator {
     /// The use of the quotas on disk space, which the shards enforce.
     pub fn disk_quotas(&self) -> &Arc<DiskQuotas> {
         &self.disk_quotas
+    }
+
+    /// The followers that their leaders report as out of sync.
+    ///
+    /// A broker that has just started may be far behind. So its own replicas count too, until their leaders have reported.
+    pub fn out_of_sync(&self, facts: &ClusterFacts) -> OutOfSync {
+        let reports = self.brokers.values().filter_map(KnownBroker::current_report);
+        let mut replicas: OutOfSync =
+            reports.flat_map(|report| report.out_of_sync.iter().copied()).collect();
+
+        for lane in facts.view.state().lanes() {
+            let leader = lane.leader_id().and_then(|leader| self.brokers.get(&leader));
+            if leader.is_some_and(|leader| leader.report.is_none()) {
+                replicas.insert((lane.id, self.me));
+            }
+        }
+        replicas
     }
 
     /// Number of findings with this condition.

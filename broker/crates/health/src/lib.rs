@@ -19,6 +19,7 @@ mod cluster_rules;
 mod condition;
 pub mod disk_quotas;
 mod evaluator;
+mod follower_lags;
 mod holds;
 pub mod observation;
 pub mod report;

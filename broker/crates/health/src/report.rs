@@ -1,5 +1,7 @@
 //! The report that each broker sends to its peers once a second. Its size does not grow with topics or groups.
 
+use std::collections::BTreeSet;
+
 use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
 use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, ProducerId, TopicId};
@@ -44,7 +46,12 @@ pub struct BrokerReport {
     pub shortages: Vec<ResourceUse>,
     /// The sender's part of each quota on disk space.
     pub led_bytes: LedBytes,
+    /// The followers of the sender's lanes that are far behind, or have not caught up since an absence.
+    pub out_of_sync: Vec<(LaneId, BrokerId)>,
 }
+
+/// The replicas of the whole cluster that are not in sync.
+pub type OutOfSync = BTreeSet<(LaneId, BrokerId)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Membership {
@@ -246,6 +253,7 @@ impl BrokerReport {
             self.faults.truncate(FAULTS_MAX);
         }
         self.served.truncate(SERVED_MAX);
+        self.out_of_sync.truncate(SERVED_MAX);
         self.disks.truncate(DISKS_MAX);
         self.busy_percent.truncate(usize::from(SHARDS_MAX));
         self.topic_rates.truncate(TOPICS_MAX);
@@ -265,6 +273,7 @@ impl BrokerReport {
         let report: Self = Reader::new(bytes, FORMAT)?.1.get()?;
         let is_bounded = report.faults.len() <= FAULTS_MAX
             && report.served.len() <= SERVED_MAX
+            && report.out_of_sync.len() <= SERVED_MAX
             && report.disks.len() <= DISKS_MAX
             && report.busy_percent.len() <= usize::from(SHARDS_MAX)
             && report.topic_rates.len() <= TOPICS_MAX
@@ -295,6 +304,11 @@ fn read_led_bytes(reader: &mut Reader<'_>) -> Result<LedBytes, DecodeError> {
     if reader.is_at_end() { Ok(LedBytes::default()) } else { reader.get() }
 }
 
+/// The report of release 0.3.0 ends before this field.
+fn read_out_of_sync(reader: &mut Reader<'_>) -> Result<Vec<(LaneId, BrokerId)>, DecodeError> {
+    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
+}
+
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -312,7 +326,8 @@ fields!(BrokerReport {
     activity(read_activity, Writer::put),
     io_backend(read_io_backend, Writer::put),
     shortages(read_shortages, Writer::put),
-    led_bytes(read_led_bytes, Writer::put)
+    led_bytes(read_led_bytes, Writer::put),
+    out_of_sync(read_out_of_sync, Writer::put)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)

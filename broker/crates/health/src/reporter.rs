@@ -1,22 +1,21 @@
 //! Combines the observations of a broker's shards into its report, and keeps the traffic by partition and lane.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId, TopicId};
+use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::DirectorySpace;
 use corelog_replica::Traffic;
 
 use super::activity::{Activity, Backlogs};
 use super::disk_quotas::PartitionSizes;
+use super::follower_lags::FollowerLags;
 use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
 use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
 use super::shares::{ResourceUse, Shortages};
 
-/// A follower is far behind if it lacks entries of this age.
-const BEHIND: Nanos = Nanos::from_secs(10);
 /// A short event stays in the report this long, so that a scrape every 15 s sees it.
 const RECENT: Nanos = Nanos::from_secs(16);
 
@@ -45,8 +44,7 @@ pub struct Reporter {
     view_version: u64,
     /// When each short event leaves the report.
     recent: BTreeMap<Fault, Monotonic>,
-    /// Earlier ends of the leader's log that a follower has not reached yet, oldest first.
-    unreached: BTreeMap<(LaneId, BrokerId), VecDeque<(Monotonic, Lsn)>>,
+    follower_lags: FollowerLags,
 }
 
 impl Reporter {
@@ -62,6 +60,8 @@ impl Reporter {
             self.on_inventories(facts, all);
         }
 
+        self.follower_lags.update(now, shards.iter().flat_map(|shard| &shard.followers));
+
         let totals = shards.iter().map(|shard| shard.totals.clone()).collect();
         let (then, before) = std::mem::replace(&mut self.previous, (now, totals));
         let mut report = BrokerReport {
@@ -70,7 +70,8 @@ impl Reporter {
             disks: self.disks.clone(),
             led_bytes,
             queue_topics: self.queue_topics.iter().copied().take(TOPICS_MAX).collect(),
-            faults: self.follower_faults(now, shards.iter().flat_map(|shard| &shard.followers)),
+            faults: self.follower_lags.faults(now),
+            out_of_sync: self.follower_lags.out_of_sync(now),
             activity: Activity {
                 version: env!("CARGO_PKG_VERSION").into(),
                 backlogs: self.backlogs.clone(),
@@ -140,34 +141,6 @@ impl Reporter {
             self.partitions.retain(|id, _| state.topic_of(*id).is_some());
         }
         self.inventories = all;
-    }
-
-    fn follower_faults<'a>(
-        &mut self,
-        now: Monotonic,
-        followers: impl Iterator<Item = &'a Follower>,
-    ) -> Vec<Fault> {
-        let (mut before, mut faults) = (std::mem::take(&mut self.unreached), Vec::new());
-        for &Follower { lane, broker, leader_end, durable_end } in followers {
-            let mut ends = before.remove(&(lane, broker)).unwrap_or_default();
-            ends.push_back((now, leader_end));
-            // Keeps only the latest overdue end.
-            while ends.get(1).is_some_and(|(at, _)| now - *at >= BEHIND) {
-                ends.pop_front();
-            }
-            // A log may have been truncated below an earlier end.
-            ends.retain(|(_, end)| Some(*end) > durable_end && *end <= leader_end);
-            match durable_end {
-                None => faults.push(Fault::FollowerSilent { lane, broker }),
-                Some(durable) if ends.front().is_some_and(|(at, _)| now - *at >= BEHIND) => {
-                    let entries = leader_end.0.saturating_sub(durable.0);
-                    faults.push(Fault::FollowerBehind { lane, broker, entries });
-                }
-                Some(_) => {}
-            }
-            self.unreached.insert((lane, broker), ends);
-        }
-        faults
     }
 
     fn count_traffic(

@@ -32,10 +32,11 @@ use corelog_protocol::message::{QueueRequest, QueueWatch};
 
 use crate::codec::{DecodeError, Encoded};
 use crate::message::{
-    Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest, ShareFetchRequest,
+    AddOffsetsToTxnRequest, Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest,
+    ShareFetchRequest,
 };
 use crate::translate::{EncodedTopics, TopicList};
-use crate::{FetchSession, Identity, Settings, ShareSession, translate};
+use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, translate};
 
 /// Calls of [`Broker::call_all`] that are open at once. A shard lets 84 deletions of one account wait.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
@@ -128,6 +129,7 @@ struct Mailbox {
     fetch_throttle_ms: i32,
     withholds_records: bool,
     denial: FirstDenial,
+    client_family: ClientFamily,
     share: Option<ShareSession>,
     fetch_session: Option<FetchSession>,
 }
@@ -183,6 +185,7 @@ impl Exchange {
             fetch_throttle_ms: 0,
             withholds_records: false,
             denial: FirstDenial::None,
+            client_family: ClientFamily::default(),
             share: None,
             fetch_session: None,
         });
@@ -213,6 +216,24 @@ impl Exchange {
         if self.broker.header().key == FetchRequest::KEY {
             self.broker.mailbox().fetch_session = Some(session.get_or_insert_default().clone());
         }
+    }
+
+    /// Sets the family that the connection's earlier requests have shown. Call it before the first [`Self::poll`].
+    pub fn set_client_family(&mut self, family: ClientFamily) {
+        self.broker.set_client_family(family);
+    }
+
+    /// The family for the connection's next request. Only ApiVersions changes it.
+    pub fn client_family(&self) -> ClientFamily {
+        self.broker.client_family()
+    }
+
+    /// Whether the client may hang after the response, until one of its connections closes.
+    ///
+    /// librdkafka sends the offsets to the group's coordinator next. After an outage it may wait for a connection that it has given up.
+    pub fn may_leave_client_hanging(&self) -> bool {
+        self.broker.header().key == AddOffsetsToTxnRequest::KEY
+            && self.client_family() == ClientFamily::Librdkafka
     }
 
     /// Sets the bytes by which the fetch session may grow in the next poll.
@@ -372,6 +393,14 @@ impl Broker {
 
     pub fn client_id(&self) -> &str {
         &self.0.header.client_id
+    }
+
+    pub fn client_family(&self) -> ClientFamily {
+        self.mailbox().client_family
+    }
+
+    pub(crate) fn set_client_family(&self, family: ClientFamily) {
+        self.mailbox().client_family = family;
     }
 
     /// The client's IP address as Kafka shows it for a member of a group, with a leading slash.

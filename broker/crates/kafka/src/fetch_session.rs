@@ -53,7 +53,6 @@ pub(crate) struct NextRequest {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     pub index: i32,
-    pub leader_epoch: i32,
     pub offset: i64,
     pub bytes_max: i32,
 }
@@ -102,7 +101,6 @@ impl From<&FetchRequestPartition> for Position {
     fn from(asked: &FetchRequestPartition) -> Self {
         Self {
             index: asked.partition,
-            leader_epoch: asked.current_leader_epoch,
             offset: asked.fetch_offset,
             bytes_max: asked.partition_max_bytes,
         }
@@ -169,10 +167,6 @@ impl Session {
             if entry.state == State::Forgotten {
                 entry.state = State::Watched;
                 returned.push(partition);
-            }
-            // Only a read checks the epoch.
-            if entry.position.leader_epoch != position.leader_epoch {
-                entry.bounds = Bounds::UNKNOWN;
             }
             entry.position = position;
             if entry.watch == WatchState::Added {
@@ -376,7 +370,7 @@ mod tests {
     fn short_reads_reach_every_partition_although_each_watch_is_refused() {
         let session = FetchSession::default();
         let mut session = session.borrow();
-        let position = Position { index: 0, leader_epoch: -1, offset: 0, bytes_max: 1 };
+        let position = Position { index: 0, offset: 0, bytes_max: 1 };
         session.update(&[1, 2, 3].map(|id| (PartitionId(id), position)), usize::MAX).unwrap();
         let empty = FetchResponsePartition::default();
         session.on_read([&empty; 3].into_iter());

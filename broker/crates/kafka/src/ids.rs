@@ -1,6 +1,5 @@
 //! Kafka's names for the cluster, its topics and their partitions.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -74,15 +73,4 @@ pub fn partition(topic: &Topic, index: i32) -> Result<Partition, KafkaError> {
         Some(Partition { id: topic.partition(index)?, lane })
     };
     find().ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
-}
-
-/// Compares the leader epoch that a client knows with that of this view. A negative epoch on either side is unknown.
-pub fn check_leader_epoch(view: &View, lane: LaneId, of_client: i32) -> Result<(), KafkaError> {
-    let current = view.kafka_leader_epoch(lane);
-    match of_client.cmp(&current) {
-        _ if of_client < 0 || current < 0 => Ok(()),
-        Ordering::Less => Err(KafkaError::FENCED_LEADER_EPOCH),
-        Ordering::Equal => Ok(()),
-        Ordering::Greater => Err(KafkaError::UNKNOWN_LEADER_EPOCH),
-    }
 }

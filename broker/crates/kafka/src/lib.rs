@@ -12,12 +12,14 @@
 //! | `translate` | those functions, and the table of the APIs that the broker announces |
 //! | `fetch_session` | the partitions and positions that a consumer need not send again |
 //! | `share_session` | what a connection remembers between the fetches of a share group's member |
+//! | `client` | the library that a client is built on, where the answer that it survives depends on that |
 //! | `access` | what the client of an exchange may do |
 //! | [`ids`] | Kafka's names for the cluster, topics and partitions |
 
 #![forbid(unsafe_code)]
 
 mod access;
+mod client;
 pub mod codec;
 mod error;
 mod exchange;
@@ -29,6 +31,7 @@ mod settings;
 mod share_session;
 mod translate;
 
+pub use client::ClientFamily;
 pub use error::KafkaError;
 use exchange::Broker;
 pub use exchange::{Exchange, Need, Progress, Surroundings};

@@ -31,6 +31,7 @@ pub fn event_number(event: &Event) -> u64 {
         Event::SpaceMeasured { .. }
         | Event::DriverCounted { .. }
         | Event::DiskQuotasMeasured { .. }
+        | Event::SyncMeasured { .. }
         | Event::HealthReported { .. }
         | Event::HealthEvaluated { .. } => 15,
         Event::DialRefused { dial } => 14 + (dial.0 << 8),

@@ -15,6 +15,7 @@ use corelog_base::io::verify::Verdict;
 use corelog_controller::View;
 use corelog_health::disk_quotas::DiskQuotas;
 use corelog_health::observation::{Depth, Observation};
+use corelog_health::report::OutOfSync;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
@@ -45,6 +46,7 @@ pub enum Command {
     HealthReport(Vec<u8>),
     HealthEvaluated(HealthReply),
     DiskQuotasMeasured(Arc<DiskQuotas>),
+    SyncMeasured(Arc<OutOfSync>),
     /// Host names of the configuration have new addresses.
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.

@@ -194,6 +194,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         }),
         Command::HealthReport(report) => core.deliver(Event::HealthReported { report }),
         Command::DiskQuotasMeasured(quotas) => core.deliver(Event::DiskQuotasMeasured { quotas }),
+        Command::SyncMeasured(out_of_sync) => core.deliver(Event::SyncMeasured { out_of_sync }),
         Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
         Command::Admit { stream, protocol, peer, transport } => {
             core.open(stream, protocol, peer, transport)

@@ -160,6 +160,7 @@ impl Monitor {
             shard.send(Command::HealthEvaluated(health.clone()));
             shard.send(Command::DiskQuotasMeasured(Arc::clone(results.evaluator.disk_quotas())));
         }
+        shards[0].send(Command::SyncMeasured(Arc::new(results.evaluator.out_of_sync(&facts))));
         (results.health, results.view) = (health, facts.view);
         results.add_history(facts.now.wall.0, &changes);
         drop(results);

@@ -342,6 +342,7 @@ fn reports_of_earlier_releases_decode_without_their_missing_fields() {
     missing.put(&report.io_backend);
     missing.put(&report.shortages);
     missing.put(&report.led_bytes);
+    missing.put(&report.out_of_sync);
     let missing_in_0_3 = missing.written_bytes() - header_bytes;
     missing.put(&Activity::default());
     let missing_in_0_2 = missing.written_bytes() - header_bytes;

@@ -21,13 +21,14 @@ use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{TimestampType, Topic};
 use corelog_controller::view::View;
+use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BATCH_FORMAT, BATCH_HEADER_BYTES, BatchHeader, Compression};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
 pub use response::Finished;
 use response::{BatchRefusal, OpenProduce};
 use stream::{Item, Parsed, Stream, TopicName};
-use unconfirmed::{NamedPartition, Sequenced, Unconfirmed};
+use unconfirmed::{NamedPartition, Unconfirmed};
 
 use crate::codec::DecodeError;
 use crate::{KafkaError, Surroundings, ids};
@@ -40,6 +41,13 @@ const LENGTH_END: usize = 12;
 const ZSTD_FROM: i16 = 7;
 /// The first version whose batches add their partitions to a transaction by themselves (KIP-890).
 const JOINS_FROM: i16 = 12;
+
+/// Every client retries this error, and takes the batch as not stored.
+const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
+    error: KafkaError::NOT_ENOUGH_REPLICAS,
+    message: "an earlier batch of this producer was refused: send both again; nothing was appended",
+    records: Vec::new(),
+};
 
 #[derive(Debug, Default)]
 pub struct Produces {
@@ -65,8 +73,8 @@ struct Arriving {
     topic: Result<Arc<Topic>, KafkaError>,
     /// The partition that began last.
     partition: NamedPartition,
-    /// That partition's batch is refused already. Only its header is read, to learn the producer.
-    is_refused: bool,
+    /// The error of that partition's batch, if it is refused already. Only its header is read, to learn the producer.
+    refused_with: Option<KafkaError>,
 }
 
 struct CurrentBatch {
@@ -109,7 +117,7 @@ impl Produces {
             stream: Stream::new(request_bytes),
             topic,
             partition: NamedPartition::default(),
-            is_refused: false,
+            refused_with: None,
         });
     }
 
@@ -161,8 +169,8 @@ impl Produces {
     ) -> Result<ProduceStep, DecodeError> {
         let arriving = self.arriving.as_mut().expect("a request has begun");
         if let Some(len) = arriving.stream.records_len() {
-            if arriving.is_refused {
-                return Ok(self.skip_refused_batch(bytes, len));
+            if let Some(error) = arriving.refused_with {
+                return Ok(self.skip_refused_batch(bytes, len, error));
             }
             return Ok(match bytes.get(..len) {
                 Some(batch) => self.read_batch(batch, shard),
@@ -209,7 +217,7 @@ impl Produces {
                 arriving.partition.index = index;
                 if let Err(error) = self.begin_batch(index, records_len) {
                     self.extend_last(|request| request.add_refused(index, error));
-                    self.arriving.as_mut().expect("a request has begun").is_refused = true;
+                    self.arriving.as_mut().expect("a request has begun").refused_with = Some(error);
                 }
             }
             Item::Nothing => {}
@@ -251,15 +259,15 @@ impl Produces {
     }
 
     /// Drops a batch of `len` bytes that was refused before it arrived. The later batches of its producer follow it too.
-    fn skip_refused_batch(&mut self, bytes: &[u8], len: usize) -> ProduceStep {
+    fn skip_refused_batch(&mut self, bytes: &[u8], len: usize, error: KafkaError) -> ProduceStep {
         let start_bytes = len.min(Self::BATCH_START_BYTES);
         let Some(start) = bytes.get(..start_bytes) else { return ProduceStep::Need(start_bytes) };
         let arriving = self.arriving.as_mut().expect("a request has begun");
-        arriving.is_refused = false;
-        if let Some(batch) =
-            header_of(start).and_then(|header| Sequenced::of(arriving.partition, &header))
+        arriving.refused_with = None;
+        if let Some(header) = header_of(start)
+            && let Some(batch) = self.unconfirmed.on_received(arriving.partition, &header)
         {
-            self.unconfirmed.on_received(batch);
+            self.unconfirmed.on_refused(batch, error);
         }
         self.pass_batch();
         ProduceStep::Consumed(len)
@@ -296,8 +304,12 @@ impl Produces {
         // The handler refuses an invalid header, with the exact reason.
         let header = header_of(start);
         let named = self.arriving.as_ref().expect("a request has begun").partition;
-        part.sequenced = header.and_then(|header| Sequenced::of(named, &header));
-        let follows = part.sequenced.is_some_and(|batch| self.unconfirmed.on_received(batch));
+
+        // A batch that waits for its lane is read again, and must not look like its own retry.
+        if part.sequenced.is_none() {
+            part.sequenced = header.and_then(|header| self.unconfirmed.on_received(named, &header));
+        }
+        let follows = part.sequenced.is_some_and(|batch| batch.follows_unconfirmed);
         CurrentBatch {
             number: u64::from(request_number) << 32 | part_number as u64,
             partition: part.partition.id,
@@ -326,14 +338,31 @@ impl Produces {
     pub fn on_result(&mut self, number: u64, result: Result<Reply, Refusal>, view: &View) {
         let result = match result {
             Ok(Reply::KeysMissing(records)) => Err(BatchRefusal { records, ..KEY_REQUIRED.into() }),
+            Err(Refusal { code: ErrorCode::OutOfOrder | ErrorCode::UnknownProducer, .. })
+                if self.awaits_retry(number) =>
+            {
+                Err(BEHIND_REFUSED_BATCH)
+            }
             result => result.map_err(BatchRefusal::from),
         };
         self.enter_result(number, result, view);
     }
 
+    /// Whether this batch follows a refused one that its producer will send again.
+    fn awaits_retry(&self, number: u64) -> bool {
+        let part = self.open[self.index_of(number)].part(number as u32 as usize);
+        part.sequenced.is_some_and(|batch| self.unconfirmed.awaits_retry(batch))
+            && !is_planted(Bug::KafkaReportsGapBehindRefusedBatch)
+    }
+
+    /// The index in `open` of the request that has this batch.
+    fn index_of(&self, number: u64) -> usize {
+        ((number >> 32) as u32).wrapping_sub(self.first_number) as usize
+    }
+
     fn enter_result(&mut self, number: u64, result: Result<Reply, BatchRefusal>, view: &View) {
         let error = result.as_ref().err().map(|refusal| refusal.error);
-        let index = ((number >> 32) as u32).wrapping_sub(self.first_number) as usize;
+        let index = self.index_of(number);
         let request = &mut self.open[index];
         let held_before = request.held_bytes();
         let part = request.on_result(number as u32 as usize, result, view);

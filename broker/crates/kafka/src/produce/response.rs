@@ -141,6 +141,10 @@ impl OpenProduce {
         self.open_count += 1;
     }
 
+    pub fn part(&self, number: usize) -> &Part {
+        &self.parts[number]
+    }
+
     /// The part that was added last, with its number.
     pub fn last_part(&mut self) -> (usize, &mut Part) {
         let number = self.parts.len() - 1;
@@ -251,6 +255,7 @@ impl From<Refusal> for BatchRefusal {
         let error = match refusal.code {
             ErrorCode::NotLeader
             | ErrorCode::Moved
+            | ErrorCode::Fenced
             | ErrorCode::Recovering
             | ErrorCode::Stopping
             | ErrorCode::BrokerRemoved => KafkaError::NOT_LEADER_OR_FOLLOWER,

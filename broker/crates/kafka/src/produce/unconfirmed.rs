@@ -1,8 +1,16 @@
-//! Keeps a producer's batches in order when its first batch for a partition is refused.
+//! Keeps a producer's pipelined batches in order when one of them is refused.
 //!
-//! As in Kafka, a lane appends the batch of a producer that it does not know, whatever the sequence. With pipelining
-//! that alone would be wrong: batch 0 is refused, batch 1 is appended, and the retry of batch 0 can never be stored.
-//! So a batch gets that exception only if no earlier batch of its producer on this connection is open or was refused.
+//! A *run* is a series of batches of one producer for one partition, which arrive on a connection with rising sequences.
+//! It ends when its newest batch is stored, or when the producer goes back to an earlier batch. Two rules depend on it:
+//!
+//! - As in Kafka, a lane appends the batch of a producer that it does not know, whatever the sequence. With pipelining
+//!   that alone would be wrong: batch 0 is refused, batch 1 is appended, and the retry of batch 0 can never be stored.
+//!   So only the first batch of a run gets that exception.
+//! - If a batch is refused for a while, the next one meets a gap. librdkafka answers `OUT_OF_ORDER_SEQUENCE_NUMBER` with a new
+//!   epoch, and then stores its unanswered batches of all partitions twice. So such a batch gets a retriable error.
+//!
+//! The refused batch may meanwhile be stored through another broker. Then the producer retries only the later one, which
+//! begins a new run. So an outdated run costs one retry.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +22,7 @@ use super::stream::TopicName;
 use crate::KafkaError;
 
 /// Estimate of the heap bytes of one entry.
-const ENTRY_BYTES: usize = 64;
+const ENTRY_BYTES: usize = 80;
 
 /// A partition as the client names it. The shard may not know it yet: a new topic reaches some views later than others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -30,6 +38,8 @@ pub(super) struct Sequenced {
     key: (NamedPartition, ProducerId),
     position: Position,
     has_one_record: bool,
+    /// The batch is not the first one of its run.
+    pub follows_unconfirmed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,9 +48,17 @@ struct Position {
     sequence: u32,
 }
 
-/// For each partition and producer: the oldest batch of this connection that is not known to be stored.
+#[derive(Debug)]
+struct Run {
+    first: Position,
+    newest: Position,
+    /// The latest refusal was one after which producers give a batch up. They must then learn of the gap.
+    has_given_up: bool,
+}
+
+/// The runs of one connection, by partition and producer.
 #[derive(Debug, Default)]
-pub(super) struct Unconfirmed(BTreeMap<(NamedPartition, ProducerId), Position>);
+pub(super) struct Unconfirmed(BTreeMap<(NamedPartition, ProducerId), Run>);
 
 impl NamedPartition {
     pub fn first_of(topic: &TopicName) -> Self {
@@ -49,15 +67,6 @@ impl NamedPartition {
             TopicName::Id(id) => &id.0,
         };
         Self { topic: crc32c(bytes), index: 0 }
-    }
-}
-
-impl Sequenced {
-    /// `None` for a batch without a producer id.
-    pub fn of(partition: NamedPartition, header: &BatchHeader) -> Option<Self> {
-        let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
-        let (key, has_one_record) = ((partition, header.producer_id), header.record_count == 1);
-        (header.producer_id != ProducerId::NONE).then_some(Self { key, position, has_one_record })
     }
 }
 
@@ -70,29 +79,63 @@ impl Position {
 }
 
 impl Unconfirmed {
-    /// Notes a batch that has arrived, and may be called for it again. Returns whether an earlier one is unconfirmed.
-    pub fn on_received(&mut self, batch: Sequenced) -> bool {
-        let oldest = self.0.entry(batch.key).or_insert(batch.position);
-        let follows = batch.position.is_later_than(*oldest);
-        if !follows {
-            *oldest = batch.position;
+    /// Notes a batch that has arrived. Call it once for each batch. `None` if the batch has no producer id.
+    pub fn on_received(
+        &mut self,
+        partition: NamedPartition,
+        header: &BatchHeader,
+    ) -> Option<Sequenced> {
+        if header.producer_id == ProducerId::NONE {
+            return None;
+        }
+        let key = (partition, header.producer_id);
+        let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
+        let follows_unconfirmed = self.extend_run(key, position);
+        Some(Sequenced {
+            key,
+            position,
+            has_one_record: header.record_count == 1,
+            follows_unconfirmed,
+        })
+    }
+
+    /// Returns false if the batch begins a new run.
+    fn extend_run(&mut self, key: (NamedPartition, ProducerId), position: Position) -> bool {
+        let new = || Run { first: position, newest: position, has_given_up: false };
+        let run = self.0.entry(key).or_insert_with(new);
+        let follows = position.is_later_than(run.newest);
+        if follows {
+            run.newest = position;
+        } else {
+            *run = new();
         }
         follows
     }
 
     /// The lane has stored this batch. It knows the producer now, and finds gaps by itself.
     pub fn on_stored(&mut self, batch: Sequenced) {
-        if self.0.get(&batch.key).is_some_and(|oldest| oldest.epoch == batch.position.epoch) {
+        if self.0.get(&batch.key).is_some_and(|run| run.newest == batch.position) {
             self.0.remove(&batch.key);
         }
     }
 
-    /// A batch was refused. Later batches need not wait for it if no retry can store its records.
+    /// Whether the producer will close a gap before this batch, by retrying an earlier one.
+    pub fn awaits_retry(&self, batch: Sequenced) -> bool {
+        batch.follows_unconfirmed && self.0.get(&batch.key).is_some_and(|run| !run.has_given_up)
+    }
+
+    /// A batch was refused, and the client gets this error.
     pub fn on_refused(&mut self, batch: Sequenced, error: KafkaError) {
-        // A producer may split a large batch of several records.
+        let Some(run) = self.0.get_mut(&batch.key) else { return };
+        if run.first.epoch != batch.position.epoch {
+            return;
+        }
+        run.has_given_up = !is_retriable(error);
+
+        // Later batches need not wait for one whose records no retry can store. A producer may split a large batch.
         let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
-        if is_final && self.0.get(&batch.key) == Some(&batch.position) {
+        if is_final && run.first == batch.position {
             self.0.remove(&batch.key);
         }
     }
@@ -102,35 +145,69 @@ impl Unconfirmed {
     }
 }
 
+/// Whether producers send the same batch again after this error.
+fn is_retriable(error: KafkaError) -> bool {
+    matches!(
+        error,
+        KafkaError::CORRUPT_MESSAGE
+            | KafkaError::UNKNOWN_TOPIC_OR_PARTITION
+            | KafkaError::UNKNOWN_TOPIC_ID
+            | KafkaError::NOT_LEADER_OR_FOLLOWER
+            | KafkaError::REQUEST_TIMED_OUT
+            | KafkaError::NOT_ENOUGH_REPLICAS
+            | KafkaError::KAFKA_STORAGE_ERROR
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn batch(epoch: u16, sequence: u32) -> Sequenced {
-        Sequenced {
-            key: (NamedPartition::default(), ProducerId(1)),
-            position: Position { epoch, sequence },
-            has_one_record: true,
-        }
+    fn receive(unconfirmed: &mut Unconfirmed, epoch: u16, sequence: u32) -> Sequenced {
+        let (key, position) =
+            ((NamedPartition::default(), ProducerId(1)), Position { epoch, sequence });
+        let follows_unconfirmed = unconfirmed.extend_run(key, position);
+        Sequenced { key, position, has_one_record: true, follows_unconfirmed }
     }
 
     #[test]
     fn later_batches_follow_a_refused_one_until_its_retry_is_stored() {
-        let mut unconfirmed = Unconfirmed::default();
-        assert!(!unconfirmed.on_received(batch(0, SEQUENCE_MAX)));
-        assert!(unconfirmed.on_received(batch(0, 4)), "the sequence has wrapped around");
-        assert!(!unconfirmed.on_received(batch(0, SEQUENCE_MAX)), "the retry");
-        unconfirmed.on_stored(batch(0, SEQUENCE_MAX));
-        assert_eq!(unconfirmed.held_bytes(), 0);
-        assert!(!unconfirmed.on_received(batch(0, 4)));
+        let runs = &mut Unconfirmed::default();
+        assert!(!receive(runs, 0, SEQUENCE_MAX).follows_unconfirmed);
+        assert!(receive(runs, 0, 4).follows_unconfirmed, "the sequence has wrapped around");
+
+        let retry = receive(runs, 0, SEQUENCE_MAX);
+        assert!(!retry.follows_unconfirmed);
+        runs.on_stored(retry);
+        assert_eq!(runs.held_bytes(), 0);
+        assert!(!receive(runs, 0, 4).follows_unconfirmed);
+    }
+
+    #[test]
+    fn late_acknowledgment_of_an_earlier_batch_does_not_hide_a_refused_one() {
+        let runs = &mut Unconfirmed::default();
+        let [stored, refused] = [0, 1].map(|sequence| receive(runs, 0, sequence));
+        runs.on_refused(refused, KafkaError::NOT_LEADER_OR_FOLLOWER);
+        runs.on_stored(stored);
+
+        let behind = receive(runs, 0, 2);
+        assert!(runs.awaits_retry(behind));
+    }
+
+    #[test]
+    fn gap_behind_a_batch_that_the_producer_gives_up_is_reported() {
+        let runs = &mut Unconfirmed::default();
+        let [_, invalid, behind] = [0, 1, 2].map(|sequence| receive(runs, 0, sequence));
+        runs.on_refused(invalid, KafkaError::INVALID_RECORD);
+        assert!(!runs.awaits_retry(behind));
     }
 
     #[test]
     fn new_epoch_starts_afresh_and_is_not_confirmed_by_a_batch_of_the_old_one() {
-        let mut unconfirmed = Unconfirmed::default();
-        unconfirmed.on_received(batch(0, 0));
-        assert!(!unconfirmed.on_received(batch(1, 5)));
-        unconfirmed.on_stored(batch(0, 0));
-        assert!(unconfirmed.on_received(batch(1, 6)));
+        let runs = &mut Unconfirmed::default();
+        let old = receive(runs, 0, 0);
+        assert!(!receive(runs, 1, 5).follows_unconfirmed);
+        runs.on_stored(old);
+        assert!(receive(runs, 1, 6).follows_unconfirmed);
     }
 }

@@ -9,7 +9,7 @@ use crate::message::{
     ApiVersionsResponseFinalizedFeatureKey, ApiVersionsResponseSupportedFeatureKey, ProduceRequest,
     SaslAuthenticateRequest, SaslHandshakeRequest, encode_response,
 };
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, ClientFamily, KafkaError, ids};
 
 /// These levels say that the broker has the groups of KIP-848, share groups, and the transactions of KIP-890.
 ///
@@ -29,6 +29,9 @@ pub(super) async fn api_versions(
     if let Err(error_code) = check_destination(broker, &request) {
         return ApiVersionsResponse { error_code, ..Default::default() };
     }
+
+    let family = ClientFamily::of(&request.client_software_name, &request.client_software_version);
+    broker.set_client_family(family);
 
     // Produce is announced from version 0, as by Kafka. Older librdkafka would otherwise send without compression.
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];

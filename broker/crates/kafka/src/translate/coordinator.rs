@@ -16,12 +16,12 @@ use corelog_protocol::message::{
     TopicDescribe, group_home, transaction_home,
 };
 
-use super::placement::NO_NODE;
+use super::placement::{NO_NODE, live_view};
 use crate::message::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeleteGroupsResponseDeletableGroupResult,
     FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
 };
-use crate::{Broker, KafkaError};
+use crate::{Broker, ClientFamily, KafkaError};
 
 /// The types of FindCoordinator's keys.
 const KEY_GROUP: i8 = 0;
@@ -35,6 +35,10 @@ const ANSWER_BYTES: usize = 512;
 /// The first FindCoordinator of a cluster waits up to 2 s for the internal topic. Some clients give up after a few errors.
 const CREATION_POLLS_MAX: u32 = 100;
 const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
+
+/// An election takes a fraction of this time. Sarama gives up after three errors, which take less.
+const ELECTION_WAIT_MAX: Nanos = Nanos::from_secs(1);
+const ELECTION_POLL_INTERVAL: Nanos = Nanos::from_millis(50);
 
 /// A coordinator has answered with a reply of another request's kind. That would be a bug in the broker.
 pub(super) const WRONG_REPLY: Refusal =
@@ -111,24 +115,22 @@ pub(super) async fn ask_coordinator(
 
 /// The metadata as a quorum has just confirmed it (I19). Otherwise the client is told to look for its coordinator again.
 pub(super) async fn confirmed_live_view(broker: &Broker) -> Result<LiveView, GroupFailure> {
-    match broker.call(AdminRequest::LiveView).await {
-        Ok(Reply::LiveView(live)) => Ok(live),
-        Ok(_) => Err(WRONG_REPLY.into()),
-        Err(refusal) => {
-            Err(GroupFailure::new(KafkaError::COORDINATOR_NOT_AVAILABLE, refusal.message))
-        }
-    }
+    let unavailable = KafkaError::COORDINATOR_NOT_AVAILABLE;
+    live_view(broker).await.map_err(|refusal| GroupFailure::new(unavailable, refusal.message))
 }
 
 pub(super) async fn find_coordinator(
     broker: &Broker,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    let first_key = request.coordinator_keys.first().unwrap_or(&request.key);
     let cluster = match request.key_type {
-        KEY_GROUP => view_with_homes(broker, GROUPS_TOPIC).await,
-        KEY_TRANSACTION => view_with_homes(broker, TRANSACTIONS_TOPIC)
-            .await
-            .and_then(|live| require_transactions(broker, live)),
+        KEY_GROUP => view_with_coordinator(broker, GROUPS_TOPIC, group_home(first_key)).await,
+        KEY_TRANSACTION => {
+            view_with_coordinator(broker, TRANSACTIONS_TOPIC, transaction_home(first_key))
+                .await
+                .and_then(|live| require_transactions(broker, live))
+        }
         KEY_SHARE => {
             let message = "Corelog has no share coordinators: each partition stores its own queues";
             Err(GroupFailure::new(KafkaError::INVALID_REQUEST, message))
@@ -180,6 +182,13 @@ pub(super) async fn find_coordinator(
     let FindCoordinatorResponseCoordinator {
         node_id, host, port, error_code, error_message, ..
     } = answer(request.key);
+
+    // After the third such error, librdkafka's producer asks again only when a connection opens or closes.
+    if error_code == KafkaError::COORDINATOR_NOT_AVAILABLE
+        && broker.client_family() == ClientFamily::Librdkafka
+    {
+        return broker.disconnect("its coordinator is not available").await;
+    }
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
@@ -192,6 +201,24 @@ fn require_transactions(broker: &Broker, live: LiveView) -> Result<LiveView, Gro
         _ => KafkaError::UNSUPPORTED_VERSION,
     };
     Err(GroupFailure::new(error, UPGRADE_REQUIRED.message))
+}
+
+/// The current metadata. If this home has no leader, waits briefly for the end of its election.
+async fn view_with_coordinator(
+    broker: &Broker,
+    topic: &str,
+    home: u32,
+) -> Result<LiveView, GroupFailure> {
+    let deadline = broker.now().monotonic + ELECTION_WAIT_MAX;
+    let mut live = view_with_homes(broker, topic).await?;
+    while live.view.topic(topic).is_some()
+        && coordinator_node(&live, topic, home).is_err()
+        && broker.now().monotonic < deadline
+    {
+        broker.sleep(ELECTION_POLL_INTERVAL).await;
+        live = confirmed_live_view(broker).await?;
+    }
+    Ok(live)
 }
 
 /// The current metadata. If the internal topic is missing, starts its creation and waits briefly for it.

@@ -65,7 +65,7 @@ struct Wanted {
 struct Found {
     result: FetchedPartition,
     batches: Vec<Piece>,
-    /// The offset behind the batches, if there are some and compaction has emptied them all.
+    /// The offset behind the batches that were read, if there are some and compaction has emptied them all.
     end_of_empty_batches: Option<Offset>,
 }
 
@@ -157,6 +157,12 @@ fn build_response(
 
         if let Some(found) = found.remove(&partition.id) {
             fill(&mut answer, &found.result, broker.version());
+            if found.batches.is_empty() && found.end_of_empty_batches.is_some() {
+                // Only withheld batches follow. kafka-go takes a response without batches below the end as broken.
+                answer.high_watermark = wanted.position.offset;
+                answer.last_stable_offset = answer.last_stable_offset.min(wanted.position.offset);
+            }
+
             let bytes_max = not_negative(wanted.position.bytes_max);
             answer.records = Records::Stored(room.admit(found.batches, bytes_max));
             if found.result.error == Some(ErrorCode::Moved) {
@@ -207,7 +213,7 @@ impl Plan {
             let topic = find_topic(broker, &view, &asked.topic, asked.topic_id);
             let count_before = plan.partitions.len();
             for asked in &asked.partitions {
-                let wanted = Wanted::new(&view, topic, asked.into());
+                let wanted = Wanted::new(topic, asked.into());
                 if wanted.partition.is_none_or(|partition| seen.insert(partition.id)) {
                     plan.partitions.push(wanted);
                 }
@@ -241,7 +247,7 @@ impl Plan {
                 }),
             }
             let allowed = find_topic(broker, &view, &topic.name, id);
-            plan.partitions.push(Wanted::new(&view, allowed, position));
+            plan.partitions.push(Wanted::new(allowed, position));
         }
         Some(plan)
     }
@@ -260,15 +266,12 @@ impl Plan {
 }
 
 impl Wanted {
-    fn new(view: &View, topic: Result<&Topic, KafkaError>, position: Position) -> Self {
+    fn new(topic: Result<&Topic, KafkaError>, position: Position) -> Self {
         let partition = topic.and_then(|topic| ids::partition(topic, position.index));
-        let checked = partition.and_then(|partition| {
-            ids::check_leader_epoch(view, partition.lane, position.leader_epoch)
-        });
-        let error = match checked {
+        let error = match partition {
             Err(error) => error,
-            Ok(()) if position.offset < 0 => KafkaError::OFFSET_OUT_OF_RANGE,
-            Ok(()) => KafkaError::NONE,
+            Ok(_) if position.offset < 0 => KafkaError::OFFSET_OUT_OF_RANGE,
+            Ok(_) => KafkaError::NONE,
         };
         Self { position, partition: partition.ok(), error }
     }
@@ -304,7 +307,7 @@ async fn read_behind_empty_batches(
         };
         let behind = partitions.iter().filter_map(behind_empty).collect();
         let mut later = read(broker, request, behind, 0).await;
-        later.retain(|_, later| !later.batches.is_empty());
+        later.retain(|_, later| !later.batches.is_empty() || later.end_of_empty_batches.is_some());
         if later.is_empty() {
             return;
         }
@@ -346,9 +349,11 @@ async fn read(
 
     // The entries of all partitions come as one list. Each result says how many of its bytes are that partition's.
     let mut entries = broker.take_fetched().into_iter();
+    let takes_empty_batches = takes_empty_batches(broker, request);
     let mut found = BTreeMap::new();
     for result in results {
         let mut batches = Vec::new();
+        let mut withheld = Vec::new();
         let mut bytes = 0;
         let mut has_records = false;
         let mut end = None;
@@ -356,14 +361,30 @@ async fn read(
             && let Some(entry) = entries.next()
         {
             bytes += entry.entry_bytes;
-            batches.extend(entry.batch);
+            if entry.has_records || takes_empty_batches {
+                batches.extend(entry.batch);
+            } else {
+                withheld.extend(entry.batch);
+            }
             has_records |= entry.has_records;
             end = Some(entry.next_offset);
         }
+
+        // Only the empty batches can lead a client to the records behind them.
         let end_of_empty_batches = end.filter(|_| !has_records);
+        if end_of_empty_batches.is_some_and(|end| end < result.committed_end) {
+            batches.append(&mut withheld);
+        }
         found.insert(result.partition, Found { result, batches, end_of_empty_batches });
     }
     found
+}
+
+/// False for the requests of kafka-go. An empty batch makes it read the partition again, and two make it panic.
+///
+/// kafka-go sends no name, but always version 10 without a session. The other clients that do so need no empty batches either.
+fn takes_empty_batches(broker: &Broker, request: &FetchRequest) -> bool {
+    broker.version() != 10 || request.session_epoch != -1
 }
 
 /// Sets error and bounds. Java's consumer fails on any code that is not named here.
@@ -401,8 +422,7 @@ pub(super) fn name_leader(
     error: KafkaError,
     endpoints: &mut Vec<FetchResponseNodeEndpoint>,
 ) -> FetchResponseLeaderIdAndEpoch {
-    let is_misdirected =
-        matches!(error, KafkaError::NOT_LEADER_OR_FOLLOWER | KafkaError::FENCED_LEADER_EPOCH);
+    let is_misdirected = error == KafkaError::NOT_LEADER_OR_FOLLOWER;
     let Some(leader) = is_misdirected.then(|| view.leader_node(lane)).flatten() else {
         return FetchResponseLeaderIdAndEpoch::default();
     };

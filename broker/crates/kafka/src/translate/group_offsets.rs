@@ -33,7 +33,7 @@ use crate::message::{
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, ClientFamily, KafkaError, ids};
 
 /// The first version of OffsetCommit and OffsetFetch that knows KIP-848 and its errors.
 const MEMBER_EPOCHS_FROM: i16 = 9;
@@ -259,14 +259,37 @@ async fn fetch_group(
     let group_id = wanted.group_id;
     match result {
         Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::NONE },
-        Err(error_code) => {
-            // The oldest version has errors only in partitions.
-            let listed = listed.filter(|_| broker.version() < GROUP_ERROR_FROM);
-            let topics =
-                listed.map(|topic| answer_topic(topic, |index| without_offset(index, error_code)));
+        Err(error) => {
+            let (error_code, of_partitions) = errors_of_failed_fetch(broker, error);
+            let topics = of_partitions.into_iter().flat_map(|error| {
+                let failed = move |topic| answer_topic(topic, |index| without_offset(index, error));
+                listed.clone().map(failed)
+            });
             OffsetFetchResponseGroup { group_id, topics: topics.collect(), error_code }
         }
     }
+}
+
+/// The error of the group, and that of each partition if the response lists them.
+fn errors_of_failed_fetch(broker: &Broker, error: KafkaError) -> (KafkaError, Option<KafkaError>) {
+    // Java before 3.9 throws an exception for the first error, and looks for the coordinator after the second.
+    let error = match error {
+        KafkaError::COORDINATOR_NOT_AVAILABLE => KafkaError::NOT_COORDINATOR,
+        error => error,
+    };
+    let is_transient =
+        matches!(error, KafkaError::NOT_COORDINATOR | KafkaError::COORDINATOR_LOAD_IN_PROGRESS);
+
+    let of_partitions = if broker.version() < GROUP_ERROR_FROM {
+        Some(error)
+    } else if is_transient && broker.client_family() == ClientFamily::Librdkafka {
+        // Only this error makes librdkafka ask again in every case. Otherwise it keeps the partitions, and never reads them.
+        Some(KafkaError::UNSTABLE_OFFSET_COMMIT)
+    } else {
+        // Sarama looks only at the partitions.
+        is_transient.then_some(error)
+    };
+    (error, of_partitions)
 }
 
 async fn fetch_topics(

@@ -3,6 +3,9 @@
 //! They never are, since consumers see only committed records (I3). So every epoch is said to reach the end of the
 //! leader's log. The high watermark would not do: a follower may have served records that the leader has not flushed
 //! yet, and an end below a consumer's position moves that consumer back.
+//!
+//! That holds for an epoch above the lane's too. Its records were copied from another cluster, or written by a lane with one copy.
+//! A consumer that is told "unknown epoch" jumps to the end of the partition.
 
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};
@@ -19,7 +22,7 @@ use crate::message::{
 struct Asked {
     /// Index of its topic in the response, and its index in that topic.
     position: (usize, usize),
-    /// `None`: the partition has not had the requested epoch.
+    /// `None`: the request names no epoch.
     epoch: Option<i32>,
 }
 
@@ -36,13 +39,9 @@ pub(super) async fn offset_for_leader_epoch(
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for named in &topic.partitions {
-            let found =
-                resolver.find_in_epoch(&topic.topic, named.partition, named.current_leader_epoch);
-            if let Ok(partition) = found {
-                // A lane with one copy reports no epoch, although its batches have one.
-                let current = resolver.view().kafka_leader_epoch(partition.lane);
-                let latest = if current < 0 { i32::MAX } else { current };
-                let epoch = Some(named.leader_epoch).filter(|epoch| (0..=latest).contains(epoch));
+            let found = resolver.find(&topic.topic, named.partition);
+            if let Ok((_, partition)) = found {
+                let epoch = Some(named.leader_epoch).filter(|epoch| *epoch >= 0);
                 asked.push(Asked { position: (topics.len(), partitions.len()), epoch });
                 let search = Some(OffsetSearch::LogEnd);
                 queries.push(OffsetsQuery { search, ..OffsetsQuery::bounds(partition.id) });

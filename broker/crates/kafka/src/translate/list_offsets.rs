@@ -75,10 +75,8 @@ pub(super) async fn list_offsets(
             return Err(KafkaError::INVALID_REQUEST);
         }
         let wanted = Wanted::of(asked.timestamp, broker.version())?;
-        Ok((
-            wanted,
-            resolver.find_in_epoch(name, asked.partition_index, asked.current_leader_epoch)?,
-        ))
+        let (_, partition) = resolver.find(name, asked.partition_index)?;
+        Ok((wanted, partition))
     };
 
     let (mut topics, mut queries, mut asked) = (Vec::new(), Vec::new(), Vec::new());

@@ -22,7 +22,7 @@ use crate::message::{
     DescribeTopicPartitionsResponseTopic, MetadataRequest, MetadataRequestTopic, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{Broker, KafkaError, Need};
+use crate::{Broker, ClientFamily, KafkaError, Need};
 
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
@@ -179,8 +179,14 @@ fn without_topics(
     cluster: &Cluster,
     request: &MetadataRequest,
 ) -> MetadataResponse {
-    let live_nodes = cluster.nodes().filter(|node| cluster.is_live(node));
-    let brokers = live_nodes.map(|node| MetadataResponseBroker {
+    // If a coordinator that librdkafka remembers leaves the list, its next `send_offsets_to_transaction` never returns.
+    // Other clients get only live nodes, since Java's tools ask every listed node for its groups.
+    let lists_recent = broker.client_family() == ClientFamily::Librdkafka;
+    let listed = cluster.nodes().filter(|node| {
+        cluster.is_live(node) || lists_recent && cluster.live().was_recently_live(node.broker)
+    });
+
+    let brokers = listed.map(|node| MetadataResponseBroker {
         node_id: node.id,
         host: node.host.into(),
         port: node.port.into(),

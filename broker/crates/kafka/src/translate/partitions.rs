@@ -53,18 +53,6 @@ impl Resolver {
         };
         Ok((topic, ids::partition(topic, index).or(Err(self.if_missing))?))
     }
-
-    /// Finds a partition, and compares its leader epoch with the one that the client knows.
-    pub fn find_in_epoch(
-        &self,
-        name: &str,
-        index: i32,
-        leader_epoch: i32,
-    ) -> Result<ids::Partition, KafkaError> {
-        let (_, partition) = self.find(name, index)?;
-        ids::check_leader_epoch(&self.view, partition.lane, leader_epoch)?;
-        Ok(partition)
-    }
 }
 
 /// Asks the leaders on this broker. Returns one result for each query, in their order.

@@ -4,30 +4,38 @@
 //! topics as complete.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use corelog_api::{AdminRequest, LiveView, Reply};
-use corelog_controller::nodes::Node;
+use corelog_api::refusal::{MAJORITY_DOWN, NOT_CAUGHT_UP};
+use corelog_api::{AdminRequest, LiveView, Refusal, Reply};
+use corelog_base::io::time::Nanos;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::nodes::{NO_LEADER_EPOCH, Node};
 use corelog_controller::topic::{is_internal_name, is_valid_name};
 use corelog_controller::{LaneRecord, Topic};
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::ShardId;
 
 use crate::codec::Uuid;
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, ClientFamily, KafkaError, ids};
 
 /// The node id that stands for no node.
 pub(super) const NO_NODE: i32 = -1;
 
+/// Well below the 60 s for which librdkafka awaits a response.
+const OUTAGE_WAIT_MAX: Nanos = Nanos::from_secs(20);
+const OUTAGE_POLL_INTERVAL: Nanos = Nanos::from_millis(200);
+
 /// The nodes of the partitions of one lane.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Placement {
     /// [`NO_NODE`] during an election, or if the leader is dead.
     pub leader: i32,
     pub leader_epoch: i32,
     /// The preferred leader comes first.
     pub replicas: Vec<i32>,
-    /// The replicas on live brokers. Only the controller knows which of them have caught up.
     pub in_sync: Vec<i32>,
+    /// The replicas on dead brokers.
     pub offline: Vec<i32>,
 }
 
@@ -62,17 +70,25 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Asks shard 0. If this broker is out of date, closes the connection: the client then asks another one.
     pub async fn confirmed(broker: &Broker) -> Self {
-        let live = match broker.call(AdminRequest::LiveView).await {
-            Ok(Reply::LiveView(live)) => live,
-            Ok(reply) => unreachable!("{reply:?} answers another request"),
+        let live = match live_view(broker).await {
+            Ok(live) => live,
             Err(refusal) => broker.disconnect(refusal.message).await,
         };
-        let placements = live.view.state().lanes().iter().map(|lane| place(&live, lane)).collect();
+
+        let has_epochs =
+            broker.client_family().gets_leader_epochs() || is_planted(Bug::KafkaEpochOfLoneBroker);
+        let lanes = live.view.state().lanes().iter();
+        let placements = lanes.map(|lane| place(&live, lane, has_epochs)).collect();
         Self { broker: broker.clone(), live, placements }
     }
 
     pub fn live(&self) -> &LiveView {
         &self.live
+    }
+
+    /// Whether both describe each topic in the same way.
+    pub fn has_same_partitions(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.live.view, &other.live.view) && self.placements == other.placements
     }
 
     pub fn name(&self) -> String {
@@ -148,12 +164,34 @@ impl Cluster {
     }
 }
 
-fn place(live: &LiveView, lane: &LaneRecord) -> Placement {
+/// The metadata as a quorum has just confirmed it (I19).
+///
+/// For librdkafka, a broker waits out its own start, and the absence of a majority. A refusal would close the last connection
+/// that the client has. It would start over with its bootstrap brokers, and an open transaction could then hang.
+pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
+    let ask = async || match broker.call(AdminRequest::LiveView).await? {
+        Reply::LiveView(live) => Ok(live),
+        reply => unreachable!("{reply:?} answers another request"),
+    };
+    let mut result = ask().await;
+
+    let is_outage = matches!(result, Err(MAJORITY_DOWN | NOT_CAUGHT_UP));
+    if is_outage && broker.client_family() == ClientFamily::Librdkafka {
+        let deadline = broker.now().monotonic + OUTAGE_WAIT_MAX;
+        while result.is_err() && broker.now().monotonic < deadline {
+            broker.sleep(OUTAGE_POLL_INTERVAL).await;
+            result = ask().await;
+        }
+    }
+    result
+}
+
+fn place(live: &LiveView, lane: &LaneRecord, has_epochs: bool) -> Placement {
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
     let mut placement = Placement {
         leader: leader.map_or(NO_NODE, |node| node.id),
-        leader_epoch: view.kafka_leader_epoch(lane.id),
+        leader_epoch: if has_epochs { view.kafka_leader_epoch(lane.id) } else { NO_LEADER_EPOCH },
         replicas: Vec::new(),
         in_sync: Vec::new(),
         offline: Vec::new(),
@@ -161,9 +199,9 @@ fn place(live: &LiveView, lane: &LaneRecord) -> Placement {
     for replica in lane.replicas.iter() {
         let Some(node) = view.replica_node(lane.id, replica.broker) else { continue };
         placement.replicas.push(node.id);
-        if live.is_live(node.broker) {
+        if live.is_in_sync(lane, node.broker) {
             placement.in_sync.push(node.id);
-        } else {
+        } else if !live.is_live(node.broker) {
             placement.offline.push(node.id);
         }
     }

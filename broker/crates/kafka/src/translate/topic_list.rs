@@ -4,7 +4,6 @@
 //! list it needs. The shard encodes that in slices, and sends the same buffers to all clients that need the same list.
 
 use std::fmt;
-use std::sync::Arc;
 
 use corelog_api::Subject;
 use corelog_base::io::memory::{Memory, Piece};
@@ -61,8 +60,7 @@ impl TopicList {
 
     /// Whether both lists will have the same bytes.
     pub fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.cluster.live().view, &other.cluster.live().view)
-            && self.cluster.live().live_brokers == other.cluster.live().live_brokers
+        self.cluster.has_same_partitions(&other.cluster)
             && self.broker.version() == other.broker.version()
             && self.has_operations == other.has_operations
             && self.subject == other.subject

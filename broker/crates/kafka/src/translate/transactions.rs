@@ -30,7 +30,7 @@ use crate::message::{
     InitProducerIdResponse, OffsetCommitRequestPartition, TransactionPartitionResult,
     TransactionTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use crate::{KafkaError, ids};
+use crate::{ClientFamily, KafkaError, ids};
 
 /// The first version of EndTxn and of TxnOffsetCommit that means version 2 of the protocol.
 const PROTOCOL_2_FROM: i16 = 5;
@@ -149,6 +149,14 @@ pub(super) async fn end(broker: &Broker, request: EndTxnRequest) -> EndTxnRespon
             producer_epoch: next.epoch.cast_signed(),
             ..Default::default()
         },
+        // The transaction has never reached the coordinator. librdkafka would die of this error.
+        // After the other one it takes a new epoch, which ends the abort and keeps late requests out.
+        Err(KafkaError::INVALID_TXN_STATE)
+            if !request.committed && broker.client_family() == ClientFamily::Librdkafka =>
+        {
+            let error_code = KafkaError::INVALID_PRODUCER_ID_MAPPING;
+            EndTxnResponse { error_code, ..Default::default() }
+        }
         Err(error_code) => EndTxnResponse { error_code, ..Default::default() },
     }
 }

@@ -1,18 +1,13 @@
 //! Decides whether this broker knows enough to answer a question about topics or the cluster. After a refusal the client
 //! asks the next broker.
 
-use corelog_api::refusal::{METADATA_LOST, RECOVERING, REMOVED};
+use corelog_api::refusal::{MAJORITY_DOWN, METADATA_LOST, NOT_CAUGHT_UP, RECOVERING, REMOVED};
 use corelog_api::{AdminRequest, Freshness, Refusal};
 use corelog_protocol::ErrorCode;
 
 use crate::Cx;
 use crate::cluster::Controller;
-
-const NOT_CAUGHT_UP: Refusal = Refusal {
-    message: "this broker has not caught up with the metadata: it is starting, the cluster has no quorum, or the \
-              cluster has refused it (see its log)",
-    ..RECOVERING
-};
+use crate::wire::Connections;
 
 const NO_QUORUM: Refusal = Refusal {
     code: ErrorCode::NoQuorum,
@@ -40,6 +35,7 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
 pub(crate) fn check(
     cx: &Cx<'_>,
     controller: Option<&Controller>,
+    connections: &Connections,
     request: &AdminRequest,
 ) -> Result<(), Refusal> {
     let needs_confirmation = needs_confirmed_view(cx, request);
@@ -60,13 +56,23 @@ pub(crate) fn check(
     } else if !cx.is_view_caught_up() {
         Err(NOT_CAUGHT_UP)
     } else if needs_confirmation && member.is_some_and(|member| member.view_check().is_overdue()) {
-        Err(unconfirmed(member))
+        Err(unconfirmed(cx, member, connections))
     } else {
         Ok(())
     }
 }
 
 /// Why the view is not confirmed.
-pub(crate) fn unconfirmed(controller: Option<&Controller>) -> Refusal {
-    if controller.is_some_and(Controller::is_behind) { BEHIND } else { NO_QUORUM }
+pub(crate) fn unconfirmed(
+    cx: &Cx<'_>,
+    controller: Option<&Controller>,
+    connections: &Connections,
+) -> Refusal {
+    if controller.is_some_and(Controller::is_behind) {
+        BEHIND
+    } else if 2 * connections.links().brokers_down().len() >= cx.view.state().brokers().count() {
+        MAJORITY_DOWN
+    } else {
+        NO_QUORUM
+    }
 }

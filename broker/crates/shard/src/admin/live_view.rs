@@ -3,16 +3,20 @@
 use std::sync::Arc;
 
 use corelog_api::{LiveView, Reply};
+use corelog_base::io::time::Nanos;
 
 use crate::Cx;
 use crate::observe::health::HealthExchange;
 use crate::wire::Connections;
 
+/// librdkafka forgets a coordinator that it has not used for this long. `without_topics` in Kafka's Metadata says why that matters.
+const RECENT: Nanos = Nanos::from_secs(15 * 60);
+
 /// Builds the reply. Another broker is alive if either holds:
 /// - Its link is up, and its health reports have not ceased. The link of a paused or cut-off broker stays up for a minute.
 /// - It leads a replicated lane. The controller would have fenced it otherwise, and clients may reach it although this
 ///   broker does not.
-pub(crate) fn reply(cx: &Cx<'_>, connections: &Connections, health: &HealthExchange) -> Reply {
+pub(crate) fn reply(cx: &Cx<'_>, connections: &Connections, health: &mut HealthExchange) -> Reply {
     let mut live_brokers = connections.links().brokers_up();
     live_brokers.retain(|broker| !health.has_fallen_silent(*broker, cx.now.monotonic));
     let replicated = cx.view.state().lanes().iter().filter(|lane| lane.is_replicated());
@@ -20,5 +24,13 @@ pub(crate) fn reply(cx: &Cx<'_>, connections: &Connections, health: &HealthExcha
     live_brokers.push(cx.config.broker);
     live_brokers.sort_unstable();
     live_brokers.dedup();
-    Reply::LiveView(LiveView { view: Arc::clone(cx.view), live_brokers })
+
+    let all_brokers = cx.view.state().brokers().map(|broker| broker.id);
+    let recent_brokers = all_brokers
+        .filter(|broker| !live_brokers.contains(broker))
+        .filter(|broker| health.silence_of(*broker, cx.now.monotonic) < RECENT)
+        .collect();
+
+    let (view, out_of_sync) = (Arc::clone(cx.view), Arc::clone(health.out_of_sync()));
+    Reply::LiveView(LiveView { view, live_brokers, recent_brokers, out_of_sync })
 }

@@ -2,12 +2,13 @@
 //! result. The evaluation itself runs elsewhere, see `corelog_health`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::BROKERS_MAX;
-use corelog_health::report::REPORT_BYTES_MAX;
+use corelog_health::report::{OutOfSync, REPORT_BYTES_MAX};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::HealthReply;
 
@@ -31,6 +32,9 @@ pub(crate) struct HealthExchange {
     inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
     /// Arrival of the newest report of each other broker that has sent one.
     reported_at: BTreeMap<BrokerId, Monotonic>,
+    /// The first call of [`Self::silence_of`] for a broker without a report.
+    first_missed_at: Option<Monotonic>,
+    out_of_sync: Arc<OutOfSync>,
 }
 
 impl HealthExchange {
@@ -47,6 +51,20 @@ impl HealthExchange {
     /// Whether this broker has sent reports, and has ceased to.
     pub fn has_fallen_silent(&self, broker: BrokerId, now: Monotonic) -> bool {
         self.reported_at.get(&broker).is_some_and(|at| now > *at + SILENCE_MAX)
+    }
+
+    /// The time since a broker's latest report. Without one, the silence counts from the first such question.
+    pub fn silence_of(&mut self, broker: BrokerId, now: Monotonic) -> Nanos {
+        let reported_at = self.reported_at.get(&broker).copied();
+        now - reported_at.unwrap_or_else(|| *self.first_missed_at.get_or_insert(now))
+    }
+
+    pub fn on_sync_measured(&mut self, out_of_sync: Arc<OutOfSync>) {
+        self.out_of_sync = out_of_sync;
+    }
+
+    pub fn out_of_sync(&self) -> &Arc<OutOfSync> {
+        &self.out_of_sync
     }
 
     /// Takes the reports that have arrived since the last call.

@@ -70,7 +70,7 @@ impl Parts {
                 Next::Wait
             }
             AdminRequest::LiveView => {
-                Next::Reply(live_view::reply(cx, &self.connections, &self.health))
+                Next::Reply(live_view::reply(cx, &self.connections, &mut self.health))
             }
             AdminRequest::SpacePage(page) => {
                 AdminAnswer::Space(self.space.report(cx, &mut self.lanes, &page)).into()

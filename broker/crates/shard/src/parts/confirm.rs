@@ -105,25 +105,27 @@ impl Parts {
         if self.lifecycle.is_stopping() {
             return Err(STOPPING);
         }
-        let (is_confirmed, if_overdue) = match &mut waiting.tickets {
+        let is_confirmed = match &mut waiting.tickets {
             Tickets::View(ticket) => {
                 let controller = self.controller.as_ref();
                 if let Request::Admin(request) = &*waiting.request {
-                    freshness::check(cx, controller, request)?;
+                    freshness::check(cx, controller, &self.connections, request)?;
                 }
-                let is_confirmed = controller
-                    .is_some_and(|controller| controller.view_check().is_confirmed(*ticket));
-                (is_confirmed, freshness::unconfirmed(controller))
+                controller.is_some_and(|controller| controller.view_check().is_confirmed(*ticket))
             }
-            Tickets::Lanes(tickets) => {
-                (self.confirm_lanes(cx, &waiting.request, tickets), LEADERSHIP_UNCONFIRMED)
-            }
+            Tickets::Lanes(tickets) => self.confirm_lanes(cx, &waiting.request, tickets),
         };
         if is_confirmed || !waiting.is_overdue(cx.now.monotonic) {
             return Ok(is_confirmed);
         }
+
         cx.counters.requests_unconfirmed += 1;
-        Err(if_overdue)
+        Err(match waiting.tickets {
+            Tickets::View(_) => {
+                freshness::unconfirmed(cx, self.controller.as_ref(), &self.connections)
+            }
+            Tickets::Lanes(_) => LEADERSHIP_UNCONFIRMED,
+        })
     }
 
     /// Returns whether each leadership that the request relies on is confirmed, and asks for the missing tickets. A lane

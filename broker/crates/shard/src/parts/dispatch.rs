@@ -141,7 +141,7 @@ impl Parts {
                 return Ok(());
             }
             access::check_enabled(cx, request)?;
-            freshness::check(cx, self.controller.as_ref(), request)?;
+            freshness::check(cx, self.controller.as_ref(), &self.connections, request)?;
             // These requests wait for one confirmation at most, and so hold next to nothing.
             // Clients need their answers most when this broker turns them away. A stopping broker confirms no view.
             if matches!(request.route(), AdminRoute::Here | AdminRoute::View)

@@ -253,6 +253,7 @@ impl Parts {
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
             Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, reply),
+            Event::SyncMeasured { out_of_sync } => self.health.on_sync_measured(out_of_sync),
             Event::DiskQuotasMeasured { quotas } => *cx.disk_quotas = quotas,
             Event::SpaceMeasured { directories } => {
                 self.space.on_measured(cx, &self.lanes, directories);

@@ -9,6 +9,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::io::verify::Verdict;
 use corelog_health::disk_quotas::DiskQuotas;
+use corelog_health::report::OutOfSync;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::HealthReply;
 
@@ -55,6 +56,8 @@ pub enum Event {
     HealthEvaluated { reply: HealthReply },
     /// The same evaluation has added up the use of the quotas on disk space.
     DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
+    /// The same evaluation has found these followers far behind. Only for shard 0.
+    SyncMeasured { out_of_sync: Arc<OutOfSync> },
     /// Each data directory by its number, measured every few seconds. For reports to the operator and to the controller.
     SpaceMeasured { directories: Vec<DirectoryMeasure> },
     /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.

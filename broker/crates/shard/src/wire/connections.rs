@@ -381,7 +381,17 @@ impl Connections {
             }
             return true;
         }
-        is_sending || is_partial
+
+        let wake_client_at = session.kafka.as_ref().and_then(|kafka| kafka.wake_client_at());
+        if wake_client_at.is_some_and(|at| at <= cx.now.monotonic) {
+            self.disconnect(
+                cx,
+                conn,
+                "its transaction stands still after AddOffsetsToTxn, and librdkafka may hang",
+            );
+            return true;
+        }
+        is_sending || is_partial || wake_client_at.is_some()
     }
 
     pub(crate) fn flush_dirty(&mut self, cx: &mut Cx<'_>) {

@@ -10,7 +10,7 @@ use corelog_api::{Batch, Caller, Grants, ProduceRequest, Refusal, Reply, Request
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{
     KAFKA_OPEN_BATCHES_MAX, KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, RECEIVE_BYTES,
     SLICE_WORK,
@@ -18,8 +18,8 @@ use corelog_base::limits::{
 use corelog_kafka::codec::{DecodeError, Encoded};
 use corelog_kafka::message::{self, Api};
 use corelog_kafka::{
-    BatchToAppend, Exchange, FetchSession, Finished, GroupTimes, Identity, Need, ProduceStep,
-    Produces, Progress, ShareSession, Surroundings, TopicList,
+    BatchToAppend, ClientFamily, Exchange, FetchSession, Finished, GroupTimes, Identity, Need,
+    ProduceStep, Produces, Progress, ShareSession, Surroundings, TopicList,
 };
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
@@ -49,6 +49,9 @@ const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
 /// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
+/// A producer ends its transaction within milliseconds after its offsets. A slower one only has to connect again.
+const HANGING_AFTER: Nanos = Nanos::from_secs(5);
+
 const NO_ROOM: &str =
     "its share of the shard's memory has no room for the request: see `corelog clients`";
 
@@ -57,6 +60,9 @@ const NO_ROOM: &str =
 pub struct KafkaSession {
     produces: Produces,
     exchange: Option<Exchange>,
+    client_family: ClientFamily,
+    /// When the connection is closed to wake its client, unless a request comes first.
+    wake_client_at: Option<Monotonic>,
     /// Created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
     /// Created by the first Fetch.
@@ -109,6 +115,10 @@ impl KafkaSession {
     /// Whether a part of a request has arrived, and the rest is missing.
     pub fn is_within_request(&self) -> bool {
         self.produces.is_arriving()
+    }
+
+    pub(super) fn wake_client_at(&self) -> Option<Monotonic> {
+        self.wake_client_at
     }
 
     /// Heap bytes of the open requests.
@@ -444,6 +454,7 @@ fn read_next(
             cx.counters.kafka_requests += 1;
             if let Some(exchange) = &mut kafka.exchange {
                 exchange.attach_fetch_session(&mut kafka.fetch);
+                exchange.set_client_family(kafka.client_family);
                 cx.work.add(cost::message(request_bytes));
                 exchanges.make_runnable(*conn, kafka);
             }
@@ -512,6 +523,7 @@ fn begin_request(
         return Ok(Read::WaitForResults);
     }
     kafka.list_bytes = 0;
+    kafka.wake_client_at = None;
     if is_produce {
         kafka.produces.begin(len);
         return Ok(Read::Consumed(LENGTH_BYTES));
@@ -668,7 +680,10 @@ impl Connections {
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
         let need = exchange.take_need();
         let awaits_room = exchange.awaits_room();
+        kafka.client_family = exchange.client_family();
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
+        let may_hang = answered.as_ref().is_some_and(Exchange::may_leave_client_hanging);
+        kafka.wake_client_at = may_hang.then(|| cx.now.monotonic + HANGING_AFTER);
         kafka.recount(cx);
         session.recount_requests();
 
@@ -707,6 +722,9 @@ impl Connections {
         if let Some(exchange) = answered {
             exchange.release(cx.memory);
             self.continue_reading(cx, conn);
+        }
+        if may_hang {
+            self.watch(conn);
         }
         None
     }

@@ -34,6 +34,7 @@ pub const KAFKA_BUGS: &[Bug] = &[
 /// Planted bugs that need a rare moment. `scenarios/tests/it/shard/kafka_safety.rs` has one for each.
 pub const RARE_KAFKA_BUGS: &[Bug] = &[
     Bug::KafkaAppendsBehindRefusedBatch,
+    Bug::KafkaReportsGapBehindRefusedBatch,
     Bug::LeadershipNotConfirmed,
     Bug::SyncAnsweredBeforeCommit,
 ];

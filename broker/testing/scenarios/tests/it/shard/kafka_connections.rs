@@ -287,10 +287,23 @@ fn fetch_reads_on_behind_a_batch_that_compaction_has_emptied() {
             .map(|batch| (batch.base_offset, batch.view.header().record_count))
             .collect::<Vec<_>>()
     };
+    // Returns the high watermark and the number of batches, for a request as kafka-go sends it.
+    let read_as_kafka_go = |world: &mut World| {
+        let request = FetchRequest { session_epoch: -1, ..kafka_fetch("orders", 0, 1) };
+        world.kafka_ask(client, 10, 1, &request);
+        world.pass(MOMENT);
+        let (_, response) = world.kafka_take::<FetchRequest>(client, 10).expect("a response");
+        let partition = &response.responses[0].partitions[0];
+        (partition.high_watermark, batches_of(&partition.records).len())
+    };
+
     write(&mut world, Some(b"value"));
     write(&mut world, None);
     world.pass(Nanos::from_secs(60));
     assert_eq!(read(&mut world), [(1, 0)]);
+    assert_eq!(read_as_kafka_go(&mut world), (1, 0));
+
     write(&mut world, Some(b"new"));
     assert_eq!(read(&mut world), [(2, 1)]);
+    assert_eq!(read_as_kafka_go(&mut world), (3, 1));
 }

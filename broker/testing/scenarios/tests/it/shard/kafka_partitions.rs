@@ -163,7 +163,7 @@ fn call_in<R: Api>(cluster: &mut Cluster, broker: usize, request: &R, wait: Nano
 }
 
 #[test]
-fn only_the_current_leader_answers_and_only_in_its_epoch() {
+fn only_the_current_leader_answers_whatever_epoch_the_client_knows() {
     let (wait, moment) = (Nanos::from_secs(3), Nanos::from_millis(100));
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
     cluster.pass(wait);
@@ -172,15 +172,17 @@ fn only_the_current_leader_answers_and_only_in_its_epoch() {
     let epoch = call_in(&mut cluster, 0, &latest(-1), moment).topics[0].partitions[0].leader_epoch;
     assert!(epoch > 0);
     for (broker, of_client, error) in
-        [(0, epoch, 0), (0, epoch - 1, 74), (0, epoch + 1, 75), (1, epoch, 6)]
+        [(0, epoch, 0), (0, epoch - 1, 0), (0, epoch + 1, 0), (1, epoch, 6)]
     {
         assert_eq!(listed(&call_in(&mut cluster, broker, &latest(of_client), moment))[0].0, error);
         let request = epoch_request("t", of_client, epoch - 1);
         let expected = if error == 0 { (0, epoch - 1, 0) } else { (error, -1, -1) };
         assert_eq!(epoch_end(&call_in(&mut cluster, broker, &request, moment)), expected);
     }
-    let request = epoch_request("t", epoch, epoch + 1);
-    assert_eq!(epoch_end(&call_in(&mut cluster, 0, &request, moment)), (0, -1, -1));
+
+    // A consumer has this epoch from a cluster that this one has replaced. "Unknown" would send it to the end.
+    let request = epoch_request("t", epoch, epoch + 3);
+    assert_eq!(epoch_end(&call_in(&mut cluster, 0, &request, moment)), (0, epoch + 3, 0));
 
     // A broker that is cut off knows neither where a partition ends, nor that a topic is missing.
     cluster.isolate(0);

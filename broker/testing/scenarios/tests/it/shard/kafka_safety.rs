@@ -15,6 +15,7 @@ use corelog_protocol::ids::{LaneId, ProducerId};
 use corelog_sim::cluster::{Cluster, number};
 use corelog_sim::kafka::batches_of;
 
+use super::many_producers::total;
 use super::world::{Client, World, batch, kafka_fetch, kafka_produce};
 
 const MOMENT: Nanos = Nanos::from_millis(100);
@@ -39,6 +40,13 @@ fn produce(world: &mut World, client: Client, batch: &[u8]) -> (KafkaError, i64)
 fn sequenced(sequence: u32) -> Vec<u8> {
     let mut batch = batch("record", 1);
     set_producer(&mut batch, ProducerId(7), 0, sequence);
+    batch
+}
+
+/// The same batch with a wrong checksum, which producers retry.
+fn damaged(sequence: u32) -> Vec<u8> {
+    let mut batch = sequenced(sequence);
+    *batch.last_mut().unwrap() ^= 1;
     batch
 }
 
@@ -78,16 +86,57 @@ fn response_waits_for_that_of_an_earlier_request() {
 fn batch_behind_a_refused_first_batch_is_not_appended() {
     let run = || {
         let (mut world, client) = begun(1, 1);
-        let mut damaged = sequenced(0);
-        *damaged.last_mut().unwrap() ^= 1;
-        assert_eq!(produce(&mut world, client, &damaged).0, KafkaError::CORRUPT_MESSAGE);
+        assert_eq!(produce(&mut world, client, &damaged(0)).0, KafkaError::CORRUPT_MESSAGE);
         [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)))
     };
-    let (stored, out_of_order) = (KafkaError::NONE, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
-    assert_eq!(run(), [(out_of_order, -1), (stored, 0), (stored, 1)]);
+    let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
+    assert_eq!(run(), [(try_again, -1), (stored, 0), (stored, 1)]);
     // Java would report the first batch as delivered, although it is nowhere.
     let lost = [(stored, 0), (KafkaError::DUPLICATE_SEQUENCE_NUMBER, -1), (stored, 0)];
     assert_eq!(planted::with(Bug::KafkaAppendsBehindRefusedBatch, run), lost);
+}
+
+/// After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka begins a new epoch, and stores its unanswered batches twice.
+#[test]
+fn batches_behind_a_refused_one_of_a_known_producer_get_a_retriable_error() {
+    let run = || {
+        let (mut world, client) = begun(1, 1);
+        assert_eq!(produce(&mut world, client, &sequenced(0)), (KafkaError::NONE, 0));
+        assert_eq!(produce(&mut world, client, &damaged(1)).0, KafkaError::CORRUPT_MESSAGE);
+        [2, 3, 1, 2, 5].map(|sequence| produce(&mut world, client, &sequenced(sequence)).0)
+    };
+    let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
+    let gap = KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER;
+    assert_eq!(run(), [try_again, try_again, stored, stored, gap]);
+    let planted = planted::with(Bug::KafkaReportsGapBehindRefusedBatch, run);
+    assert_eq!(planted, [gap, gap, stored, stored, gap]);
+}
+
+#[test]
+fn forgotten_producer_goes_on_where_a_batch_was_once_refused_and_then_stored_elsewhere() {
+    let mut world = World::with(1, |config| config.segment_bytes = 1 << 20);
+    world.orders(1);
+    let [first, second] = [(); 2].map(|()| world.connect_kafka(0));
+    assert_eq!(produce(&mut world, first, &damaged(0)).0, KafkaError::CORRUPT_MESSAGE);
+    assert_eq!(produce(&mut world, second, &sequenced(0)), (KafkaError::NONE, 0));
+
+    let evict = |world: &mut World, first_id: u64| {
+        let evicted_before = total(world, "producers_evicted");
+        let table_size = total(world, "producers_max");
+        for id in first_id..first_id + table_size {
+            let mut other = batch("record", 1);
+            set_producer(&mut other, ProducerId(id), 0, 0);
+            assert_eq!(produce(world, second, &other).0, KafkaError::NONE);
+        }
+        assert!(total(world, "producers_evicted") > evicted_before);
+    };
+    evict(&mut world, 100);
+    let errors = [1, 1].map(|sequence| produce(&mut world, first, &sequenced(sequence)).0);
+    assert_eq!(errors, [KafkaError::NOT_ENOUGH_REPLICAS, KafkaError::NONE]);
+
+    // A connection without a refused batch needs no retry.
+    evict(&mut world, 100_000);
+    assert_eq!(produce(&mut world, first, &sequenced(2)).0, KafkaError::NONE);
 }
 
 /// aiokafka does not use the sequence of a failed batch again.
@@ -116,8 +165,8 @@ fn batch_behind_one_for_a_topic_that_was_still_unknown_is_not_appended() {
     assert_eq!(produce(&mut world, client, &sequenced(0)), (unknown, -1));
     world.orders(1);
     let results = [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)));
-    let (stored, out_of_order) = (KafkaError::NONE, KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
-    assert_eq!(results, [(out_of_order, -1), (stored, 0), (stored, 1)]);
+    let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
+    assert_eq!(results, [(try_again, -1), (stored, 0), (stored, 1)]);
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn send(
     answers
 }
 
-fn total(world: &mut World, counter: &str) -> u64 {
+pub(super) fn total(world: &mut World, counter: &str) -> u64 {
     let client = world.client(0);
     let reply = world.call(client, 1, &Status::default());
     StatusReply::decode(&reply.control).unwrap().total(counter).unwrap()

@@ -23,6 +23,7 @@ mod idempotence;
 mod inventory;
 mod kafka_connections;
 mod kafka_consumers;
+mod kafka_failovers;
 mod kafka_metadata;
 mod kafka_partitions;
 mod kafka_safety;

@@ -94,6 +94,10 @@ impl Node {
         Self { broker: broker.expect("an advertised host"), port: port as u16 }
     }
 
+    pub fn has_broker_of(self, other: Self) -> bool {
+        self.broker == other.broker
+    }
+
     fn draw(cx: &mut Cx) -> Self {
         Self { broker: cx.below(cx.plan().brokers as u64) as usize, port: KAFKA_PORT }
     }
@@ -176,6 +180,19 @@ impl Client {
         first + (self.salt.rotate_left(R::KEY as u32) % (last - first + 1) as u64) as i16
     }
 
+    /// Whether the client says that it is librdkafka. It then reports the answers that librdkafka does not survive.
+    pub fn is_librdkafka(&self) -> bool {
+        self.software_name() == "librdkafka"
+    }
+
+    /// The oldest clients send no ApiVersions, and so no name.
+    fn software_name(&self) -> &'static str {
+        match self.age {
+            Age::BeforeTopicIds => "",
+            _ => ["apache-kafka-java", "librdkafka", "simulator"][(self.salt % 3) as usize],
+        }
+    }
+
     /// The route for a request that any node can answer.
     pub fn any_route(&self) -> Route {
         Route::Data(self.any_node)
@@ -232,7 +249,7 @@ impl Client {
         // ApiVersions is optional.
         if self.age != Age::BeforeTopicIds {
             let request = ApiVersionsRequest {
-                client_software_name: "simulator".into(),
+                client_software_name: self.software_name().into(),
                 client_software_version: "1".into(),
                 ..Default::default()
             };
@@ -307,7 +324,7 @@ impl Client {
                 self.any_node = Node::draw(cx);
             }
             if reply.key == MetadataRequest::KEY {
-                self.metadata.on_reply(cx, reply);
+                self.metadata.on_reply(cx, reply, self.is_librdkafka());
                 self.refresh_at = Some(now + METADATA_AGE_MAX);
             }
         }

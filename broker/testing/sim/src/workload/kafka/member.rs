@@ -435,7 +435,15 @@ impl Member {
                 }
             }
         }
-        if let Some(error) = errors.into_iter().find(|error| *error != KafkaError::NONE) {
+        if let Some(&error) = errors.iter().find(|error| **error != KafkaError::NONE) {
+            // Java before 3.9 throws the first error. After the second, librdkafka never reads its partitions.
+            let stalls = error == KafkaError::NOT_COORDINATOR
+                && client.is_librdkafka()
+                && client.version::<OffsetFetchRequest>() >= 2
+                && !errors.contains(&KafkaError::UNSTABLE_OFFSET_COMMIT);
+            if error == KafkaError::COORDINATOR_NOT_AVAILABLE || stalls {
+                reply.unexpected(cx, error);
+            }
             return Some(Change::Failed(error));
         }
         for (place, offset, epoch, metadata) in found {

@@ -6,10 +6,14 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::{MetadataRequest, MetadataRequestTopic};
 
+use super::MILLIS;
 use super::client::{Node, Reply};
 use crate::check::history::PartitionRef;
+use crate::trace::Violation;
 use crate::workload::{topic_name, topic_number};
 use crate::world::Cx;
+
+const LISTED_WHILE_ABSENT: u64 = 15 * 60_000 * MILLIS;
 
 #[derive(Debug, Default)]
 pub struct Metadata {
@@ -39,10 +43,15 @@ impl Metadata {
         }
     }
 
-    pub fn on_reply(&mut self, cx: &mut Cx, reply: &Reply) {
+    pub fn on_reply(&mut self, cx: &mut Cx, reply: &Reply, is_librdkafka: bool) {
         let Some(response) = reply.response::<MetadataRequest>() else { return };
         let nodes = response.brokers.iter();
-        self.nodes = nodes.map(|node| (node.node_id, Node::at(&node.host, node.port))).collect();
+        let nodes = nodes.map(|node| (node.node_id, Node::at(&node.host, node.port))).collect();
+        let before = std::mem::replace(&mut self.nodes, nodes);
+        if is_librdkafka {
+            self.check_no_broker_is_dropped(cx, &before);
+        }
+
         for answer in &response.topics {
             // I19: every topic existed before the request, so no broker may call it unknown.
             if !matches!(answer.error_code, KafkaError::NONE | KafkaError::LEADER_NOT_AVAILABLE) {
@@ -56,6 +65,18 @@ impl Metadata {
                 let place = PartitionRef { topic, partition: partition.partition_index as u32 };
                 self.on_leader(place, partition.leader_id, partition.leader_epoch);
             }
+        }
+    }
+
+    /// librdkafka's transactions hang if a coordinator's broker leaves the list. Only a removal or a long absence may cause that.
+    fn check_no_broker_is_dropped(&self, cx: &mut Cx, before: &BTreeMap<i32, Node>) {
+        let is_listed = |node: &Node| self.nodes.values().any(|listed| listed.has_broker_of(*node));
+        if let Some(dropped) = before.values().find(|node| !is_listed(node))
+            && cx.now() < LISTED_WHILE_ABSENT
+            && cx.plan().joins.is_empty()
+            && !cx.is_damaged()
+        {
+            cx.violated(Violation::new("Kafka error", format!("{dropped:?} has left the list")));
         }
     }
 
@@ -126,8 +147,6 @@ pub fn is_retriable(error: KafkaError) -> bool {
             | KafkaError::UNKNOWN_TOPIC_ID
             | KafkaError::NOT_LEADER_OR_FOLLOWER
             | KafkaError::KAFKA_STORAGE_ERROR
-            | KafkaError::FENCED_LEADER_EPOCH
-            | KafkaError::UNKNOWN_LEADER_EPOCH
             | KafkaError::OFFSET_NOT_AVAILABLE
     )
 }

@@ -76,6 +76,8 @@ struct Flight {
     correlation: i32,
     /// All earlier batches had their result when this attempt began.
     was_oldest: bool,
+    /// The same node has refused the oldest batch, with a retriable error, while this attempt was in flight.
+    is_behind_refused: bool,
 }
 
 impl std::fmt::Debug for Batch {
@@ -206,8 +208,12 @@ impl Producer {
         };
         for (place, index) in indexes {
             let queue = self.queues.entry(place).or_default();
-            queue.batches[index].flight =
-                Some(Flight { node, correlation, was_oldest: index == 0 });
+            queue.batches[index].flight = Some(Flight {
+                node,
+                correlation,
+                was_oldest: index == 0,
+                is_behind_refused: false,
+            });
             if self.mode == Mode::NoAcks {
                 // The producer cannot tell when a batch has arrived, so a change of leaders may reorder its records.
                 queue.batches[index].ids.iter().for_each(|id| cx.checks_mut().order.excuse(*id));
@@ -347,10 +353,23 @@ impl Queue {
                 }
                 self.needs_epoch = true;
             }
+            // librdkafka would begin a new epoch, and store its unanswered batches twice.
+            (KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER, Some(sequence))
+                if flight.is_behind_refused
+                    && sequence + batch.ids.len() as u32 == self.next_sequence =>
+            {
+                reply.unexpected(cx, error);
+            }
             (KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER, Some(_))
             | (KafkaError::REQUEST_TIMED_OUT, _) => {}
             _ if is_refused => {}
             _ => reply.unexpected(cx, error),
+        }
+        if is_refused && flight.was_oldest {
+            let later = self.batches.iter_mut().filter_map(|batch| batch.flight.as_mut());
+            for later in later.take_while(|later| later.node == flight.node) {
+                later.is_behind_refused = true;
+            }
         }
         if mode == Mode::LeaderAcks {
             self.batches.remove(index).expect("it was in flight").fail(cx, is_refused);

@@ -3,9 +3,9 @@
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, Api, EndTxnRequest, FetchRequest,
-    ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestTopic, TransactionTopic, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, Api, ApiVersionsRequest, EndTxnRequest,
+    FetchRequest, ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic,
+    OffsetFetchRequest, OffsetFetchRequestTopic, TransactionTopic, TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use corelog_protocol::ids::PartitionId;
@@ -60,6 +60,15 @@ impl Kafka {
         let topic = scene.cluster.shard(0).view().topic("t").unwrap();
         let index = topic.index_of(partition).unwrap().cast_signed();
         Self { coordinator: scene.connect_kafka(0), scene, producer, partition, index }
+    }
+
+    fn become_librdkafka(&mut self) {
+        let greeting = ApiVersionsRequest {
+            client_software_name: "librdkafka".into(),
+            client_software_version: "2".into(),
+            ..Default::default()
+        };
+        self.scene.kafka_call(self.coordinator, 3, &greeting);
     }
 
     fn add_request(&self) -> AddPartitionsToTxnRequest {
@@ -286,4 +295,42 @@ fn second_batch_of_a_version_2_transaction_cannot_overtake_the_first() {
         errors,
         [KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER, KafkaError::NONE, KafkaError::NONE]
     );
+}
+
+/// librdkafka aborts although its AddPartitionsToTxn was lost, and dies of `INVALID_TXN_STATE`.
+#[test]
+fn abort_of_a_transaction_that_never_arrived_sends_librdkafka_to_a_new_epoch() {
+    let mut kafka = Kafka::new();
+    kafka.add_and_produce("committed");
+    assert_eq!(kafka.end(V1, true), KafkaError::NONE);
+    assert_eq!(kafka.end(V1, false), KafkaError::INVALID_TXN_STATE);
+
+    kafka.become_librdkafka();
+    assert_eq!(kafka.end(V1, false), KafkaError::INVALID_PRODUCER_ID_MAPPING);
+}
+
+#[test]
+fn librdkafka_is_woken_by_a_closed_connection_only_if_it_stands_still_after_adding_offsets() {
+    let mut kafka = Kafka::new();
+    let disconnects_after = |kafka: &mut Kafka, commits: bool| {
+        let EndTxnRequest { transactional_id, producer_id, producer_epoch, .. } =
+            kafka.end_request(true);
+        let group_id = "g".into();
+        let add =
+            AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id };
+        assert_eq!(
+            kafka.scene.kafka_call(kafka.coordinator, V1, &add).error_code,
+            KafkaError::NONE
+        );
+        if commits {
+            assert_eq!(kafka.end(V1, true), KafkaError::NONE);
+        }
+        kafka.scene.pass(Nanos::from_secs(7));
+        kafka.scene.cluster.counter(0, 0, "kafka_disconnects")
+    };
+
+    assert_eq!(disconnects_after(&mut kafka, false), 0);
+    kafka.become_librdkafka();
+    assert_eq!(disconnects_after(&mut kafka, true), 0);
+    assert_eq!(disconnects_after(&mut kafka, false), 1);
 }

@@ -1,0 +1,213 @@
+//! Answers around a failover that the protocol allows, and that a real client does not survive.
+
+use std::sync::Arc;
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    Api, ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest, OffsetFetchRequest,
+    OffsetFetchRequestTopic,
+};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_shard::event::Event;
+use corelog_sim::cluster::{Cluster, number};
+
+use super::world::Client;
+
+const MOMENT: Nanos = Nanos::from_millis(100);
+const SECONDS: Nanos = Nanos::from_secs(4);
+
+const LIBRDKAFKA: &str = "librdkafka";
+const JAVA: &str = "apache-kafka-java";
+const FRANZ_GO: &str = "kgo";
+
+/// Three brokers with a lane each, the topic "t", and the coordinators of groups.
+fn begun() -> Cluster {
+    let mut cluster = Cluster::with(&[1; 3], |config| {
+        config.lanes_per_shard = 1;
+        let host = format!("host{}", config.broker).into();
+        config.kafka_endpoint =
+            Some(KafkaEndpoint { host, port: 9092, layout: NodeLayout::Brokers });
+    });
+    cluster.pass(SECONDS);
+    cluster.create_topic("t", 3, None, MOMENT);
+    call(&mut cluster, 0, JAVA, 2, &find_coordinator()).expect("a response");
+    cluster
+}
+
+fn connect(cluster: &mut Cluster, broker: usize, software: &str) -> Client {
+    let greeting = ApiVersionsRequest {
+        client_software_name: software.into(),
+        client_software_version: "1".into(),
+        ..Default::default()
+    };
+    let world = cluster.world(broker);
+    let client = world.connect_kafka(0);
+    world.kafka_call(client, 3, &greeting);
+    client
+}
+
+/// Sends a request on a new connection of this software. `None` if no response comes.
+fn call<R: Api>(
+    cluster: &mut Cluster,
+    broker: usize,
+    software: &str,
+    version: i16,
+    request: &R,
+) -> Option<R::Response> {
+    let client = connect(cluster, broker, software);
+    cluster.world(broker).kafka_ask(client, version, 1, request);
+    cluster.pass(SECONDS);
+    cluster.world(broker).kafka_take::<R>(client, version).map(|(_, response)| response)
+}
+
+fn find_coordinator() -> FindCoordinatorRequest {
+    FindCoordinatorRequest { key: "g".into(), ..Default::default() }
+}
+
+/// The index of the broker that coordinates the group "g".
+fn coordinator(cluster: &mut Cluster) -> usize {
+    let response = call(cluster, 0, JAVA, 2, &find_coordinator()).expect("a response");
+    usize::try_from(response.node_id - 1).expect("a node")
+}
+
+fn all_topics() -> MetadataRequest {
+    MetadataRequest { topics: None, ..Default::default() }
+}
+
+#[test]
+fn librdkafka_sees_a_dead_broker_without_leaderships_for_a_quarter_of_an_hour() {
+    let mut cluster = begun();
+    cluster.kill(2);
+    cluster.pass(SECONDS);
+    let listed = |cluster: &mut Cluster, software| {
+        let response = call(cluster, 0, software, 13, &all_topics()).expect("a response");
+        for partition in &response.topics[0].partitions {
+            assert!(partition.leader_id != 3 && !partition.isr_nodes.contains(&3), "{partition:?}");
+        }
+        response.brokers.iter().map(|node| node.node_id).collect::<Vec<_>>()
+    };
+
+    assert_eq!(listed(&mut cluster, LIBRDKAFKA), [1, 2, 3]);
+    assert_eq!(listed(&mut cluster, JAVA), [1, 2]);
+
+    cluster.pass(Nanos::from_secs(15 * 60));
+    assert_eq!(listed(&mut cluster, LIBRDKAFKA), [1, 2]);
+}
+
+#[test]
+fn only_clients_that_need_leader_epochs_get_them() {
+    let mut cluster = begun();
+    let mut epoch = |software| {
+        let response = call(&mut cluster, 0, software, 13, &all_topics()).expect("a response");
+        response.topics[0].partitions[0].leader_epoch
+    };
+    assert_eq!([LIBRDKAFKA, JAVA, FRANZ_GO].map(&mut epoch), [-1, -1, 1]);
+}
+
+#[test]
+fn follower_that_is_far_behind_is_not_in_sync_and_not_offline() {
+    let mut cluster = begun();
+    let lane = cluster.shard(0).view().topic("t").unwrap().assignments[0].lane;
+    let leader = cluster.shard(0).view().lane(lane).unwrap().leader_id().unwrap();
+    let behind = (0..3).map(number).find(|broker| *broker != leader).unwrap();
+
+    // An evaluation from before an election may name the present leader.
+    let out_of_sync: [(LaneId, BrokerId); 2] = [(lane, behind), (lane, leader)];
+    cluster.world(0).tell(0, Event::SyncMeasured { out_of_sync: Arc::new(out_of_sync.into()) });
+
+    let response = call(&mut cluster, 0, JAVA, 13, &all_topics()).expect("a response");
+    let partitions = &response.topics[0].partitions;
+    let sizes: Vec<_> = partitions.iter().map(|partition| partition.isr_nodes.len()).collect();
+    assert_eq!(sizes, [2, 3, 3]);
+    assert!(!partitions[0].isr_nodes.contains(&behind.0.cast_signed()));
+    assert!(partitions[0].offline_replicas.is_empty());
+}
+
+#[test]
+fn failed_offset_fetch_makes_each_client_ask_again() {
+    let mut cluster = begun();
+    let coordinator = coordinator(&mut cluster);
+    let topic = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] };
+    let request = OffsetFetchRequest {
+        group_id: "g".into(),
+        topics: Some(vec![topic]),
+        ..Default::default()
+    };
+    let errors = |cluster: &mut Cluster, broker, software| {
+        let response = call(cluster, broker, software, 7, &request).expect("a response");
+        (response.error_code, response.topics[0].partitions[0].error_code)
+    };
+
+    // The first broker cannot confirm that it is the coordinator, and the second is none.
+    cluster.isolate(coordinator);
+    let moved = KafkaError::NOT_COORDINATOR;
+    for broker in [coordinator, bystander(&mut cluster, coordinator)] {
+        assert_eq!(errors(&mut cluster, broker, JAVA), (moved, moved));
+        let unstable = KafkaError::UNSTABLE_OFFSET_COMMIT;
+        assert_eq!(errors(&mut cluster, broker, LIBRDKAFKA), (moved, unstable));
+    }
+}
+
+/// The broker that is neither the isolated one nor its successor as the coordinator.
+fn bystander(cluster: &mut Cluster, isolated: usize) -> usize {
+    cluster.pass(SECONDS);
+    let response = call(cluster, (isolated + 1) % 3, JAVA, 2, &find_coordinator()).unwrap();
+    let successor = usize::try_from(response.node_id - 1).expect("a node");
+    3 - isolated - successor
+}
+
+#[test]
+fn find_coordinator_waits_for_the_end_of_an_election() {
+    let mut cluster = begun();
+    let dead = coordinator(&mut cluster);
+    let (asked, request) = ((dead + 1) % 3, find_coordinator());
+
+    // The requests fall into each phase of the failover.
+    cluster.kill(dead);
+    let clients: Vec<_> = (0..100)
+        .map(|_| {
+            let client = cluster.world(asked).connect_kafka(0);
+            cluster.world(asked).kafka_ask(client, 2, 1, &request);
+            cluster.pass(Nanos::from_millis(10));
+            client
+        })
+        .collect();
+
+    cluster.pass(SECONDS);
+    for client in clients {
+        let (_, response) =
+            cluster.world(asked).kafka_take::<FindCoordinatorRequest>(client, 2).unwrap();
+        assert_eq!(response.error_code, KafkaError::NONE, "{response:?}");
+    }
+}
+
+#[test]
+fn librdkafka_loses_its_connection_while_no_coordinator_can_be_named() {
+    let mut cluster = begun();
+    cluster.isolate(0);
+    let of_java = call(&mut cluster, 0, JAVA, 2, &find_coordinator()).expect("a response");
+    assert_eq!(of_java.error_code, KafkaError::COORDINATOR_NOT_AVAILABLE);
+
+    assert_eq!(call(&mut cluster, 0, LIBRDKAFKA, 2, &find_coordinator()), None);
+    assert_eq!(cluster.counter(0, 0, "kafka_disconnects"), 1);
+}
+
+#[test]
+fn librdkafka_keeps_its_last_connection_until_a_majority_has_returned() {
+    let mut cluster = begun();
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.pass(SECONDS);
+    assert_eq!(call(&mut cluster, 0, JAVA, 13, &all_topics()), None);
+    assert_eq!(cluster.counter(0, 0, "kafka_disconnects"), 1);
+
+    let client = connect(&mut cluster, 0, LIBRDKAFKA);
+    cluster.world(0).kafka_ask(client, 13, 1, &all_topics());
+    cluster.pass(SECONDS);
+    cluster.restart(1);
+    cluster.pass(SECONDS);
+    let (_, response) = cluster.world(0).kafka_take::<MetadataRequest>(client, 13).unwrap();
+    assert_eq!(response.topics.len(), 1);
+}
