@@ -10,6 +10,7 @@ from .processes import Failure, Process, wait_until
 
 SHARDS = 2
 EXIT_PORT_IN_USE = 68
+FIRST_GROUP = 61_000
 
 
 @dataclass
@@ -18,6 +19,7 @@ class Layout:
     nodes: str
     first_port: int
     secure: bool = False  # only for Corelog, whose admin port is then open too
+    own_groups: bool = False  # each broker runs with a group id of its own, by which a firewall can tell its packets; needs root
     default_partitions: int = 1
     auto_create_topics: bool = True
     session_timeout_ms: int = 45_000  # of members with the protocol `consumer`; classic members choose their own
@@ -27,7 +29,7 @@ class Layout:
 
 
 class Cluster:
-    """Brokers are numbered from 1. A subclass has `prepare`, `command` and `nodes_per_broker`."""
+    """Brokers are numbered from 1. A subclass has `prepare`, `command`, `nodes_per_broker`, `inner_ports`, `transfer_leaders` and `set_copies`."""
 
     def __init__(self, name, folder, layout):
         self.name = name
@@ -39,6 +41,7 @@ class Cluster:
         self.all_brokers_up = threading.Lock()  # a `Killer` holds it while a broker is away
         self._folder = folder
         self._processes = {}
+        self._partitions = {}
         self._port_retries = 3
 
     def port(self, number):
@@ -51,6 +54,9 @@ class Cluster:
     def inner_port(self, number):
         """Corelog's own protocol, or the traffic between Kafka's brokers."""
         return self.layout.first_port + 60 + number
+
+    def group(self, number):
+        return FIRST_GROUP + number
 
     def data(self, number):
         return self._folder / "data" / f"{self.name}-{number}"
@@ -70,11 +76,16 @@ class Cluster:
         return self
 
     def start_broker(self, number):
-        self._processes[number] = Process(self.command(number), self._folder / f"{self.name}-{number}.log")
+        launcher = ["setpriv", f"--regid={self.group(number)}", "--keep-groups"] if self.layout.own_groups else []
+        self._processes[number] = Process(launcher + self.command(number), self._folder / f"{self.name}-{number}.log")
 
     def kill_broker(self, number):
         self.check_running()
         self._processes.pop(number).kill()
+
+    def stop_broker(self, number):
+        self.check_running()
+        self._processes.pop(number).stop()
 
     def kill(self):
         for number in list(self._processes):
@@ -101,6 +112,11 @@ class Cluster:
     def create_topic(self, name, partitions, configs=None):
         with self.all_brokers_up:
             wire.create_topic(self.port(1), self.login, name, partitions, configs or {})
+        self._partitions[name] = partitions
+
+    def delete_topic(self, name):
+        wire.delete_topic(self.port(1), self.login, name)
+        del self._partitions[name]
 
     def pid(self, number):
         return self._processes[number].pid()
@@ -132,6 +148,17 @@ class Corelog(Cluster):
 
     def nodes_per_broker(self):
         return SHARDS if self.layout.nodes == "shards" else 1
+
+    def inner_ports(self, number):
+        return [self.inner_port(number)]
+
+    def transfer_leaders(self, chance):
+        """Gives each lane a random leader."""
+        for lane in json.loads(self.native("cluster", "status", "--all", "--json"))["lanes"]:
+            self.native("cluster", "transfer", "--lane", lane["lane"], "--to", chance.choice(self.numbers))
+
+    def set_copies(self, count, _chance):
+        self.native("cluster", "replicas", count, "--yes")
 
     def prepare(self, number):
         layout = self.layout
@@ -177,6 +204,29 @@ class Kafka(Cluster):
 
     def controller_port(self, number):
         return self.layout.first_port + 70 + number
+
+    def inner_ports(self, number):
+        return [self.inner_port(number), self.controller_port(number)]
+
+    def transfer_leaders(self, chance):
+        """Gives each partition of the suite's topics a random leader."""
+        self.set_copies(self.replicas, chance)
+        election = ["--bootstrap-server", self.bootstrap, "--election-type", "preferred", "--all-topic-partitions"]
+        processes.run(java.tool("LeaderElectionCommand", *election), may_fail=True)
+
+    def set_copies(self, count, chance):
+        """Reassigns the partitions of the suite's topics to random brokers."""
+        partitions = [(name, index) for name, size in self._partitions.items() for index in range(size)]
+        plan = [{"topic": name, "partition": index, "replicas": chance.sample(list(self.numbers), count)} for name, index in partitions]
+        file = self._folder / "reassignment.json"
+        file.write_text(json.dumps({"version": 1, "partitions": plan}))
+
+        def reassign(*options):
+            common = ["--bootstrap-server", self.bootstrap, "--reassignment-json-file", file]
+            return processes.run(java.tool("reassign.ReassignPartitionsCommand", *common, *options))
+
+        reassign("--execute")
+        wait_until(lambda: "in progress" not in reassign("--verify", "--preserve-throttles"), 300, "the reassignment is complete")
 
     def prepare(self, number):
         layout = self.layout

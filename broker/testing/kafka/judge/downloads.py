@@ -58,6 +58,10 @@ def kcat():
     return _debian_program("kcat", "kcat")
 
 
+def nftables():
+    return _debian_program("nft", "nftables", "iproute2")
+
+
 def testssl():
     return _debian_program("testssl", "testssl.sh", "bind9-host")
 
@@ -169,6 +173,13 @@ def go_clients():
     return _go_program("clients")
 
 
+def history_in_go():
+    """A module of its own: franz-go would raise the versions of the libraries that the other programs test with."""
+    program = CACHE / "programs" / "history"
+    _run(PROGRAMS / "history", "go", "build", "-buildvcs=false", "-o", program, ".")
+    return program
+
+
 def kafka_python():
     """Returns the folder of the source package. The packages that its tests need are in its folder `packages`."""
     source = f"kafka_python-{KAFKA_PYTHON}"
@@ -248,9 +259,9 @@ def connectors():
     return _cached(f"connectors-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}", build)
 
 
-def _java_program(name, class_path):
+def _java_program(name, class_path, folder=PROGRAMS):
     """Compiles one of our own programs, and returns its class path."""
-    source = PROGRAMS / f"{name}.java"
+    source = folder / f"{name}.java"
 
     def build(folder):
         _run(folder, "javac", "-proc:none", "-cp", class_path, "-d", ".", source)
@@ -260,6 +271,10 @@ def _java_program(name, class_path):
 
 def transactions():
     return _java_program("Transactions", kafka())
+
+
+def history_in_java():
+    return _java_program("History", kafka(), PROGRAMS / "history")
 
 
 def flink_job():

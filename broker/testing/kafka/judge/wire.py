@@ -11,6 +11,7 @@ from .processes import expect
 METADATA = 3
 SASL_HANDSHAKE = 17
 CREATE_TOPICS = 19
+DELETE_TOPICS = 20
 SASL_AUTHENTICATE = 36
 
 
@@ -62,3 +63,10 @@ def create_topic(port, login, name, partitions, configs):
     response = _call(port, login, CREATE_TOPICS, 4, struct.pack(">i", 1) + topic + struct.pack(">i?", timeout_ms, False))
     (error,) = struct.unpack_from(">h", response, 8 + len(_string(name)))
     expect(error, 0, f"error code of creating the topic {name}")
+
+
+def delete_topic(port, login, name):
+    timeout_ms = 240_000
+    response = _call(port, login, DELETE_TOPICS, 1, struct.pack(">i", 1) + _string(name) + struct.pack(">i", timeout_ms))
+    (error,) = struct.unpack_from(">h", response, 8 + len(_string(name)))
+    expect(error, 0, f"error code of deleting the topic {name}")

@@ -3,11 +3,10 @@
 Arguments: the brokers, the input topic, its partition, the output topic, the group, the transactional id, and the records per transaction.
 """
 
-import os
 import random
 import sys
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 
 brokers, source, partition, target, group, transactional_id, size = sys.argv[1:]
 partition = int(partition)
@@ -42,17 +41,6 @@ def rewind():
     return max(committed.offset, 0)
 
 
-def send_offsets(offsets):
-    """librdkafka 2.16 may wait for minutes for a group coordinator that has left the metadata. Only a new producer gets on."""
-    try:
-        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 10)
-    except KafkaException as failure:
-        if failure.args[0].code() != KafkaError._TIMED_OUT:
-            raise
-        print("the offsets were not sent in time: starting again", flush=True)
-        os.execv(sys.executable, [sys.executable, *sys.argv])
-
-
 def copy(records):
     """Returns whether the transaction was committed."""
     producer.begin_transaction()
@@ -60,7 +48,7 @@ def copy(records):
         for record in records:
             producer.produce(target, record.value(), record.key())
         offsets = [TopicPartition(source, partition, records[-1].offset() + 1)]
-        retried(send_offsets, offsets)
+        retried(producer.send_offsets_to_transaction, offsets, consumer.consumer_group_metadata())
         if random.random() < 0.7:
             retried(producer.commit_transaction)
             return True

@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, kafka_python, kills, librdkafka, mirror, shares, speed, spring, streams, testssl
+from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, history, kafka_python, kills, librdkafka, mirror, shares, speed, spring, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -10,6 +10,7 @@ SUITES = {
     "commands": commands.suite,
     "differential": differential.suite,
     "kills": kills.suite,
+    "history": history.suite,
     "shares": shares.suite,
     "streams": streams.suite,
     "copier": copier.suite,
