@@ -80,6 +80,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A certificate expires soon. Run `corelog cluster status` for the next step." }
+      - alert: CorelogNamingNotInForce
+        expr: max by (job) (corelog_health_findings{condition="naming_not_in_force"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "A new `tls.principal` is not in force. Run `corelog cluster status` for the reason." }
+      - alert: CorelogRuleNeverMatches
+        expr: max by (job) (corelog_health_findings{condition="rule_never_matches"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "An access rule names a certificate that cannot exist. Run `corelog cluster status` for its name." }
       - alert: CorelogKeysNotReloaded
         expr: max by (job) (corelog_health_findings{condition="keys_not_reloaded"}) > 0
         for: 5m

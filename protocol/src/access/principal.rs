@@ -14,8 +14,7 @@ pub const PRINCIPAL_BYTES_MAX: usize = 512;
 const USER: &str = "User:";
 const ROLE: &str = "Role:";
 
-/// No user name has a `=`, so the holder of a certificate or a token can never pass for a user with a password.
-const CERTIFICATE_PREFIXES: [&str; 2] = ["CN=", "URI="];
+/// No user name has a `=`, so the holder of a token can never pass for a user with a password.
 const TOKEN_PREFIX: &str = "JWT=";
 
 /// A name that breaks a rule. The message states the rule and never quotes the name, which may come from a stranger.
@@ -44,8 +43,8 @@ pub fn check_user_name(name: &str) -> Result<(), NameError> {
 ///
 /// | Text | Meaning |
 /// | --- | --- |
-/// | `User:shop` | a user with a password |
-/// | `User:CN=shop`, `User:URI=spiffe://shop` | the holder of a client certificate |
+/// | `User:shop` | a user with a password, or a certificate that the cluster maps to this name |
+/// | `User:CN=shop`, `User:CN=shop,O=acme`, `User:URI=spiffe://shop` | the holder of a client certificate |
 /// | `User:JWT=shop` | the holder of a token with this subject |
 /// | `User:*` | in a rule: every client that has logged in |
 /// | `Role:billing` | in a rule: the members of a role |
@@ -88,13 +87,13 @@ impl Principal {
         check_user_name(name).map(|()| Self([ROLE, name].concat().into()))
     }
 
-    /// The principal of a client certificate. `name` is like `CN=shop` or `URI=spiffe://shop`.
+    /// The principal of a client certificate. `name` is like `CN=shop`, `CN=shop,O=acme` or `URI=spiffe://shop`.
     ///
     /// # Errors
-    /// If the name has another prefix, is empty or too long, or has a control character.
+    /// If the name is that of a user or a token, is empty or too long, or has a control character.
     pub fn certificate(name: &str) -> Result<Self, NameError> {
-        if !CERTIFICATE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-            return Err(NameError { rule: "the name of a certificate begins with CN= or URI=" });
+        if !name.contains('=') || name.starts_with(TOKEN_PREFIX) {
+            return Err(NameError { rule: "the name of a certificate begins like CN= or URI=" });
         }
         Self::parse(&[USER, name].concat())
     }
@@ -119,10 +118,17 @@ impl Principal {
         &self.0
     }
 
-    /// The name, if this is a user with a password.
+    /// The name, if a user with a password can have it.
     #[must_use]
     pub fn user_name(&self) -> Option<&str> {
         self.0.strip_prefix(USER).filter(|name| check_user_name(name).is_ok())
+    }
+
+    /// The name, if only a certificate can have it.
+    #[must_use]
+    pub fn certificate_name(&self) -> Option<&str> {
+        let name = self.0.strip_prefix(USER)?;
+        (name.contains('=') && !name.starts_with(TOKEN_PREFIX)).then_some(name)
     }
 
     /// The name, if this is a role.
@@ -140,10 +146,12 @@ impl Principal {
 
 /// Checks a name from a certificate or a token, with its prefix.
 fn check_external_name(name: &str) -> Result<(), NameError> {
-    let mut prefixes = CERTIFICATE_PREFIXES.iter().chain(&[TOKEN_PREFIX]);
-    let Some(value) = prefixes.find_map(|prefix| name.strip_prefix(prefix)) else {
-        return Err(NameError { rule: "a name with a '=' begins with CN=, URI= or JWT=" });
-    };
+    let (prefix, value) = name.split_once('=').unwrap_or_default();
+    // A subject begins with the keyword or the number of an attribute.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.';
+    if prefix.is_empty() || !prefix.bytes().all(is_allowed) {
+        return Err(NameError { rule: "a name with a '=' begins like CN=, URI= or JWT=" });
+    }
     if value.is_empty() || USER.len() + name.len() > PRINCIPAL_BYTES_MAX {
         return Err(NameError { rule: "a principal has a name, and at most 512 bytes" });
     }

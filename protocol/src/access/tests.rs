@@ -6,9 +6,15 @@ fn shop() -> Principal {
 
 #[test]
 fn principals_of_every_form_are_parsed_and_invalid_ones_refused() {
-    for text in
-        ["User:a.b_c@d-9", "User:CN=a b", "User:URI=x://y?z=1", "User:JWT=é", "User:*", "Role:r"]
-    {
+    for text in [
+        "User:a.b_c@d-9",
+        "User:CN=a b",
+        "User:O=a,CN=b",
+        "User:URI=x://y?z=1",
+        "User:JWT=é",
+        "User:*",
+        "Role:r",
+    ] {
         assert_eq!(Principal::parse(text).unwrap().as_str(), text);
     }
     let long = [format!("User:{}", "a".repeat(129)), format!("User:CN={}", "a".repeat(505))];
@@ -19,7 +25,8 @@ fn principals_of_every_form_are_parsed_and_invalid_ones_refused() {
         "User:",
         "User:a b",
         "User:CN=",
-        "User:OU=a",
+        "User:O U=a",
+        "User:=a",
         "User:CN=a\n",
         "Role:*",
         "Role:CN=a",

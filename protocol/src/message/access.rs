@@ -133,6 +133,18 @@ impl AccessEdit {
         }
     }
 
+    /// The principal of the rule, the member of the role, or the user of the quota.
+    #[must_use]
+    pub fn principal(&self) -> Option<&Principal> {
+        match self {
+            Self::AddRule(rule) | Self::RemoveRule(rule) => Some(&rule.principal),
+            Self::AddMember(membership) | Self::RemoveMember(membership) => {
+                Some(&membership.member)
+            }
+            _ => self.quota_entity()?.user(),
+        }
+    }
+
     /// The entity whose quota the edit changes. That needs AlterConfigs on the cluster, and any other edit needs Alter.
     #[must_use]
     pub fn quota_entity(&self) -> Option<&QuotaEntity> {

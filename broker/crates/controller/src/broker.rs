@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_base::codec::{DecodeError, Field, Reader, Writer, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
 pub use corelog_base::limits::BROKERS_MAX;
 use corelog_base::limits::{CLUSTER_VERSION, SHARDS_MAX};
@@ -12,7 +12,11 @@ use corelog_protocol::ids::{BrokerId, Incarnation};
 pub use corelog_protocol::message::RACK_BYTES_MAX;
 use corelog_protocol::message::{DISKS_MAX, FailedPrecondition};
 
+use crate::access::CertificateNaming;
 use crate::nodes::KafkaEndpoint;
+
+/// Added to the encoded cluster version of a record that goes on with its options.
+const WITH_OPTIONS: u16 = 1 << 15;
 
 /// A broker as it registered itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +42,15 @@ pub struct BrokerRecord {
     pub age: u32,
     /// The highest cluster version that its program supports.
     pub cluster_version: u16,
+    /// Empty before cluster version 3.
+    pub options: BrokerOptions,
+}
+
+/// The settings of a broker that the other brokers must know, and that most brokers lack.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BrokerOptions {
+    /// The broker's `tls.principal`. `None`: the broker has no `tls.client_ca`.
+    pub naming: Option<CertificateNaming>,
 }
 
 impl BrokerRecord {
@@ -55,6 +68,7 @@ impl BrokerRecord {
             directories: [DirectoryId(0)].into(),
             age: 0,
             cluster_version: CLUSTER_VERSION,
+            options: BrokerOptions::default(),
         }
     }
 
@@ -81,7 +95,7 @@ impl BrokerRecord {
             && (1..=SHARDS_MAX).contains(&self.shards)
             && (1..=DISKS_MAX).contains(&self.directories.len())
             && self.directories.is_sorted_by(|one, next| one < next)
-            && self.cluster_version > 0
+            && (1..WITH_OPTIONS).contains(&self.cluster_version)
             && self.kafka.as_ref().is_none_or(|kafka| kafka.check(self.id, self.shards).is_ok())
     }
 }
@@ -97,11 +111,15 @@ impl Field for BrokerRecord {
         writer.u16(self.shards);
         writer.put(&self.directories);
         writer.u32(self.age);
-        writer.u16(self.cluster_version);
+        if self.options == BrokerOptions::default() {
+            return writer.u16(self.cluster_version);
+        }
+        writer.u16(self.cluster_version | WITH_OPTIONS);
+        write_optional(writer, &self.options.naming);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let record = Self {
+        let mut record = Self {
             id: BrokerId(reader.u32()?),
             incarnation: Incarnation(reader.u64()?),
             life: reader.u64()?,
@@ -112,7 +130,15 @@ impl Field for BrokerRecord {
             directories: reader.get()?,
             age: reader.u32()?,
             cluster_version: reader.u16()?,
+            options: BrokerOptions::default(),
         };
+        if record.cluster_version & WITH_OPTIONS != 0 {
+            record.cluster_version -= WITH_OPTIONS;
+            record.options = BrokerOptions { naming: read_optional(reader)? };
+            if record.options == BrokerOptions::default() {
+                return Err(DecodeError);
+            }
+        }
         if record.is_valid() { Ok(record) } else { Err(DecodeError) }
     }
 }

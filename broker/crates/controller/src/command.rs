@@ -33,6 +33,7 @@
 //! tag 32 Upgrade:           version u16
 //! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
 //! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64    from cluster version 3 on
+//! tag 50 SetCertificateNaming: naming                          from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -40,7 +41,8 @@
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
 //! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, count u8, count x directory u16,
-//!           age u32, cluster version u16
+//!           age u32, cluster version u16. From cluster version 3 on, its highest bit says that options follow
+//! options:  0 u8, or 1 u8 and the naming: the text of `tls.principal`
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
@@ -58,6 +60,7 @@ use corelog_protocol::message::{
     AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier, QUEUES_PER_TOPIC_MAX,
 };
 
+use super::access::CertificateNaming;
 use super::broker::BrokerRecord;
 use super::config::{ConfigEdit, TopicConfigs};
 use super::group_configs::GroupConfigEdit;
@@ -240,6 +243,10 @@ pub enum Command {
         now: Wall,
         edits: Vec<AccessEdit>,
     },
+    /// Changes the principals of certificates. Refused if that would void a Deny.
+    SetCertificateNaming {
+        naming: CertificateNaming,
+    },
 }
 
 impl Command {
@@ -310,6 +317,7 @@ variants!(Command {
     32 => Upgrade { version },
     40 => Charged { account, command(read_charged, write_charged) },
     45 => TopicMarkQueues { topic, digest, marks(read_marks) },
+    50 => SetCertificateNaming { naming },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
@@ -409,6 +417,7 @@ mod tests {
             Command::SetReplicas { count: 3 },
             Command::SetCopyRate { bytes_per_second: 1 << 20 },
             Command::Upgrade { version: 2 },
+            Command::SetCertificateNaming { naming: "RULE:(.*)/$1/L,DEFAULT".parse().unwrap() },
             Command::LaneFence { lane, epoch },
             Command::LaneLeader { lane, epoch, broker: BrokerId(2), position },
             Command::LaneReassigned { lane, epoch },
@@ -439,6 +448,7 @@ mod tests {
             directories: [0, 2].map(DirectoryId).into(),
             age: 70_000,
             cluster_version: 1,
+            options: crate::BrokerOptions { naming: Some(CertificateNaming::Uri) },
         }
     }
 

@@ -2,13 +2,14 @@
 //!
 //! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, `files.rs` those
 //! for disks and erasure, `creators.rs` the quota of partitions, and `shares.rs` the shares of accounts.
-//! `image.rs` encodes the state for snapshots.
+//! `naming.rs` decides how certificates are named, and `image.rs` encodes the state for snapshots.
 
 mod brokers;
 mod creators;
 mod files;
 mod image;
 mod lanes;
+mod naming;
 mod shares;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
+pub use self::naming::NamingRefusal;
 use self::shares::{Holders, Item};
 pub use self::shares::{Resource, Share};
 use super::access::{AccessError, AccessTable};
@@ -421,6 +423,7 @@ impl State {
                 self.set_access(self.access.with_first_admin(name, verifiers))
             }
             Command::Access { now, edits } => self.set_access(self.access.edited(edits, *now)),
+            Command::SetCertificateNaming { naming } => self.set_naming(naming),
         }
     }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
+use corelog_controller::BrokerOptions;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
@@ -526,6 +527,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
             check_compressed: config.kafka.check_compressed,
         },
         kafka_endpoint: resources.kafka.as_ref().map(|kafka| kafka.endpoint().clone()),
+        options: BrokerOptions { naming: config.tls.naming() },
         rack: config.cluster.rack.as_str().into(),
         replicas_default: config.cluster.replicas as u8,
         detect: Nanos::from_millis(config.cluster.detect_ms),

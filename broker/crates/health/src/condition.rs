@@ -45,6 +45,8 @@ conditions! {
     ClockOff: "clock_off", Degraded;
     CertificateExpiring: "certificate_expiring", Degraded;
     KeysNotReloaded: "keys_not_reloaded", Degraded;
+    NamingNotInForce: "naming_not_in_force", Degraded;
+    RuleNeverMatches: "rule_never_matches", Degraded;
     AuditDropped: "audit_dropped", Degraded;
     ShareNearlyFull: "share_nearly_full", Degraded;
     ConnectionsRefused: "connections_refused", Degraded;

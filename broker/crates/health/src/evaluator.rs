@@ -8,6 +8,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{BROKERS_MAX, FINDINGS_MAX, Finding, HealthReply, Peer};
 
+use super::access_rules::AccessFindings;
 use super::disk_quotas::{self, DiskQuotas};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
@@ -34,6 +35,7 @@ pub struct Evaluator {
     affected: AffectedTopics,
     findings: Findings,
     disk_quotas: Arc<DiskQuotas>,
+    access: AccessFindings,
     unreachable: BTreeSet<BrokerId>,
 }
 
@@ -86,6 +88,7 @@ impl Evaluator {
         cluster_rules::apply(&mut round);
         broker_rules::apply(&mut round);
         share_rules::apply(&mut round);
+        self.access.apply(&mut round);
 
         self.unreachable = round.unreachable;
         let mut before = std::mem::replace(&mut self.findings, round.findings);

@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access_rules;
 pub mod activity;
 mod broker_rules;
 mod cluster_rules;

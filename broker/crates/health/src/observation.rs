@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use corelog_base::io::time::{Now, Wall};
+use corelog_controller::BrokerRecord;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
 use corelog_protocol::message::{AccountUse, DirectorySpace, GroupSummary, SlowRequest};
@@ -56,6 +57,8 @@ pub struct Totals {
 pub struct ClusterFacts {
     pub now: Now,
     pub me: BrokerId,
+    /// This broker by its configuration. The metadata may lack the record, or its options.
+    pub own_record: BrokerRecord,
     pub view: Arc<View>,
     pub membership: Membership,
     /// All brokers, including this one. Before the cluster has formed: those of the configuration.

@@ -3,45 +3,26 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use corelog_base::io::connection::CertificateNames;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use serde::{Deserialize, Serialize};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
 
-use crate::KeyError;
+use crate::{KeyError, subject};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// The part of a client's certificate that names its principal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PrincipalSource {
-    /// The common name of the subject: `User:CN=shop`.
-    #[default]
-    Cn,
-    /// The URI among the alternative names: `User:URI=spiffe://example.org/shop`.
-    Uri,
-}
-
-/// Why a verified certificate names no principal.
+/// Why a handshake has proved nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentifyError {
     #[error("the TLS handshake is not complete")]
     Incomplete,
     #[error("the client's certificate cannot be parsed")]
     Malformed,
-    #[error(
-        "the client's certificate must have exactly one common name, or `tls.principal` must be \"uri\""
-    )]
-    CommonNames,
-    #[error(
-        "the client's certificate must have exactly one URI, or `tls.principal` must be \"cn\""
-    )]
-    Uris,
     #[error("the certificate of the cluster key names no broker and no other known holder")]
     UnknownHolder,
 }
@@ -66,27 +47,31 @@ impl Parsed {
     }
 
     /// The only common name of the subject. With two, different programs would pick different ones.
-    pub(crate) fn common_name(&self) -> Result<String, IdentifyError> {
+    pub(crate) fn common_name(&self) -> Option<String> {
         let subject = self.0.tbs_certificate().subject();
-        let names = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME);
-        let name = only(names).ok_or(IdentifyError::CommonNames)?;
-        let name = DirectoryString::try_from(&name.value).map_err(|_| IdentifyError::Malformed)?;
-        Ok(name.value().into_owned())
+        let name = only(subject.iter().filter(|attribute| attribute.oid == COMMON_NAME))?;
+        let name = DirectoryString::try_from(&name.value).ok()?;
+        Some(name.value().into_owned())
     }
 
-    /// The name of the principal, without `User:`.
-    pub(crate) fn principal(&self, source: PrincipalSource) -> Result<String, IdentifyError> {
-        if source == PrincipalSource::Cn {
-            return Ok(format!("CN={}", self.common_name()?));
-        }
+    /// The only URI among the alternative names.
+    fn uri(&self) -> Option<String> {
         let extension = self.0.tbs_certificate().get_extension::<SubjectAltName>();
-        let extension = extension.map_err(|_| IdentifyError::Malformed)?;
-        let (_is_critical, names) = extension.ok_or(IdentifyError::Uris)?;
+        let (_is_critical, names) = extension.ok()??;
         let uris = names.0.iter().filter_map(|name| match name {
-            GeneralName::UniformResourceIdentifier(uri) => Some(uri.as_str()),
+            GeneralName::UniformResourceIdentifier(uri) => Some(uri.as_str().to_owned()),
             _ => None,
         });
-        Ok(format!("URI={}", only(uris).ok_or(IdentifyError::Uris)?))
+        only(uris)
+    }
+
+    pub(crate) fn names(&self) -> Result<CertificateNames, IdentifyError> {
+        let subject = subject::print(self.0.tbs_certificate().subject());
+        Ok(CertificateNames {
+            subject: subject.ok_or(IdentifyError::Malformed)?,
+            common_name: self.common_name(),
+            uri: self.uri(),
+        })
     }
 
     pub(crate) fn not_after(&self) -> SystemTime {

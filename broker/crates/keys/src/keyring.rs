@@ -23,8 +23,7 @@ use crate::key_source::KeySource;
 use crate::tls::{ALPN_KEY, Configs, PROVIDER, Port, Sources};
 use crate::watched::{Content, Watched};
 use crate::{
-    ClusterKey, Expiry, IdentifyError, Identity, KeyError, PrincipalSource, TokenError,
-    TokenSettings, VerifiedToken,
+    ClusterKey, Expiry, IdentifyError, Identity, KeyError, TokenError, TokenSettings, VerifiedToken,
 };
 
 /// The files and names from which a [`Keyring`] is made.
@@ -55,7 +54,6 @@ pub struct ClientAuthority {
     pub certificates: PathBuf,
     /// With this file, each authority of a client's chain needs a list in it.
     pub revocation_lists: Option<PathBuf>,
-    pub principal: PrincipalSource,
 }
 
 /// Counters that grow when an open connection may have lost its trust. See [`Keyring::still_trusts`].
@@ -197,7 +195,7 @@ impl Keyring {
     /// Returns what the complete handshake of an accepted connection has proved.
     ///
     /// # Errors
-    /// If its certificate names no principal. The connection must be closed then.
+    /// If its certificate is malformed. The connection must be closed then.
     pub fn identify(&self, connection: &ServerConnection) -> Result<Transport, IdentifyError> {
         if connection.is_handshaking() {
             return Err(IdentifyError::Incomplete);
@@ -206,19 +204,17 @@ impl Keyring {
         let certificate = certificate.map(Parsed::new).transpose()?;
         // Only one configuration selects this protocol, and it trusts the cluster's authorities alone.
         if connection.alpn_protocol() == Some(ALPN_KEY) {
-            let name = certificate.ok_or(IdentifyError::UnknownHolder)?.common_name()?;
-            return holder_named(&name)
-                .map(Transport::ClusterKey)
-                .ok_or(IdentifyError::UnknownHolder);
+            let name = certificate.and_then(|certificate| certificate.common_name());
+            let holder = name.and_then(|name| holder_named(&name));
+            return holder.map(Transport::ClusterKey).ok_or(IdentifyError::UnknownHolder);
         }
-        let Some((certificate, authority)) =
-            certificate.zip(self.settings.client_authority.as_ref())
+        let Some(certificate) = certificate.filter(|_| self.settings.client_authority.is_some())
         else {
             return Ok(Transport::Tls);
         };
         let end = certificate.not_after().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Transport::ClientCertificate {
-            name: certificate.principal(authority.principal)?,
+            names: Box::new(certificate.names()?),
             expires_at: Wall(i64::try_from(end.as_millis()).unwrap_or(i64::MAX)),
         })
     }

@@ -22,6 +22,7 @@ mod files;
 mod key_file;
 mod key_source;
 mod keyring;
+mod subject;
 pub mod testing;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ mod tls;
 mod token;
 mod watched;
 
-pub use certificate::{Expiry, IdentifyError, PrincipalSource};
+pub use certificate::{Expiry, IdentifyError};
 pub use cluster_key::{AdminVerifiers, ClusterKey, Identity, RotationStep};
 pub use corelog_base::io::connection::KeyHolder;
 pub use error::KeyError;

@@ -136,6 +136,7 @@ fn cluster() -> Vec<Command> {
             age: 9,
             directories: [0, 1].map(DirectoryId).into(),
             cluster_version: 1,
+            options: Default::default(),
         },
     };
     let mut commands: Vec<Command> = (1..=4).map(register).collect();

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
+use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
@@ -351,8 +351,10 @@ fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {
     let grant = AccessChange { edits: [&[AccessEdit::AddRule(rule)], quotas].concat() };
     rig.receive_in_pieces(superuser, Encoder::new().encode(&grant, 2));
     rig.receive_in_pieces(superuser, Encoder::new().encode(&topic_create("cost", 1), 3));
-    let certificate =
-        Transport::ClientCertificate { name: "CN=shop".into(), expires_at: Wall(i64::MAX) };
+    let certificate = Transport::ClientCertificate {
+        names: CertificateNames::for_test("CN=shop"),
+        expires_at: Wall(i64::MAX),
+    };
     let conn = rig.connect_with(1, certificate);
     let head = Produce::new(PartitionId(1), Durability::QuorumDurable);
     let frame = produce_with(head, 4, &batch(&"x".repeat(100), 1));

@@ -36,13 +36,30 @@ pub enum Transport {
     /// TLS without a client certificate.
     Tls,
     /// TLS with a certificate of the operator's authority for clients.
-    ClientCertificate {
-        /// Such as `CN=shop` or `URI=spiffe://example.org/shop`.
-        name: String,
-        expires_at: Wall,
-    },
+    ClientCertificate { names: Box<CertificateNames>, expires_at: Wall },
     /// TLS with a certificate of the cluster's own authority.
     ClusterKey(KeyHolder),
+}
+
+/// The parts of a client's certificate from which its principal can be made.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateNames {
+    /// As Java prints it by RFC 2253: `CN=shop,OU=prod,O=acme`.
+    pub subject: String,
+    /// `None` unless the subject has exactly one. With two, different programs would pick different ones.
+    pub common_name: Option<String>,
+    /// `None` unless the alternative names have exactly one.
+    pub uri: Option<String>,
+}
+
+impl CertificateNames {
+    /// The names of a certificate with this subject, which begins with its common name.
+    #[doc(hidden)]
+    pub fn for_test(subject: &str) -> Box<Self> {
+        let first = subject.split(',').next().unwrap_or_default();
+        let common_name = first.strip_prefix("CN=").map(String::from);
+        Box::new(Self { subject: subject.into(), common_name, uri: None })
+    }
 }
 
 /// The role that a certificate of the cluster's own authority names.

@@ -5,6 +5,7 @@
 //! count u32, count x (name, count u32, count x credential)
 //! count u32, count x membership | count u32, count x rule
 //! count u32, count x quota | count u32, count x (creator, count u32, count x topic u32)
+//! naming of certificates, as a text        only if there is one; from cluster version 3 on
 //! credential: id u64, mechanism u8, iterations u32, salt, stored key, server key, valid until i64
 //! ```
 //! `corelog_base::codec` has the encodings of rules, memberships and verifiers.
@@ -38,6 +39,7 @@ impl Field for AccessTable {
             writer.put(creator);
             writer.put(&**topics);
         }
+        writer.items(self.naming.as_slice());
     }
 
     /// Returns an error for a table that commands cannot have produced.
@@ -69,11 +71,15 @@ impl Field for AccessTable {
                 reader.get_if(|topics: &Vec<TopicId>| topics.is_sorted_by(|a, b| a < b))?;
             table.put_created(&creator, topics);
         }
+        if !reader.is_at_end() {
+            table.naming = Some(reader.get()?);
+        }
 
         let has_only_keyless_quotas = || {
             table.users.is_empty()
                 && table.roles.is_empty()
                 && table.created.is_empty()
+                && table.naming.is_none()
                 && table.rules().next().is_none()
                 && table.quotas().all(|quota| quota.entity.user().is_none())
         };

@@ -2,13 +2,15 @@
 //!
 //! [`AccessTable`] is built from persistent maps like the rest of the state, so a new view costs as much as the change.
 //! This file has the table and its lists. `edit.rs` changes it, `decision.rs` evaluates its rules, `index.rs` finds the rules
-//! for a name, `credentials.rs` has a user's verifiers, and `quotas.rs` the quotas. `corelog_protocol::access` defines the terms.
+//! for a name, `credentials.rs` has a user's verifiers, `quotas.rs` the quotas, and `naming/` the principals of certificates.
+//! `corelog_protocol::access` defines the terms.
 
 mod credentials;
 mod decision;
 mod edit;
 mod image;
 mod index;
+mod naming;
 mod quotas;
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,7 @@ pub use decision::Decision;
 pub use edit::AccessError;
 pub(crate) use edit::encoded_bytes;
 use index::RuleIndex;
+pub use naming::CertificateNaming;
 use rpds::RedBlackTreeMapSync;
 
 /// All users, memberships, rules and quotas of a cluster. Only commands change it.
@@ -39,6 +42,8 @@ pub struct AccessTable {
     quotas: RedBlackTreeMapSync<QuotaEntity, Arc<Vec<Quota>>>,
     /// The existing topics that each principal has created, sorted and never empty.
     created: RedBlackTreeMapSync<Principal, Arc<Vec<TopicId>>>,
+    /// `None` until a broker with `tls.client_ca` has run in cluster version 3.
+    naming: Option<CertificateNaming>,
     /// Size of all entries in an image.
     stored_bytes: usize,
 }
@@ -81,6 +86,15 @@ impl AccessTable {
     /// All rules, sorted.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules.all()
+    }
+
+    /// The naming of certificates that all brokers use. See [`crate::State::certificate_naming`].
+    pub(crate) fn naming(&self) -> Option<&CertificateNaming> {
+        self.naming.as_ref()
+    }
+
+    pub(crate) fn with_naming(&self, naming: &CertificateNaming) -> Self {
+        Self { version: self.version + 1, naming: Some(naming.clone()), ..self.clone() }
     }
 
     /// Whether any rule names a host. If none does, no decision depends on the client's address.

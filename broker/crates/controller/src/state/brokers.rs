@@ -182,6 +182,7 @@ pub(super) mod tests {
             age: 0,
             directories: [0, 1].map(DirectoryId).into(),
             cluster_version: 1,
+            options: Default::default(),
         }
     }
 

@@ -33,7 +33,7 @@ pub use corelog_coordinator::group::GroupSettings;
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
-pub use security::{OauthSettings, SecuritySettings, TlsSettings};
+pub use security::{OauthSettings, PrincipalSetting, SecuritySettings, TlsSettings};
 use serde::{Deserialize, Serialize};
 
 /// The commented configuration file with the default of every key. It is shipped with the broker.

@@ -5,9 +5,8 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use corelog_keys::{
-    ClientAuthority, KeySetLocation, OwnCertificate, PrincipalSource, TokenSettings,
-};
+use corelog_controller::access::CertificateNaming;
+use corelog_keys::{ClientAuthority, KeySetLocation, OwnCertificate, TokenSettings};
 use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError, Listen};
@@ -43,7 +42,26 @@ pub struct TlsSettings {
     pub client_ca: PathBuf,
     /// Revocation lists of these authorities.
     pub client_crl: PathBuf,
-    pub principal: PrincipalSource,
+    pub principal: PrincipalSetting,
+}
+
+/// The value of `tls.principal`: `cn`, `uri`, or Kafka's mapping rules.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PrincipalSetting(CertificateNaming);
+
+impl TryFrom<String> for PrincipalSetting {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<PrincipalSetting> for String {
+    fn from(setting: PrincipalSetting) -> Self {
+        setting.0.to_string()
+    }
 }
 
 /// The identity provider whose tokens are accepted. Either all of the first three are set, or none.
@@ -111,7 +129,7 @@ impl Config {
             (certificate, key),
             (key, certificate),
             (("tls.client_crl", is_set(&tls.client_crl)), client_ca),
-            (("tls.principal", tls.principal != PrincipalSource::default()), client_ca),
+            (("tls.principal", tls.principal != PrincipalSetting::default()), client_ca),
             (keys, issuer),
             (keys, audience),
             (issuer, keys),
@@ -182,8 +200,12 @@ impl TlsSettings {
         Some(ClientAuthority {
             certificates: given(&self.client_ca)?,
             revocation_lists: given(&self.client_crl),
-            principal: self.principal,
         })
+    }
+
+    /// `None` if the broker takes no certificates of clients.
+    pub(crate) fn naming(&self) -> Option<CertificateNaming> {
+        is_set(&self.client_ca).then(|| self.principal.0.clone())
     }
 }
 

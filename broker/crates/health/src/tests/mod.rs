@@ -42,6 +42,7 @@ impl Rig {
         let facts = ClusterFacts {
             now: Now { monotonic: Monotonic(0), wall: Wall(0) },
             me: ids[0],
+            own_record: BrokerRecord::for_test(ids[0], 1),
             view: Arc::new(View::new(ids[0], state, 0, Vec::new())),
             membership,
             brokers: ids.iter().map(|id| (*id, None)).collect(),

@@ -170,6 +170,12 @@ async fn make_edits(broker: &Broker, edits: &[AccessEdit]) -> Vec<Result<(), Fai
         |edits: &[AccessEdit]| Ok(AdminRequest::call(AccessChange { edits: edits.to_vec() }));
     let mut results = Vec::new();
     for (chunk, result) in chunks().zip(make_changes(broker, chunks().map(change)).await) {
+        // One rule that can never match must not fail the other rules of its change.
+        if chunk.len() > 1 && error_of(result.clone()).0 == KafkaError::INVALID_CONFIG {
+            let singly = make_changes(broker, chunk.chunks(1).map(change)).await;
+            results.extend(singly.into_iter().map(|result| result.map(drop)));
+            continue;
+        }
         results.resize(results.len() + chunk.len(), result.map(drop));
     }
     results

@@ -1,9 +1,9 @@
 //! The authorities and revocation lists that decide on a client's certificate.
 
 use super::*;
+use crate::ClientAuthority;
 use crate::authority::DAY;
 use crate::testing::TestAuthority;
-use crate::{ClientAuthority, PrincipalSource};
 
 fn in_days(days: u32) -> SystemTime {
     SystemTime::now() + DAY * days
@@ -34,7 +34,6 @@ impl Broker {
         host.settings.client_authority = Some(ClientAuthority {
             certificates: host.write("clients.pem", &pem),
             revocation_lists: (!lists.is_empty()).then(|| host.write("crl.pem", &lists.concat())),
-            principal: PrincipalSource::Cn,
         });
         Self { key, keyring: host.open(), _host: host }
     }

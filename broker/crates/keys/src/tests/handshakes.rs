@@ -9,7 +9,7 @@ use rustls::version::TLS12;
 use super::*;
 use crate::authority::{DAY, leaf_params};
 use crate::testing::TestAuthority;
-use crate::{ClientAuthority, IdentifyError, KeyHolder, OwnCertificate, PrincipalSource};
+use crate::{ClientAuthority, KeyHolder, OwnCertificate};
 
 const PORTS: [Port; 3] = [Port::Native, Port::Kafka, Port::Admin];
 
@@ -17,10 +17,9 @@ fn tomorrow() -> SystemTime {
     SystemTime::now() + DAY
 }
 
-fn trust_clients(host: &mut Host, authorities: &str, principal: PrincipalSource) {
+fn trust_clients(host: &mut Host, authorities: &str) {
     let certificates = host.write("clients.pem", authorities);
-    host.settings.client_authority =
-        Some(ClientAuthority { certificates, revocation_lists: None, principal });
+    host.settings.client_authority = Some(ClientAuthority { certificates, revocation_lists: None });
 }
 
 #[test]
@@ -77,7 +76,7 @@ fn key_holders_are_recognized_on_the_native_port_only() {
 fn no_other_certificate_passes_as_a_key_holder() {
     let (key, operator) = (new_key(), TestAuthority::generate());
     let mut host = Host::new(&key, 1);
-    trust_clients(&mut host, &operator.pem(), PrincipalSource::Cn);
+    trust_clients(&mut host, &operator.pem());
     let keyring = host.open();
     let of_operator = operator.client("superuser", &[], tomorrow());
     let of_other_cluster = new_key().issue(KeyHolder::Superuser).unwrap();
@@ -163,43 +162,40 @@ fn own_certificate_is_replaced_only_by_a_matching_pair() {
 }
 
 #[test]
-fn client_certificate_needs_exactly_one_name() {
+fn common_name_and_uri_of_a_client_count_only_if_they_are_unique() {
     let (key, operator) = (new_key(), TestAuthority::generate());
     let mut host = Host::new(&key, 1);
-    let mut identify = |principal, certificate: &TestCertificate| {
-        trust_clients(&mut host, &operator.pem(), principal);
-        let keyring = host.open();
-        keyring.identify(
-            &connect(as_client(&key, Some(certificate)), &keyring, Port::Kafka).unwrap().1,
-        )
+    trust_clients(&mut host, &operator.pem());
+    let keyring = host.open();
+    let names_of = |certificate: &TestCertificate| match transport(
+        as_client(&key, Some(certificate)),
+        &keyring,
+        Port::Kafka,
+    ) {
+        Some(Transport::ClientCertificate { names, expires_at: Wall(4_000_000_000_000) }) => names,
+        other => panic!("{other:?}"),
     };
     let end = UNIX_EPOCH + Duration::from_secs(4_000_000_000);
-    let named = |name: &str| {
-        Ok(Transport::ClientCertificate { name: name.into(), expires_at: Wall(4_000_000_000_000) })
-    };
-    let shop = operator.client("shop", &["spiffe://a/shop"], end);
-    assert_eq!(identify(PrincipalSource::Cn, &shop), named("CN=shop"));
-    assert_eq!(identify(PrincipalSource::Uri, &shop), named("URI=spiffe://a/shop"));
+
+    let shop = names_of(&operator.client("shop", &["spiffe://a/shop"], end));
+    assert_eq!(shop.common_name.as_deref(), Some("shop"));
+    assert_eq!(shop.uri.as_deref(), Some("spiffe://a/shop"));
     for uris in [&[][..], &["spiffe://a/one", "spiffe://a/two"]] {
-        assert_eq!(
-            identify(PrincipalSource::Uri, &operator.client("shop", uris, end)),
-            Err(IdentifyError::Uris)
-        );
+        assert_eq!(names_of(&operator.client("shop", uris, end)).uri, None);
     }
+
     let mut params = leaf_params("shop", Vec::new()).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "admin");
-    assert_eq!(
-        identify(PrincipalSource::Cn, &operator.sign(params, end)),
-        Err(IdentifyError::CommonNames)
-    );
+    let twice = names_of(&operator.sign(params, end));
+    assert_eq!((twice.common_name, twice.subject.as_str()), (None, "CN=admin,CN=shop"));
 }
 
 #[test]
 fn foreign_expired_and_revoked_client_certificates_are_refused() {
     let (key, operator) = (new_key(), TestAuthority::generate());
     let mut host = Host::new(&key, 1);
-    trust_clients(&mut host, &operator.pem(), PrincipalSource::Cn);
+    trust_clients(&mut host, &operator.pem());
     let lists = host.write("revoked.pem", &operator.revocation_list(&[]));
     host.settings.client_authority.as_mut().unwrap().revocation_lists = Some(lists);
     let keyring = host.open();

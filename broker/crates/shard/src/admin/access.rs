@@ -2,9 +2,9 @@
 //!
 //! In a cluster, a quorum has confirmed the view before any of them runs.
 
-use corelog_api::refusal::{NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
+use corelog_api::refusal::{Detail, NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
 use corelog_api::{AdminRequest, Refusal};
-use corelog_base::limits::QUOTA_ENTITIES_VERSION;
+use corelog_base::limits::{BROKER_OPTIONS_VERSION, QUOTA_ENTITIES_VERSION};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::ErrorCode;
@@ -19,6 +19,13 @@ use crate::Cx;
 const QUOTAS_NEED_UPGRADE: Refusal = Refusal::new(
     ErrorCode::UpgradeRequired,
     "quotas of client ids and topics need cluster version 3: upgrade all brokers, then run `corelog cluster upgrade`",
+);
+
+const NEVER_MATCHES: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "no certificate can have this name under the brokers' `tls.principal`, so it would never match: \
+     with \"cn\" write CN=shop, with \"uri\" URI=..., with \"DEFAULT\" the whole subject, like \
+     CN=shop,OU=prod,O=acme, and with mapping rules their result",
 );
 
 /// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
@@ -45,7 +52,29 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     {
         return Err(QUOTAS_NEED_UPGRADE);
     }
+    change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
+}
+
+/// Refuses a new rule, member or quota for a name that no certificate can have. A stored one can be removed.
+fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal> {
+    let Some(principal) = edit.principal() else { return Ok(()) };
+    let Some(name) = principal.certificate_name() else { return Ok(()) };
+
+    let state = cx.view.state();
+    let is_allowed = match edit {
+        AccessEdit::AddRule(_) | AccessEdit::AddMember(_) | AccessEdit::SetQuota(_) => {
+            state.can_match(principal, cx.config.options.naming.as_ref())
+        }
+        // Older brokers could not read a command with any other name.
+        _ => {
+            state.settings().version >= BROKER_OPTIONS_VERSION
+                || name.starts_with("CN=")
+                || name.starts_with("URI=")
+        }
+    };
+    let refusal = NEVER_MATCHES.about(Detail::Principal(principal.as_str().into()));
+    if is_allowed { Ok(()) } else { Err(refusal) }
 }
 
 /// Returns one page of a list, or a decision.

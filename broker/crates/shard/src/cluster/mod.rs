@@ -35,6 +35,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::BrokerId;
 pub(crate) use handler::{ControllerHandler, NotProposed, Progress};
 pub(crate) use peers::Received;
+pub(crate) use registration::own_record;
 pub(crate) use requests::refusal_of_outcome;
 pub(crate) use state::{Controller, Proposer};
 pub(crate) use view_check::ViewTicket;

@@ -9,7 +9,7 @@ use corelog_protocol::ids::BrokerId;
 use corelog_replica::LaneReport;
 
 use super::handler::ControllerHandler;
-use super::registration::{RegistrationStep, own_record};
+use super::registration::RegistrationStep;
 use super::rejoin::RejoinStep;
 use crate::Cx;
 
@@ -115,7 +115,7 @@ impl ControllerHandler<'_> {
             return None;
         }
 
-        let record = own_record(cx.config);
+        let record = self.controller.record_to_register(cx.config);
         match self.controller.next_registration_step(&record)? {
             RegistrationStep::Propose(command) => return Some(command),
             RegistrationStep::Announce => {
@@ -163,7 +163,8 @@ impl ControllerHandler<'_> {
     /// may have been down when this one joined, and need not have it in its configuration.
     pub(crate) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
         if self.controller.may_announce() {
-            self.send_record(cx, to, own_record(cx.config));
+            let record = self.controller.record_to_register(cx.config);
+            self.send_record(cx, to, record);
         }
     }
 

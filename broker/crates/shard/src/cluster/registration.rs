@@ -10,10 +10,10 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
-use corelog_base::limits::CLUSTER_VERSION;
+use corelog_base::limits::{BROKER_OPTIONS_VERSION, CLUSTER_VERSION};
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
-use corelog_controller::{BrokerRecord, Change, Command, Outcome};
+use corelog_controller::{BrokerOptions, BrokerRecord, Change, Command, Outcome};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::PasswordVerifier;
 use corelog_protocol::peer::PeerRelation;
@@ -33,6 +33,8 @@ pub(super) struct Registration {
     has_announced: bool,
     /// Number of join requests so far. Each goes to the next known broker.
     join_requests: usize,
+    /// Version of the state in which no change of the certificates' naming was due. Finding that out reads all rules.
+    naming_checked_at: Option<u64>,
 }
 
 /// Next step of the registration.
@@ -67,7 +69,7 @@ impl Registration {
     }
 }
 
-/// The record with which this broker registers.
+/// The record of this broker, by its configuration.
 pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
     BrokerRecord {
         id: config.broker,
@@ -80,10 +82,20 @@ pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
         directories: config.present_directories().collect(),
         age: config.age,
         cluster_version: CLUSTER_VERSION,
+        options: config.options.clone(),
     }
 }
 
 impl Controller {
+    /// The record with which this broker registers. Brokers before cluster version 3 cannot read its options.
+    pub(super) fn record_to_register(&self, config: &ShardConfig) -> BrokerRecord {
+        let mut record = own_record(config);
+        if self.metadata.state().settings().version < BROKER_OPTIONS_VERSION {
+            record.options = BrokerOptions::default();
+        }
+        record
+    }
+
     /// True if this record is registered and up to date.
     pub(super) fn is_registered(&self, record: &BrokerRecord) -> bool {
         self.metadata.state().broker(record.id) == Some(record)
@@ -169,6 +181,23 @@ impl Controller {
         })?;
         // A command that must fail would be proposed again and again, and fill the log.
         (state.clone().apply(&command) == Outcome::Applied).then_some(command)
+    }
+
+    /// Builds the command that brings the brokers' `tls.principal` into force, if that is due.
+    pub(super) fn next_naming(&mut self, config: &ShardConfig) -> Option<Command> {
+        let state = self.metadata.state();
+        if config.security.is_none()
+            || self.registration.naming_checked_at == Some(state.version())
+            || self.group.has_proposals()
+            || !self.is_leading()
+        {
+            return None;
+        }
+
+        let single = (!config.is_clustered()).then(|| own_record(config));
+        let command = state.naming_command(single.as_ref());
+        self.registration.naming_checked_at = command.is_none().then(|| state.version());
+        command
     }
 
     /// Builds the next command towards the first lanes. `None` if there are lanes, or if a configured broker has not

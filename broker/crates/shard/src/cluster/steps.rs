@@ -45,11 +45,13 @@ impl ControllerHandler<'_> {
         has_view
     }
 
-    /// Proposes the command that creates the first lanes, or the one for the first admin. `None` if neither is due.
+    /// Proposes the command that creates the first lanes, stores the first admin, or names certificates. `None` if none is due.
     pub fn propose_first_commands(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
-        let controller = &self.controller;
-        let command =
-            controller.first_lanes(cx.config).or_else(|| controller.first_admin(cx.config));
+        let controller = &mut *self.controller;
+        let command = controller
+            .first_lanes(cx.config)
+            .or_else(|| controller.first_admin(cx.config))
+            .or_else(|| controller.next_naming(cx.config));
         let command = command.filter(|_| !self.lifecycle.is_stopping())?;
         let result = self.propose(cx, Proposer::Unattended, &command);
         if result.is_err() {

@@ -189,6 +189,7 @@ mod tests {
                 age: 0,
                 directories: [Default::default()].into(),
                 cluster_version: 1,
+                options: Default::default(),
             };
             state.apply(&Command::BrokerRegister { record });
         }

@@ -113,6 +113,7 @@ impl Parts {
         Some(ClusterFacts {
             now: cx.now,
             me: cx.config.broker,
+            own_record: crate::cluster::own_record(cx.config),
             view: Arc::clone(cx.view),
             membership: match () {
                 () if cx.view.is_self_removed() => Membership::Removed,

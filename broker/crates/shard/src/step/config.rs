@@ -7,9 +7,9 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits;
 use corelog_base::limits::LANE_TRANSACTION_ITEMS_MAX;
-use corelog_controller::State;
 use corelog_controller::balance::BalanceConfig;
 use corelog_controller::nodes::KafkaEndpoint;
+use corelog_controller::{BrokerOptions, State};
 use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
@@ -85,6 +85,8 @@ pub struct ShardConfig {
     pub advertise: SocketAddr,
     /// Where Kafka's clients reach this broker. `None`: it does not listen for them, and is no node to them.
     pub kafka_endpoint: Option<KafkaEndpoint>,
+    /// The settings that this broker registers from cluster version 3 on.
+    pub options: BrokerOptions,
     /// Rack of this broker. The replicas of a lane are spread over racks. Empty: no preference.
     pub rack: Box<str>,
     /// Replicas per lane, an odd number. Fewer if the cluster has fewer brokers.
@@ -161,6 +163,7 @@ impl ShardConfig {
             accepts_lost_files: false,
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
             kafka_endpoint: None,
+            options: BrokerOptions::default(),
             rack: "".into(),
             replicas_default: limits::REPLICAS_DEFAULT,
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),

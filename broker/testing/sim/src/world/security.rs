@@ -1,7 +1,7 @@
 //! The driver's part of a run with a cluster key. There is no TLS here: the world states what a handshake would prove.
 
 use corelog::engine::Credentials;
-use corelog_base::io::connection::{Conn, KeyHolder, Transport};
+use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, Transport};
 use corelog_base::io::time::Wall;
 use corelog_base::io::verify::{Credential, Verdict};
 use corelog_protocol::secret::Secret;
@@ -36,7 +36,7 @@ impl World {
             _ if host < self.plan.brokers => Transport::ClusterKey(KeyHolder::Broker(number(host))),
             // The hostile client can log in, but has no rules of its own.
             Protocol::Hostile => Transport::ClientCertificate {
-                name: "CN=hostile".into(),
+                names: CertificateNames::for_test("CN=hostile"),
                 expires_at: Wall(i64::MAX),
             },
             Protocol::Native | Protocol::Intruder | Protocol::Kafka { .. } => Transport::Tls,

@@ -6,7 +6,7 @@ use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::io::time::Wall;
 use corelog_base::io::verify::{Credential, PasswordCheck, Verdict};
-use corelog_controller::access::{AccessTable, CredentialId};
+use corelog_controller::access::{AccessTable, CertificateNaming, CredentialId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{NameError, Principal};
 use corelog_protocol::sasl::{Bearer, Mechanism, Plain};
@@ -28,14 +28,15 @@ pub(super) struct Identity {
 }
 
 /// The credential behind an identity. The session ends with it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Proof {
     Password(CredentialId),
     Token {
         expires_at: Wall,
     },
-    /// The connection's transport has the certificate.
-    Certificate,
+    /// The connection's transport has the certificate, and this naming has made the principal.
+    Certificate(CertificateNaming),
+    ClusterKey,
 }
 
 impl Identity {
@@ -98,6 +99,8 @@ pub(super) enum Failure {
     Wrong { reason: String, user: Option<Principal> },
     /// This broker does not know the current users yet.
     Recovering,
+    /// The mapping rules in `tls.principal` have never been in force, so a certificate has no name.
+    NamingNotInForce,
     /// The metadata of this broker is corrupt or has failed, so it may lack a revocation.
     MetadataLost,
     /// The driver could not check the credential now, or the user's password was set during the attempt.
@@ -154,6 +157,10 @@ impl Failure {
                 ErrorCode::Recovering,
                 "the broker does not know the current users yet: try again",
             ),
+            Self::NamingNotInForce => Refusal::retry_soon(
+                ErrorCode::Recovering,
+                "the broker's `tls.principal` is not in force yet: `corelog cluster status` says why",
+            ),
             Self::MetadataLost => Refusal::retry_soon(
                 ErrorCode::Recovering,
                 "the broker's metadata is damaged: use another broker, or `corelog --cluster-key`",
@@ -197,11 +204,19 @@ pub(super) fn identify_certificate(
     match transport {
         // The superuser needs no metadata, so that an operator can reach a cluster without a quorum.
         Transport::ClusterKey(KeyHolder::Superuser) => {
-            Ok(Identity { principal: None, proof: Proof::Certificate })
+            Ok(Identity { principal: None, proof: Proof::ClusterKey })
         }
-        Transport::ClientCertificate { name, .. } => {
+        Transport::ClientCertificate { names, .. } => {
             check_users_are_known(cx)?;
-            identity(Principal::certificate(name), Proof::Certificate)
+            let naming = certificate_naming(cx).ok_or(Failure::NamingNotInForce)?;
+            let principal = naming.principal_of(names).map_err(Failure::wrong)?;
+            if has_password(cx, &principal) {
+                return Err(Failure::wrong(format!(
+                    "`tls.principal` maps the certificate {:?} to {principal}, which is a user with a password",
+                    names.subject
+                )));
+            }
+            Ok(Identity { principal: Some(principal), proof: Proof::Certificate(naming.clone()) })
         }
         Transport::Plain
         | Transport::Tls
@@ -209,6 +224,15 @@ pub(super) fn identify_certificate(
             Err(Failure::NoLogin)
         }
     }
+}
+
+pub(super) fn certificate_naming<'a>(cx: &'a Cx<'_>) -> Option<&'a CertificateNaming> {
+    cx.view.state().certificate_naming(cx.config.options.naming.as_ref())
+}
+
+/// A certificate never gets the name of such a user. Its authority could otherwise issue an `admin`.
+pub(super) fn has_password(cx: &Cx<'_>, principal: &Principal) -> bool {
+    principal.user_name().is_some_and(|name| cx.view.access().credentials(name).is_some())
 }
 
 /// An incomplete view, or one from before this broker's start, may have a user that is deleted, or lack one that exists.

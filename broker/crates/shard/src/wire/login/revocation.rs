@@ -1,5 +1,5 @@
-//! Ends sessions with their credentials (I21): a password that was changed or deleted, and a token or certificate that has
-//! expired. Closing the connection also cancels its waiting requests.
+//! Ends sessions with their credentials (I21): a password that was changed or deleted, a token or certificate that has
+//! expired, and a certificate that may have lost its name. Closing the connection also cancels its waiting requests.
 
 use corelog_api::Grants;
 use corelog_base::io::connection::{Conn, Transport};
@@ -7,7 +7,7 @@ use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 
 use super::Logins;
-use super::mechanisms::{Identity, Proof};
+use super::mechanisms::{Identity, Proof, certificate_naming, has_password};
 use crate::Cx;
 use crate::wire::Connections;
 use crate::wire::session::Session;
@@ -32,7 +32,11 @@ pub(super) fn end_of_session(
             credentials.and_then(|credentials| credentials.valid_until(id)).unwrap_or(cx.now.wall)
         }
         Proof::Token { expires_at } => expires_at,
-        Proof::Certificate => NEVER,
+        Proof::Certificate(ref naming) => {
+            let is_taken = identity.principal.as_ref().is_some_and(|name| has_password(cx, name));
+            if is_taken || certificate_naming(cx) != Some(naming) { cx.now.wall } else { NEVER }
+        }
+        Proof::ClusterKey => NEVER,
     };
     // A client's certificate bounds the connection also if SASL has named the principal.
     let end = match transport {
@@ -55,24 +59,29 @@ impl Logins {
 }
 
 impl Connections {
-    /// Checks that a session's password is still valid. The review of all sessions calls this after a change of the users.
+    /// Checks that a session's password, or the name of its certificate, is still valid. The review of all sessions calls this after a change of the users.
     pub(in crate::wire) fn review_login(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         // A session without a subject has no login yet, or is revoked already.
         let session =
             self.sessions.answerable(conn).filter(|session| session.grants.subject().is_some());
         let Some(session) = session else { return };
         let Some(identity) = session.login.identity.as_deref() else { return };
-        if !matches!(identity.proof, Proof::Password(_)) || is_planted(Bug::RevokedLoginKept) {
-            return;
-        }
+        let reason = match identity.proof {
+            _ if is_planted(Bug::RevokedLoginKept) => return,
+            Proof::Password(_) => "the password was changed or deleted",
+            Proof::Certificate(_) => {
+                "`tls.principal` has changed, or a user has taken the certificate's name"
+            }
+            Proof::Token { .. } | Proof::ClusterKey => return,
+        };
         let (end, now) = (end_of_session(cx, &session.transport, identity), cx.now.monotonic);
         if end.is_none_or(|end| end > now) {
             return self.logins.set_expiry(session, end);
         }
         let client = session.peer.socket_address();
-        tracing::debug!(%client, principal = ?identity.name(), "closing a connection: its password was removed");
+        tracing::debug!(%client, principal = ?identity.name(), reason, "closing a connection");
         cx.counters.connections_revoked += 1;
-        session.audit_revocation(cx, "the password was changed or deleted");
+        session.audit_revocation(cx, reason);
         session.grants = Grants::default();
         if self.changes.has_open(conn) {
             self.logins.set_expiry(session, Some(now + REPLY_GRACE));

@@ -121,6 +121,16 @@ fn valid_acls_become_rules_and_each_invalid_one_gets_its_error() {
 }
 
 #[test]
+fn acl_that_can_never_match_fails_alone() {
+    let (mut world, admin) = begun();
+    let principal = "User:CN=shop,OU=test,O=acme".into();
+    let dead = CreateAclsRequestAclCreation { principal, ..acl(LITERAL, "b") };
+    let errors = create(&mut world, admin, vec![acl(LITERAL, "a"), dead, acl(LITERAL, "c")]);
+    assert_eq!(errors, [KafkaError::NONE, KafkaError::INVALID_CONFIG, KafkaError::NONE]);
+    assert_eq!(rules(&world).len(), 2);
+}
+
+#[test]
 fn filters_find_rules_as_in_kafka() {
     let (mut world, admin) = begun();
     let of_other =

@@ -1,6 +1,6 @@
 //! The memory, the time and the guesses that a client gets before its login.
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::limits::FRAME_BYTES_PRE_HELLO;
@@ -160,8 +160,10 @@ fn guesser_that_leaves_before_the_verdict_is_counted_and_audited() {
 fn login_is_refused_if_users_have_reached_the_connection_limit_meanwhile() {
     let mut world = with_four_connections();
     let native = world.connect_with(0, Transport::Tls);
-    let certificate =
-        Transport::ClientCertificate { name: "CN=shop".into(), expires_at: Wall(i64::MAX) };
+    let certificate = Transport::ClientCertificate {
+        names: CertificateNames::for_test("CN=shop"),
+        expires_at: Wall(i64::MAX),
+    };
     let kafka = world.connect_kafka_with(0, certificate);
     for _ in 0..4 {
         world.user(0, ADMIN);

@@ -5,7 +5,7 @@ mod limits;
 mod native;
 mod revocation;
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{BuiltInRole, Membership, Principal};
@@ -55,7 +55,10 @@ fn bearer(world: &World, subject: &str, ms: i64) -> Vec<u8> {
 }
 
 fn certificate(world: &World, name: &str, ms: i64) -> Transport {
-    Transport::ClientCertificate { name: name.into(), expires_at: after_ms(world, ms) }
+    Transport::ClientCertificate {
+        names: CertificateNames::for_test(name),
+        expires_at: after_ms(world, ms),
+    }
 }
 
 fn make_admin(principal: &str) -> AccessEdit {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
@@ -279,8 +279,10 @@ fn user_with_new_client_ids_and_addresses_does_not_stop_the_large_groups_of_anot
 
     let mut refusals = 0;
     for (host, letter) in (1..).zip('a'..='z') {
-        let certificate =
-            Transport::ClientCertificate { name: "CN=pods".into(), expires_at: Wall(i64::MAX) };
+        let certificate = Transport::ClientCertificate {
+            names: CertificateNames::for_test("CN=pods"),
+            expires_at: Wall(i64::MAX),
+        };
         let client = users.world.connect_from(0, [host; 16], certificate);
         users.world.call(client, 1, &Hello::new(&format!("pod-{letter}"))).login().unwrap();
         let is_refused =

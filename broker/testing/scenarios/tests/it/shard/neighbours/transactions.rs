@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{self, Bug};
@@ -122,8 +122,10 @@ fn principal(user: &str) -> Principal {
 }
 
 fn log_in(world: &mut World, user: &str) -> Client {
-    let certificate =
-        Transport::ClientCertificate { name: format!("CN={user}"), expires_at: Wall(i64::MAX) };
+    let certificate = Transport::ClientCertificate {
+        names: CertificateNames::for_test(&format!("CN={user}")),
+        expires_at: Wall(i64::MAX),
+    };
     let client = world.connect_with(0, certificate);
     world.call(client, 1, &Hello::new("test")).login().unwrap();
     client

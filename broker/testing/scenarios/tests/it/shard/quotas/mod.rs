@@ -3,7 +3,7 @@
 mod engine;
 mod kafka;
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_protocol::access::{
     Membership, Operation, Pattern, Principal, Quota, QuotaEntity, QuotaKind, ResourceKind, Rule,
@@ -27,7 +27,10 @@ fn shop() -> Principal {
 }
 
 fn certificate() -> Transport {
-    Transport::ClientCertificate { name: "CN=shop".into(), expires_at: Wall(i64::MAX) }
+    Transport::ClientCertificate {
+        names: CertificateNames::for_test("CN=shop"),
+        expires_at: Wall(i64::MAX),
+    }
 }
 
 fn set(kind: QuotaKind, limit: u64) -> AccessEdit {

@@ -9,7 +9,7 @@ mod revocation;
 mod side_doors;
 mod transactions;
 
-use corelog_base::io::connection::Transport;
+use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::ids::topic_uuid;
@@ -145,7 +145,10 @@ fn principal(user: &str) -> Principal {
 }
 
 fn certificate(user: &str) -> Transport {
-    Transport::ClientCertificate { name: format!("CN={user}"), expires_at: Wall(i64::MAX) }
+    Transport::ClientCertificate {
+        names: CertificateNames::for_test(&format!("CN={user}")),
+        expires_at: Wall(i64::MAX),
+    }
 }
 
 fn allowing(user: &str, (operation, kind, pattern): Right) -> Rule {

@@ -1,0 +1,167 @@
+//! When the `tls.principal` of the brokers comes into force, and which rules can match under it.
+//!
+//! The controller stores the setting as soon as all brokers with `tls.client_ca` have the same, unless that would void a Deny.
+//! So a rolling restart renames all certificates in one moment, with its last broker.
+//!
+//! `own` is always the setting of this broker, or `None` if it has no `tls.client_ca`.
+
+use std::collections::BTreeSet;
+
+use corelog_base::limits::BROKER_OPTIONS_VERSION;
+use corelog_protocol::access::{Permission, Principal};
+use corelog_protocol::ids::BrokerId;
+
+use super::{Outcome, State};
+use crate::access::{AccessError, CertificateNaming};
+use crate::{BrokerRecord, Command};
+
+/// Why a broker's `tls.principal` is not in force.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NamingRefusal {
+    UpgradeRequired,
+    /// This broker has another setting.
+    Disagreement(BrokerId),
+    /// A Deny holds for this principal, and its certificates might get another one.
+    VoidsDeny(Principal),
+}
+
+impl State {
+    /// The naming by which clients log in. `None`: mapping rules are configured, but have never been in force.
+    pub fn certificate_naming<'a>(
+        &'a self,
+        own: Option<&'a CertificateNaming>,
+    ) -> Option<&'a CertificateNaming> {
+        self.access.naming().or(match own {
+            Some(CertificateNaming::Subject(_)) => None,
+            Some(own) => Some(own),
+            None => Some(&CertificateNaming::CommonName),
+        })
+    }
+
+    /// Whether a rule for this principal can match a client. The setting of this broker counts even before it is in force,
+    /// so that an operator can add the new rules first.
+    pub fn can_match(&self, principal: &Principal, own: Option<&CertificateNaming>) -> bool {
+        let coming = own.filter(|_| self.settings.version >= BROKER_OPTIONS_VERSION);
+        let mut namings = self.certificate_naming(own).into_iter().chain(coming);
+        principal.certificate_name().is_none() || namings.any(|naming| naming.may_yield(principal))
+    }
+
+    /// Builds the command that brings the brokers' setting into force, if that is due. `single`: a broker without a cluster.
+    pub fn naming_command(&self, single: Option<&BrokerRecord>) -> Option<Command> {
+        let mut brokers = single.into_iter().chain(self.brokers());
+        let naming = brokers.find_map(|broker| broker.options.naming.as_ref())?;
+        let is_due = self.access.is_initialized()
+            && self.access.naming() != Some(naming)
+            && (single.is_some() || self.check_agreement(naming).is_ok())
+            && self.check_naming(naming).is_ok();
+        is_due.then(|| Command::SetCertificateNaming { naming: naming.clone() })
+    }
+
+    /// Checks that all registered brokers with `tls.client_ca` have this setting.
+    ///
+    /// # Errors
+    /// The first broker with another one.
+    pub fn check_agreement(&self, naming: &CertificateNaming) -> Result<(), NamingRefusal> {
+        let differs = |broker: &&BrokerRecord| {
+            broker.options.naming.as_ref().is_some_and(|own| own != naming)
+        };
+        self.brokers()
+            .find(differs)
+            .map_or(Ok(()), |broker| Err(NamingRefusal::Disagreement(broker.id)))
+    }
+
+    /// Checks that this naming may replace the present one.
+    ///
+    /// # Errors
+    /// The cluster version is too low, or a Deny would be void.
+    pub fn check_naming(&self, next: &CertificateNaming) -> Result<(), NamingRefusal> {
+        if self.settings.version < BROKER_OPTIONS_VERSION {
+            return Err(NamingRefusal::UpgradeRequired);
+        }
+
+        let former = match (self.access.naming(), next) {
+            (Some(stored), _) => vec![stored],
+            // The metadata does not tell which of the two the brokers have used so far.
+            (None, CertificateNaming::Subject(_)) => {
+                vec![&CertificateNaming::CommonName, &CertificateNaming::Uri]
+            }
+            (None, _) => return Ok(()),
+        };
+
+        let denies = self.access.rules().filter(|rule| rule.permission == Permission::Deny);
+        let denied: BTreeSet<&Principal> = denies.map(|rule| &rule.principal).collect();
+        let memberships = self.access.memberships().filter(|member| denied.contains(&member.role));
+        let members = memberships.map(|membership| membership.member);
+        let mut principals = denied.iter().copied().cloned().chain(members);
+        let voided =
+            principals.find(|principal| former.iter().any(|old| !old.is_kept_by(next, principal)));
+        voided.map_or(Ok(()), |principal| Err(NamingRefusal::VoidsDeny(principal)))
+    }
+
+    /// The check is repeated here: a Deny may have been committed since the proposal.
+    pub(super) fn set_naming(&mut self, naming: &CertificateNaming) -> Outcome {
+        if !self.access.is_initialized() || self.check_naming(naming).is_err() {
+            return Outcome::AccessRefused(AccessError::Invalid);
+        }
+        self.access = self.access.with_naming(naming);
+        Outcome::Applied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::time::Wall;
+    use corelog_protocol::access::{Membership, Operation, Pattern, ResourceKind, Rule};
+    use corelog_protocol::message::{AccessEdit, PasswordVerifier};
+    use corelog_protocol::scram::{Mechanism, Verifier};
+
+    use super::*;
+
+    fn secured(version: u16) -> State {
+        let verifier = Verifier::from_password(Mechanism::Sha256, b"secret", b"salt", 4096);
+        let verifiers = vec![PasswordVerifier { mechanism: Mechanism::Sha256, verifier }];
+        let mut state = State::default();
+        state.apply(&Command::FirstAdmin { name: "admin".into(), verifiers });
+        state.apply(&Command::Upgrade { version });
+        state
+    }
+
+    #[test]
+    fn mapping_rules_name_no_certificate_before_the_upgrade() {
+        let whole: CertificateNaming = "DEFAULT".parse().unwrap();
+        let subject = Principal::certificate("O=acme,CN=shop").unwrap();
+        let mut single = BrokerRecord::for_test(BrokerId(1), 1);
+        single.options.naming = Some(whole.clone());
+
+        let mut state = secured(2);
+        assert_eq!(state.naming_command(Some(&single)), None);
+        assert_eq!(state.certificate_naming(Some(&whole)), None);
+        assert!(!state.can_match(&subject, Some(&whole)));
+
+        state.apply(&Command::Upgrade { version: 3 });
+        state.apply(&state.naming_command(Some(&single)).expect("it is due"));
+        assert_eq!(state.certificate_naming(None), Some(&whole));
+        assert_eq!(State::from_image(&state.image()), Ok(state));
+    }
+
+    #[test]
+    fn deny_of_a_role_that_is_committed_first_refuses_the_naming() {
+        let shop = Principal::certificate("CN=shop").unwrap();
+        let membership = Membership::new("banned", shop.clone()).unwrap();
+        let topic = Pattern::from_text("orders");
+        let allow =
+            Rule::allow(membership.role.clone(), Operation::Write, ResourceKind::Topic, topic);
+        let deny = Rule { permission: Permission::Deny, ..allow };
+        let edits = vec![AccessEdit::AddRule(deny), AccessEdit::AddMember(membership)];
+
+        let mut state = secured(3);
+        state.apply(&Command::SetCertificateNaming { naming: CertificateNaming::CommonName });
+        state.apply(&Command::Access { now: Wall(0), edits });
+        assert_eq!(
+            state.check_naming(&CertificateNaming::Uri),
+            Err(NamingRefusal::VoidsDeny(shop))
+        );
+        state.apply(&Command::SetCertificateNaming { naming: CertificateNaming::Uri });
+        assert_eq!(state.certificate_naming(None), Some(&CertificateNaming::CommonName));
+    }
+}

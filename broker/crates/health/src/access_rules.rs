@@ -1,0 +1,100 @@
+//! Rules about the names of certificates: a `tls.principal` that is not in force, and access rules that can never match.
+
+use std::collections::BTreeSet;
+
+use corelog_controller::State;
+use corelog_controller::access::CertificateNaming;
+use corelog_controller::state::NamingRefusal;
+use corelog_protocol::access::{Permission, Principal};
+
+use super::Condition;
+use super::report::Membership;
+use super::round::Round;
+
+/// The findings for one version of the metadata. They are kept, since finding them reads all rules.
+#[derive(Debug, Default)]
+pub struct AccessFindings {
+    version: u64,
+    found: Vec<Found>,
+}
+
+#[derive(Debug)]
+struct Found {
+    condition: Condition,
+    summary: String,
+    advice: &'static str,
+}
+
+impl AccessFindings {
+    pub fn apply(&mut self, round: &mut Round<'_>) {
+        let state = round.facts.view.state();
+        if round.facts.membership != Membership::Member || !state.access().is_initialized() {
+            return;
+        }
+
+        if self.version != state.version() {
+            let own = round.facts.own_record.options.naming.as_ref();
+            self.version = state.version();
+            self.found = [waiting_naming(state, own), dead_rules(state, own)]
+                .into_iter()
+                .flatten()
+                .collect();
+        }
+        for found in &self.found {
+            round.add(found.condition, "", found.summary.clone(), found.advice);
+        }
+    }
+}
+
+fn waiting_naming(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
+    let in_force = state.certificate_naming(own);
+    let registered = state.brokers().filter_map(|broker| broker.options.naming.as_ref());
+    let waiting = own.into_iter().chain(registered).find(|naming| Some(*naming) != in_force)?;
+
+    let refusal =
+        state.check_agreement(waiting).and_then(|()| state.check_naming(waiting)).err()?;
+    let (reason, advice) = match refusal {
+        NamingRefusal::UpgradeRequired => (
+            "it needs cluster version 3".into(),
+            "upgrade all brokers, then run `corelog cluster upgrade`",
+        ),
+        NamingRefusal::Disagreement(broker) => (
+            format!("broker {broker} has another one"),
+            "give all brokers the same `tls.principal`, and restart them",
+        ),
+        NamingRefusal::VoidsDeny(principal) => (
+            format!("it would void a Deny for {:?}", principal.as_str()),
+            "add that Deny for the certificates' new names, then remove the old one; or undo the setting",
+        ),
+    };
+    let consequence = match in_force {
+        Some(_) => "certificates keep their former names",
+        None => "no certificate can log in",
+    };
+    let summary = format!("a new `tls.principal` is not in force, because {reason}: {consequence}");
+    Some(Found { condition: Condition::NamingNotInForce, summary, advice })
+}
+
+fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
+    let access = state.access();
+    let of_rules = access.rules().map(|rule| &rule.principal);
+    let of_quotas = access.quotas().filter_map(|quota| quota.entity.user());
+    let members = access.memberships().map(|membership| membership.member);
+    let mut dead: BTreeSet<Principal> = of_rules.chain(of_quotas).cloned().chain(members).collect();
+    dead.retain(|principal| !state.can_match(principal, own));
+
+    // A dead Deny lets a client in, so the summary names it first.
+    let mut denies = access.rules().filter(|rule| rule.permission == Permission::Deny);
+    let (subject, first) = match denies.find(|rule| dead.contains(&rule.principal)) {
+        Some(deny) => ("a Deny", &deny.principal),
+        None => ("a rule, a role or a quota", dead.first()?),
+    };
+    let summary = format!(
+        "{subject} names {:?}, which no certificate can be under `tls.principal`; such names: {}",
+        first.as_str(),
+        dead.len()
+    );
+    let advice = "replace them with the certificates' names, or change `tls.principal`; see \
+        `corelog acl list`, `corelog role list` and `corelog quota list`";
+    Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
+}
