@@ -201,7 +201,7 @@ fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), Conf
 /// The configuration of a new broker: that of the existing one, without the settings that name a host.
 fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder: &Path) -> String {
     let listen = listen_for(address);
-    let mut text = with_settings(text, "", &[("listen", quoted(listen))]);
+    let mut text = with_settings(text, "", &[("listen", quoted(listen)), ("listeners", None)]);
     if listen.ip().is_loopback() {
         // The brokers share this host.
         text = with_settings(&text, "", &[("data", quoted_list([folder.join("data").display()]))]);
@@ -221,8 +221,8 @@ fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder:
             text = with_settings(&text, table, &[("listen", None)]);
         }
     }
-    if !config.kafka.advertise.is_empty() {
-        text = with_settings(&text, "kafka", &[("advertise", None)]);
+    if !config.kafka.advertise.is_empty() || !config.kafka.listeners.is_empty() {
+        text = with_settings(&text, "kafka", &[("advertise", None), ("listeners", None)]);
     }
     if config.has_key() {
         text = with_settings(&text, "security", &[("key", quoted(KEY_FILE))]);

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use corelog::Profile;
-use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen};
+use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
 use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, StartError, random_u128};
 use corelog_protocol::ids::ClusterId;
 
@@ -118,6 +118,7 @@ impl LocalCluster {
                 }
             }
             config.listen = *address;
+            config.listeners = shifted(&settings.listeners, number as usize - 1);
             config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
             config.kafka = settings.kafka.shifted((number as usize - 1) * kafka_ports);
             config.data = vec![folder.join(number.to_string())];
@@ -163,6 +164,7 @@ impl LocalCluster {
         config.data = vec![folder.unwrap_or_default().join(number.to_string())];
         config.listen = addresses(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 1)?[0];
         config.cluster.broker = number;
+        config.listeners = shifted(&first.listeners, at);
         config.admin.listen = first.admin.listen.shifted(at);
         config.kafka = self.kafka.shifted(at * self.kafka_ports);
         config.cluster.join = true;
@@ -236,6 +238,10 @@ impl LocalCluster {
     pub fn config(&self, at: usize) -> &Config {
         &self.configs[at]
     }
+}
+
+fn shifted(listeners: &[Listener], ports: usize) -> Vec<Listener> {
+    listeners.iter().map(|listener| listener.shifted(ports)).collect()
 }
 
 /// Checks that `folder` can hold a local cluster of `count` brokers.

@@ -238,7 +238,8 @@ pub(crate) fn with_settings(
         line.split_once('=')
             .is_some_and(|(found, _)| settings.iter().any(|(key, _)| *key == found.trim()))
     };
-    for line in text.lines() {
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
         if line.trim_start().starts_with('[') {
             is_inside = line.trim_start().starts_with(&format!("[{table}]"));
             if is_inside {
@@ -249,6 +250,9 @@ pub(crate) fn with_settings(
         }
         if !(is_inside && is_replaced(line)) {
             result += &format!("{line}\n");
+        } else if line.trim_end().ends_with(['[', ',']) && !line.contains('#') {
+            // The replaced value is a list of several lines.
+            lines.find(|line| line.trim_end().ends_with(']'));
         }
     }
     if has_table { result } else { format!("{result}\n{new}") }

@@ -162,6 +162,15 @@ tests:
           - { labels: 'ALERTS{alertname="CorelogCertificateExpiring", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="listener_missing"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogListenerMissing", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'corelog_health_findings{job="corelog", instance="a", condition="naming_not_in_force"}', values: 0x30 1x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }

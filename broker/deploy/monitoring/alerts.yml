@@ -80,6 +80,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A certificate expires soon. Run `corelog cluster status` for the next step." }
+      - alert: CorelogListenerMissing
+        expr: max by (job) (corelog_health_findings{condition="listener_missing"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "A broker lacks a listener that others have. Run `corelog cluster status` for its name." }
       - alert: CorelogNamingNotInForce
         expr: max by (job) (corelog_health_findings{condition="naming_not_in_force"}) > 0
         for: 15m

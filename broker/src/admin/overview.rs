@@ -132,7 +132,7 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
             id: id.0,
             address: broker.address,
             rack: state.broker(id).map(|record| record.rack.to_string()),
-            kafka: results.view.kafka_addresses(id),
+            kafka: results.view.kafka_addresses(id, Default::default()),
             state: match broker.current_report() {
                 None => "unreachable",
                 Some(_) if state.is_draining(id) => "draining",

@@ -19,7 +19,7 @@ use crate::support::{
 };
 
 /// Sends one request on a new connection. `None` if the broker closes it without a response.
-fn ask<R: Api>(address: SocketAddr, request: &R, version: i16) -> Option<R::Response> {
+pub fn ask<R: Api>(address: SocketAddr, request: &R, version: i16) -> Option<R::Response> {
     let mut stream = connect(address);
     stream.write_all(&encode_request(request, version, 7, "test")).ok()?;
     let mut length = [0; 4];
@@ -207,7 +207,7 @@ fn with_a_node_per_shard_each_port_belongs_to_its_shard() {
 }
 
 /// Waits until a broker lists so many nodes, and a leader for each partition of its only topic.
-fn settled(address: SocketAddr, node_count: usize) -> MetadataResponse {
+pub fn settled(address: SocketAddr, node_count: usize) -> MetadataResponse {
     eventually(PATIENCE, || {
         let all = ask(address, &by_names(&["a"], true), 13).ok_or("closed".to_owned())?;
         let partitions = &all.topics[0].partitions;

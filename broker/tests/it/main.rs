@@ -9,6 +9,7 @@ mod end_to_end;
 mod groups;
 mod kafka_batches;
 mod kafka_nodes;
+mod listeners;
 mod lost_files;
 mod nearest;
 mod recover;

@@ -13,6 +13,7 @@ pub use corelog_protocol::message::RACK_BYTES_MAX;
 use corelog_protocol::message::{DISKS_MAX, FailedPrecondition};
 
 use crate::access::CertificateNaming;
+use crate::listeners::Listeners;
 use crate::nodes::KafkaEndpoint;
 
 /// Added to the encoded cluster version of a record that goes on with its options.
@@ -51,6 +52,7 @@ pub struct BrokerRecord {
 pub struct BrokerOptions {
     /// The broker's `tls.principal`. `None`: the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
+    pub listeners: Listeners,
 }
 
 impl BrokerRecord {
@@ -96,7 +98,11 @@ impl BrokerRecord {
             && (1..=DISKS_MAX).contains(&self.directories.len())
             && self.directories.is_sorted_by(|one, next| one < next)
             && (1..WITH_OPTIONS).contains(&self.cluster_version)
-            && self.kafka.as_ref().is_none_or(|kafka| kafka.check(self.id, self.shards).is_ok())
+            && self
+                .kafka
+                .iter()
+                .chain(self.options.listeners.kafka.values())
+                .all(|kafka| kafka.check(self.id, self.shards).is_ok())
     }
 }
 
@@ -116,6 +122,7 @@ impl Field for BrokerRecord {
         }
         writer.u16(self.cluster_version | WITH_OPTIONS);
         write_optional(writer, &self.options.naming);
+        writer.put(&self.options.listeners);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -134,7 +141,8 @@ impl Field for BrokerRecord {
         };
         if record.cluster_version & WITH_OPTIONS != 0 {
             record.cluster_version -= WITH_OPTIONS;
-            record.options = BrokerOptions { naming: read_optional(reader)? };
+            record.options =
+                BrokerOptions { naming: read_optional(reader)?, listeners: reader.get()? };
             if record.options == BrokerOptions::default() {
                 return Err(DecodeError);
             }

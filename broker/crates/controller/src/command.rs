@@ -43,6 +43,7 @@
 //! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, count u8, count x directory u16,
 //!           age u32, cluster version u16. From cluster version 3 on, its highest bit says that options follow
 //! options:  0 u8, or 1 u8 and the naming: the text of `tls.principal`
+//!           | count u32, count x (listener, address) | count u32, count x (listener, kafka)
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
@@ -433,6 +434,7 @@ mod tests {
     }
 
     fn broker(address: &str) -> BrokerRecord {
+        let outside = corelog_base::io::connection::ListenerName::parse("outside").unwrap();
         BrokerRecord {
             id: BrokerId(4),
             incarnation: Incarnation(11),
@@ -448,7 +450,17 @@ mod tests {
             directories: [0, 2].map(DirectoryId).into(),
             age: 70_000,
             cluster_version: 1,
-            options: crate::BrokerOptions { naming: Some(CertificateNaming::Uri) },
+            options: crate::BrokerOptions {
+                naming: Some(CertificateNaming::Uri),
+                listeners: crate::listeners::Listeners {
+                    native: [(outside, "[::1]:5".parse().unwrap())].into(),
+                    kafka: [(
+                        outside,
+                        KafkaEndpoint { host: "c".into(), port: 6, layout: NodeLayout::Shards },
+                    )]
+                    .into(),
+                },
+            },
         }
     }
 

@@ -26,6 +26,7 @@ mod group_configs;
 mod health;
 mod lag;
 mod lane;
+pub mod listeners;
 pub mod membership;
 pub mod metadata;
 pub mod nodes;

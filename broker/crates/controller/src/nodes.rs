@@ -9,6 +9,7 @@
 //! Nothing here knows whether a broker is alive.
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
+use corelog_base::io::connection::ListenerName;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
@@ -155,9 +156,10 @@ impl View {
         registered.chain(self.single_broker()).flat_map(Node::all_of)
     }
 
-    /// The address that a broker advertises, with a range of ports if it has several nodes. `None` if it has no node.
-    pub fn kafka_addresses(&self, broker: BrokerId) -> Option<String> {
-        let mut nodes = self.nodes().filter(|node| node.broker == broker);
+    /// The address that a broker advertises on a listener, with a range of ports if it has several nodes. `None` if it has no node.
+    pub fn kafka_addresses(&self, broker: BrokerId, listener: ListenerName) -> Option<String> {
+        let nodes = self.nodes().filter(|node| node.broker == broker);
+        let mut nodes = nodes.map(|node| self.node_through(node, listener));
         let Node { host, port, .. } = nodes.next()?;
         let first =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
@@ -211,7 +213,7 @@ impl View {
         lane.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
     }
 
-    fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {
+    pub(crate) fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {
         self.single_broker().filter(|single| single.id == id).or_else(|| self.broker(id))
     }
 }

@@ -39,6 +39,7 @@ use crate::executor::mail::Mailbox;
 use crate::executor::shard_thread::{End, ShardThread};
 use crate::executor::tasks::Setup;
 use crate::net::accept::{AcceptConfig, Protocol};
+use crate::net::further_ports::FurtherPorts;
 use crate::net::gate::{Gate, GateConfig};
 use crate::net::kafka_ports::KafkaPorts;
 use crate::net::name_resolution::{
@@ -121,7 +122,7 @@ impl Driver {
             keyring,
             ..
         } = prepared;
-        let Resources { sizing, io, locks, listeners, address, kafka, .. } = resources;
+        let Resources { sizing, io, locks, listeners, address, kafka, further, .. } = resources;
         let shards = sizing.cores.len();
         let is_pinned = should_pin(config, &sizing);
         let cores: Vec<_> = sizing.cores.iter().map(|core| is_pinned.then_some(*core)).collect();
@@ -170,6 +171,7 @@ impl Driver {
                 reclaimer: Reclaimer::start(),
                 helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,
                 accept_config: AcceptConfig::new(shard, shards, config, connection_limits),
+                listener_names: further.names(),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),
                 audit: Arc::clone(monitor.audit()),
                 mailbox,
@@ -188,7 +190,7 @@ impl Driver {
         broker
             .watch_files(&directories, &monitor, connection_limits)
             .map_err(StartError::thread)?;
-        broker.serve(listeners, kafka)?;
+        broker.serve(listeners, kafka, further)?;
         broker.names = broker.start_name_thread(config, &addresses).map_err(StartError::thread)?;
         let number = (!addresses.brokers.is_empty()).then_some(config.cluster.broker);
         broker.age_thread =
@@ -217,7 +219,12 @@ impl Driver {
     }
 
     /// Lets each shard accept connections on its sockets.
-    fn serve(&self, native: Vec<Socket>, kafka: Option<KafkaPorts>) -> Result<(), StartError> {
+    fn serve(
+        &self,
+        native: Vec<Socket>,
+        kafka: Option<KafkaPorts>,
+        further: FurtherPorts,
+    ) -> Result<(), StartError> {
         let failed = |error| StartError::Listen { address: self.address, error };
         port::check(self.address).map_err(failed)?;
         let kafka = kafka.map(KafkaPorts::listen).transpose()?;
@@ -229,7 +236,9 @@ impl Driver {
         for (shard, listener) in self.shards.iter().zip(kafka.unwrap_or_default()) {
             shard.handle.send(Command::Serve(listener, Protocol::Kafka));
         }
-        Ok(())
+        further.listen(|shard, listener, protocol| {
+            self.shards[shard].handle.send(Command::Serve(listener, protocol));
+        })
     }
 
     fn handles(&self) -> Vec<ShardHandle> {
@@ -527,7 +536,10 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
             check_compressed: config.kafka.check_compressed,
         },
         kafka_endpoint: resources.kafka.as_ref().map(|kafka| kafka.endpoint().clone()),
-        options: BrokerOptions { naming: config.tls.naming() },
+        options: BrokerOptions {
+            naming: config.tls.naming(),
+            listeners: resources.further.advertised().clone(),
+        },
         rack: config.cluster.rack.as_str().into(),
         replicas_default: config.cluster.replicas as u8,
         detect: Nanos::from_millis(config.cluster.detect_ms),

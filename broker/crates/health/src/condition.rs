@@ -42,6 +42,7 @@ conditions! {
     DiskQuotaNearlyFull: "disk_quota_nearly_full", Degraded;
     OpenFilesScarce: "open_files_scarce", Degraded;
     DataRepairing: "data_repairing", Degraded;
+    ListenerMissing: "listener_missing", Degraded;
     ClockOff: "clock_off", Degraded;
     CertificateExpiring: "certificate_expiring", Degraded;
     KeysNotReloaded: "keys_not_reloaded", Degraded;

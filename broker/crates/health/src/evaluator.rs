@@ -15,7 +15,7 @@ use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
-use super::{Condition, broker_rules, cluster_rules, share_rules};
+use super::{Condition, broker_rules, cluster_rules, listener_rules, share_rules};
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
@@ -87,6 +87,7 @@ impl Evaluator {
         self.disk_quotas = Arc::new(disk_quotas::apply(&mut round));
         cluster_rules::apply(&mut round);
         broker_rules::apply(&mut round);
+        listener_rules::apply(&mut round);
         share_rules::apply(&mut round);
         self.access.apply(&mut round);
 

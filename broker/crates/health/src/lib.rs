@@ -22,6 +22,7 @@ pub mod disk_quotas;
 mod evaluator;
 mod follower_lags;
 mod holds;
+mod listener_rules;
 pub mod observation;
 pub mod report;
 mod reporter;

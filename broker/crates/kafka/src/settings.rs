@@ -1,5 +1,6 @@
 //! The facts about a shard that never change while it runs.
 
+use corelog_base::io::connection::ListenerName;
 use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
 
 /// The operator's choices for Kafka's clients.
@@ -27,6 +28,8 @@ pub struct Identity {
     pub shard: ShardId,
     /// Number of shards of this broker.
     pub shards: u16,
+    /// The listener through which the client has come.
+    pub listener: ListenerName,
     /// False for a lone broker.
     pub is_clustered: bool,
     /// Whether the broker has a cluster key, so that its clients log in.

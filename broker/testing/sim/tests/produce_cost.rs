@@ -7,7 +7,9 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, RemoteAddr, Transport};
+use corelog_base::io::connection::{
+    CertificateNames, Conn, KeyHolder, ListenerName, RemoteAddr, Transport,
+};
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
@@ -233,6 +235,7 @@ impl Rig {
             conn,
             peer: RemoteAddr { address: [0; 16], port: 1 },
             transport,
+            listener: ListenerName::MAIN,
         });
         let hello = Encoder::new().encode(&Hello::new("cost"), 1).to_vec();
         self.receive(conn, &hello);

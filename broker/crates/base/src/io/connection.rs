@@ -1,5 +1,6 @@
 //! Connections of a shard, as the driver and the state machines name them.
 
+use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 
 use corelog_protocol::ids::BrokerId;
@@ -25,6 +26,38 @@ pub struct RemoteAddr {
 impl RemoteAddr {
     pub fn socket_address(self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.address).to_canonical(), self.port)
+    }
+}
+
+/// The name of a listener. A client is told the addresses of the brokers' listeners with the name through which it came.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct ListenerName([u8; Self::BYTES_MAX]);
+
+impl ListenerName {
+    pub const BYTES_MAX: usize = 16;
+
+    /// The listeners in `listen` and `kafka.listen`, whose name is empty.
+    pub const MAIN: Self = Self([0; Self::BYTES_MAX]);
+
+    /// `None` unless the text has 1 to [`Self::BYTES_MAX`] letters, digits, `-` and `_`. As in Kafka, case is ignored.
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if text.is_empty() || !text.bytes().all(is_allowed) {
+            return None;
+        }
+        let mut name = Self::MAIN;
+        name.0.get_mut(..text.len())?.copy_from_slice(text.to_ascii_lowercase().as_bytes());
+        Some(name)
+    }
+
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).unwrap_or_default().trim_end_matches('\0')
+    }
+}
+
+impl fmt::Debug for ListenerName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), f)
     }
 }
 

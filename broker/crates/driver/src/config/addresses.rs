@@ -41,7 +41,7 @@ impl Config {
     }
 }
 
-fn join(host: &str, port: u16) -> String {
+pub(super) fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -154,6 +154,10 @@ fn refuse_near(
         .iter()
         .map(|setting| (levenshtein(variable, &setting.variable), &setting.variable))
         .min();
+    // A whole setting with a suffix is meant as that setting, even if the name of another one is nearer.
+    let with_suffix =
+        settings.iter().find(|setting| variable.starts_with(&format!("{}_", setting.variable)));
+    let nearest = with_suffix.map(|setting| (0, &setting.variable)).or(nearest);
     let nearest = nearest.filter(|(letters, _)| begins_so || is_near(*letters, name));
     // The variable has the name of a setting without its section. `CORELOG_BROKER` belongs to the command line client.
     let section_lost = settings.iter().find(|it| name != "BROKER" && it.key.to_uppercase() == name);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use corelog_controller::nodes::{HOST_BYTES_MAX, NODE_IDS_PER_BROKER, NodeLayout};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterSettings, ConfigError, Listen};
+use super::{ClusterSettings, ConfigError, Listen, Listener};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -14,6 +14,8 @@ pub struct KafkaSettings {
     pub listen: Listen,
     /// `host` or `host:port` at which clients reach the first node. Empty: derived from the other settings.
     pub advertise: String,
+    /// Further ports, each with the address that its clients are told.
+    pub listeners: Vec<Listener>,
     #[serde(with = "LayoutName")]
     pub nodes: NodeLayout,
     /// A Metadata request creates the topics that it misses, if it allows that.
@@ -36,6 +38,7 @@ impl Default for KafkaSettings {
         Self {
             listen: Listen::Auto,
             advertise: String::new(),
+            listeners: Vec::new(),
             nodes: NodeLayout::Brokers,
             auto_create_topics: true,
             default_partitions: 1,
@@ -82,7 +85,8 @@ impl KafkaSettings {
             (Some((host, _)), Some(port)) => format!("{host}:{}", usize::from(port) + ports),
             _ => self.advertise.clone(),
         };
-        Self { listen: self.listen.shifted(ports), advertise, ..self.clone() }
+        let listeners = self.listeners.iter().map(|listener| listener.shifted(ports)).collect();
+        Self { listen: self.listen.shifted(ports), advertise, listeners, ..self.clone() }
     }
 
     pub(super) fn check(&self, cluster: &ClusterSettings) -> Result<(), ConfigError> {

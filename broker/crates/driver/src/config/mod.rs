@@ -12,6 +12,7 @@ pub mod environment;
 mod kafka;
 mod layout;
 mod listen;
+mod listeners;
 mod security;
 mod sizes;
 mod suggest;
@@ -33,6 +34,7 @@ pub use corelog_coordinator::group::GroupSettings;
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
+pub use listeners::Listener;
 pub use security::{OauthSettings, PrincipalSetting, SecuritySettings, TlsSettings};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +47,8 @@ pub const DOCUMENTED: &str = include_str!("../../../../corelogd.toml");
 pub struct Config {
     /// Address for clients and other brokers. With port 0 the kernel chooses a free port.
     pub listen: SocketAddr,
+    /// Further ports for clients, each with the address that they are told.
+    pub listeners: Vec<Listener>,
     /// Data directories, one per disk. The first also holds the metadata.
     pub data: Vec<PathBuf>,
     /// Number of shards, each on its own core. 0: one per core in `cores`, or as many as the process's cores and its
@@ -187,6 +191,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, PORT_DEFAULT)),
+            listeners: Vec::new(),
             data: vec![PathBuf::from("data")],
             shards: 0,
             cores: Vec::new(),
@@ -366,6 +371,7 @@ impl Config {
         self.level()?;
         self.cluster.check()?;
         self.kafka.check(&self.cluster)?;
+        self.check_listeners()?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {
             return Err(ConfigError(format!(

@@ -182,7 +182,10 @@ impl Config {
             ("kafka.listen", self.kafka.listen),
             ("admin.listen", self.admin.listen),
         ];
-        ports.into_iter().filter_map(|(setting, listen)| match listen {
+        let further = self
+            .further_listeners()
+            .map(|(setting, listener)| (setting, Listen::At(listener.listen)));
+        ports.into_iter().chain(further).filter_map(|(setting, listen)| match listen {
             Listen::At(address) if !address.ip().to_canonical().is_loopback() => {
                 Some((setting, address))
             }

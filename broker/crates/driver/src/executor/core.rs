@@ -37,6 +37,7 @@ use super::waiting::WaitingTask;
 use crate::disk::orders::Disks;
 use crate::net::connections::{Closing, Connection, Connections, Reading};
 use crate::net::dial_queue::{Dial, DialQueue};
+use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::log_limit::LogLimit;
 use crate::net::preambles::PendingPreambles;
@@ -84,6 +85,7 @@ pub struct Inner {
     pub preambles: PendingPreambles,
     /// The shard's listening sockets, while it accepts connections.
     pub listeners: Vec<std::net::TcpListener>,
+    pub listener_names: ListenerNames,
     /// Limits log lines about rejected connections.
     pub rejection_log: LogLimit,
     pub schedule: Schedule,
@@ -139,6 +141,7 @@ impl Core {
                 dials: DialQueue::default(),
                 preambles: PendingPreambles::default(),
                 listeners: Vec::new(),
+                listener_names: ListenerNames::default(),
                 rejection_log: LogLimit::default(),
                 schedule: Schedule::new(),
                 counters: DriverCounters {

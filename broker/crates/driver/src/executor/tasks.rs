@@ -31,6 +31,7 @@ use crate::net::accept::{
     AcceptConfig, Protocol, {self},
 };
 use crate::net::dial::dial_loop;
+use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::readiness::{
     Readiness, {self},
@@ -65,6 +66,7 @@ pub struct Setup {
     pub reclaimer: Reclaimer,
     pub helper: Helper,
     pub accept_config: AcceptConfig,
+    pub listener_names: ListenerNames,
     pub gate: Option<GateHandle>,
     pub audit: Arc<AuditLog>,
     pub mailbox: Mailbox,
@@ -115,6 +117,7 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         setup.helper.tasks,
         setup.audit,
     );
+    core.with(|inner| inner.listener_names = setup.listener_names);
 
     workers::spawn_workers(&core);
     let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));

@@ -7,6 +7,7 @@ pub(crate) mod accept;
 pub(crate) mod connections;
 pub(crate) mod dial;
 pub(crate) mod dial_queue;
+pub(crate) mod further_ports;
 pub(crate) mod gate;
 pub(crate) mod kafka_ports;
 pub(crate) mod log_limit;

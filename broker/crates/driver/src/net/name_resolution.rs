@@ -87,14 +87,14 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     )))
 }
 
-fn unknown(key: &str, text: &str, why: &str) -> ConfigError {
+pub(super) fn unknown(key: &str, text: &str, why: &str) -> ConfigError {
     ConfigError(format!(
         "`{key}` names {text}, whose address cannot be found ({why}): check the name, or write \
          the address itself."
     ))
 }
 
-fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
+pub(super) fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
     let found: Vec<SocketAddr> =
         text.to_socket_addrs().map_err(|error| error.to_string())?.collect();
     // A name may have IPv4 and IPv6 addresses. Prefers the family on which this broker listens.

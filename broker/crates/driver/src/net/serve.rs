@@ -38,9 +38,10 @@ impl Core {
         transport: Transport,
     ) {
         let peer = remote_addr(peer);
+        let listener = self.with(|inner| inner.listener_names.of_socket(&stream.socket));
         self.start_connection(stream, |conn| match protocol {
-            Protocol::Native => Event::Opened { conn, peer, transport },
-            Protocol::Kafka => Event::KafkaOpened { conn, peer, transport },
+            Protocol::Native => Event::Opened { conn, peer, transport, listener },
+            Protocol::Kafka => Event::KafkaOpened { conn, peer, transport, listener },
         });
     }
 

@@ -67,6 +67,7 @@ fn certified_hosts(config: &Config) -> Vec<String> {
     hosts.insert(kafka_ports::default_host(config, kafka_ip));
     let bound = [config.listen.ip(), kafka_ip].into_iter().chain(ip_of(config.admin.listen));
     hosts.extend(bound.filter(|ip| !ip.is_unspecified()).map(|ip: IpAddr| ip.to_string()));
+    hosts.extend(config.further_listeners().map(|(_, listener)| listener.host.clone()));
     hosts.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
     hosts.extend(config.admin.hosts.iter().chain(&config.tls.hosts).cloned());
     hosts.into_iter().collect()
@@ -125,6 +126,7 @@ mod tests {
     #[test]
     fn certificate_names_the_hosts_of_this_broker_and_of_no_other() {
         let text = "listen = '0.0.0.0:7420'\nkafka.advertise = 'outside:1'\ntls.hosts = ['service']\n\
+                    kafka.listeners = ['far 0.0.0.0:2 vpn:2']\n\
                     admin = { listen = '10.1.1.1:9420', hosts = ['console'] }\n[cluster]\nbroker = 2\n\
                     id = '0123456789abcdef0123456789abcdef'\nbrokers = ['1@one:7420', '2@[fd00::2]:7420']";
         let hosts = certified_hosts(&Config::parse(text).expect("valid"));
@@ -138,7 +140,8 @@ mod tests {
                 "fd00::2",
                 "localhost",
                 "outside",
-                "service"
+                "service",
+                "vpn"
             ]
         );
     }

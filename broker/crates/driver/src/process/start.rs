@@ -33,6 +33,7 @@ use crate::disk::identity::{
 };
 use crate::disk::{file_watch, recover};
 use crate::executor::io_backend::ChosenIo;
+use crate::net::further_ports::FurtherPorts;
 use crate::net::kafka_ports::KafkaPorts;
 use crate::net::name_resolution::{
     BrokerAddresses, {self},
@@ -71,6 +72,7 @@ pub struct Resources {
     pub address: SocketAddr,
     /// `None`: the listener for Kafka's clients is switched off.
     pub kafka: Option<KafkaPorts>,
+    pub further: FurtherPorts,
 }
 
 impl Prepared {
@@ -173,7 +175,11 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let (listeners, address) = port::bind_with_retry(config.listen, sizing.cores.len())
         .map_err(|error| StartError::Listen { address: config.listen, error })?;
     let kafka = KafkaPorts::bind(config, sizing.cores.len(), &directories[0])?;
-    Ok((Resources { sizing, io, directories, locks, listeners, address, kafka }, report.findings))
+    let further = FurtherPorts::bind(config, sizing.cores.len())?;
+    Ok((
+        Resources { sizing, io, directories, locks, listeners, address, kafka, further },
+        report.findings,
+    ))
 }
 
 /// Returns the shards that each of so many brokers in this process would get, and the warnings about them. Touches no

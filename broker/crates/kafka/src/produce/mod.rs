@@ -186,7 +186,7 @@ impl Produces {
         let mut dropped = 0;
         match item {
             Item::Head { header, acks, timeout_ms } => {
-                let request = OpenProduce::new(&header, acks, timeout_ms);
+                let request = OpenProduce::new(&header, acks, timeout_ms, shard.identity.listener);
                 self.held_bytes += request.held_bytes();
                 self.open.push_back(request);
             }

@@ -1,6 +1,7 @@
 //! [`OpenProduce`]: collects the results of a request's batches into its response.
 
 use corelog_api::{Refusal, Reply};
+use corelog_base::io::connection::ListenerName;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
 use corelog_protocol::access::ResourceKind;
@@ -32,6 +33,7 @@ const RECORD_ERROR_BYTES: usize = size_of::<ProduceResponseBatchIndexAndErrorMes
 pub(super) struct OpenProduce {
     version: i16,
     correlation: i32,
+    listener: ListenerName,
     /// `None`: the request has an invalid number of acks.
     durability: Option<Durability>,
     timeout_ms: u32,
@@ -56,7 +58,7 @@ pub(super) struct Part {
 }
 
 impl OpenProduce {
-    pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32) -> Self {
+    pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32, listener: ListenerName) -> Self {
         let durability = match acks {
             0 => Some(Durability::None),
             // Kafka's leader has the batch in the page cache, which outlives its process. Our memory would not.
@@ -66,6 +68,7 @@ impl OpenProduce {
         };
         Self {
             version: header.version,
+            listener,
             correlation: header.correlation,
             durability,
             timeout_ms: if acks == 0 { 0 } else { timeout_ms.max(TIMEOUT_MS_MIN).cast_unsigned() },
@@ -204,6 +207,7 @@ impl OpenProduce {
                 leader_epoch: view.kafka_leader_epoch(part.partition.lane),
             };
         if self.response.node_endpoints.iter().all(|known| known.node_id != leader.id) {
+            let leader = view.node_through(leader, self.listener);
             self.response.node_endpoints.push(ProduceResponseNodeEndpoint {
                 node_id: leader.id,
                 host: leader.host.into(),

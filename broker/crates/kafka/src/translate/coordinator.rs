@@ -151,10 +151,10 @@ pub(super) async fn find_coordinator(
             ),
             _ => (Ok(()), GROUPS_TOPIC, 0),
         };
-        let node = allowed
-            .map_err(GroupFailure::from)
-            .and(cluster)
-            .and_then(|cluster| coordinator_node(cluster, topic, home));
+        let node = allowed.map_err(GroupFailure::from).and(cluster).and_then(|cluster| {
+            let node = coordinator_node(cluster, topic, home)?;
+            Ok(cluster.view.node_through(node, broker.identity().listener))
+        });
         match node {
             Ok(node) => FindCoordinatorResponseCoordinator {
                 key,

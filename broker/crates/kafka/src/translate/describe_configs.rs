@@ -255,6 +255,7 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
         return Err(Failure::invalid_request("the name is not the id of the node that was asked"));
     };
 
+    let node = view.node_through(node, broker.identity().listener);
     let settings = broker.settings();
     let groups = broker.identity().groups;
     let replicas = view.state().new_topic_replicas();

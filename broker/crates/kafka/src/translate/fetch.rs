@@ -171,7 +171,7 @@ fn build_response(
             }
         }
         answer.current_leader =
-            name_leader(&view, partition.lane, answer.error_code, &mut node_endpoints);
+            name_leader(broker, &view, partition.lane, answer.error_code, &mut node_endpoints);
         answer
     });
 
@@ -417,6 +417,7 @@ fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version:
 
 /// Tells a client that has asked the wrong node where the leader is. That saves it a Metadata request (KIP-951).
 pub(super) fn name_leader(
+    broker: &Broker,
     view: &View,
     lane: LaneId,
     error: KafkaError,
@@ -427,6 +428,7 @@ pub(super) fn name_leader(
         return FetchResponseLeaderIdAndEpoch::default();
     };
     if endpoints.iter().all(|known| known.node_id != leader.id) {
+        let leader = view.node_through(leader, broker.identity().listener);
         endpoints.push(FetchResponseNodeEndpoint {
             node_id: leader.id,
             host: leader.host.into(),

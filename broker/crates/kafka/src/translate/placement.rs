@@ -100,9 +100,10 @@ impl Cluster {
         self.live.view.own_node(ShardId(0)).map_or(NO_NODE, |node| node.id)
     }
 
-    /// All nodes, dead ones included.
+    /// All nodes, dead ones included, with the addresses of the client's listener.
     pub fn nodes(&self) -> impl Iterator<Item = Node<'_>> {
-        self.live.view.nodes()
+        let (view, listener) = (&self.live.view, self.broker.identity().listener);
+        view.nodes().map(move |node| view.node_through(node, listener))
     }
 
     pub fn is_live(&self, node: &Node<'_>) -> bool {

@@ -2,6 +2,7 @@
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Refusal, Reply};
+use corelog_base::io::connection::ListenerName;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::membership::broker_of;
 use corelog_controller::raft::{Members, ReplicaId};
@@ -71,7 +72,7 @@ pub(crate) fn cluster_status(
             None => None,
         },
         is_draining: state.is_draining(record.id),
-        kafka: cx.view.kafka_addresses(record.id).unwrap_or_default(),
+        kafka: cx.view.kafka_addresses(record.id, ListenerName::MAIN).unwrap_or_default(),
         disks: disks(
             record,
             replication.and_then(|status| status.usage.reported_disks(state, record.id)),

@@ -231,10 +231,12 @@ impl Parts {
     fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Start => self.on_start(cx),
-            Event::Opened { conn, peer, transport } => self.on_opened(cx, conn, peer, transport),
-            Event::KafkaOpened { conn, peer, transport } => {
+            Event::Opened { conn, peer, transport, listener } => {
+                self.on_opened(cx, conn, peer, transport, listener)
+            }
+            Event::KafkaOpened { conn, peer, transport, listener } => {
                 let is_stopping = self.lifecycle.is_stopping();
-                self.connections.on_kafka_opened(cx, conn, peer, transport, is_stopping)
+                self.connections.on_kafka_opened(cx, conn, peer, transport, listener, is_stopping)
             }
             Event::Dialed { dial, conn } => {
                 self.connections.links_mut().note_dial_result(dial, false);

@@ -2,7 +2,7 @@
 //! other brokers. Also continues the connections that had to wait.
 
 use corelog_api::{Caller, Callers, Request};
-use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_coordinator::group::ConnectionId;
 
@@ -20,8 +20,16 @@ impl Parts {
         conn: Conn,
         peer: RemoteAddr,
         transport: Transport,
+        listener: ListenerName,
     ) {
-        self.connections.on_opened(cx, conn, peer, transport, self.lifecycle.is_stopping());
+        self.connections.on_opened(
+            cx,
+            conn,
+            peer,
+            transport,
+            listener,
+            self.lifecycle.is_stopping(),
+        );
     }
 
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
@@ -20,9 +20,9 @@ pub enum Event {
     /// First event of a shard's life: recover, then serve.
     Start,
     /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
-    Opened { conn: Conn, peer: RemoteAddr, transport: Transport },
+    Opened { conn: Conn, peer: RemoteAddr, transport: Transport, listener: ListenerName },
     /// A client has connected to a port for Kafka's protocol, and this shard serves it. No byte was read yet.
-    KafkaOpened { conn: Conn, peer: RemoteAddr, transport: Transport },
+    KafkaOpened { conn: Conn, peer: RemoteAddr, transport: Transport, listener: ListenerName },
     /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.

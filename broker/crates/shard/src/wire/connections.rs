@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use corelog_api::{Grants, RequestClass, Subject};
-use corelog_base::io::connection::{Conn, KeyHolder, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, KeyHolder, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{
     FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, LARGE_HOLDER_TICKS_MAX,
@@ -87,6 +87,7 @@ impl Connections {
         conn: Conn,
         peer: RemoteAddr,
         transport: Transport,
+        listener: ListenerName,
         is_stopping: bool,
     ) {
         // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
@@ -97,7 +98,8 @@ impl Connections {
         };
         // A few connections above the limit stay until their hello, whose answer tells the client the reason.
         let spare = spare_connections(cx);
-        let session = Session::new(cx, conn, peer, transport);
+        let mut session = Session::new(cx, conn, peer, transport);
+        session.listener = listener;
         self.open(cx, session, reserved + spare, is_stopping);
     }
 
@@ -108,9 +110,11 @@ impl Connections {
         conn: Conn,
         peer: RemoteAddr,
         transport: Transport,
+        listener: ListenerName,
         is_stopping: bool,
     ) {
         let mut session = Session::for_kafka(cx, conn, peer, transport);
+        session.listener = listener;
         if cx.config.security.is_some() {
             session.phase = Phase::Authenticating;
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use corelog_api::{Batch, Caller, Grants, ProduceRequest, Refusal, Reply, Request, Ticket};
-use corelog_base::io::connection::Conn;
+use corelog_base::io::connection::{Conn, ListenerName};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -193,13 +193,18 @@ impl Exchanges {
     }
 }
 
-fn surroundings<'a>(cx: &'a Cx<'_>, grants: &'a Grants) -> Surroundings<'a> {
+fn surroundings<'a>(
+    cx: &'a Cx<'_>,
+    grants: &'a Grants,
+    listener: ListenerName,
+) -> Surroundings<'a> {
     let config = &*cx.config;
     let identity = Identity {
         cluster: config.cluster,
         broker: config.broker,
         shard: config.shard,
         shards: config.shards,
+        listener,
         is_clustered: config.is_clustered(),
         has_logins: config.security.is_some(),
         groups: GroupTimes {
@@ -409,6 +414,7 @@ fn read_next(
     rest: Option<Piece>,
     exchanges: &mut Exchanges,
 ) -> Result<Read, String> {
+    let listener = session.listener;
     let Session { conn, peer, kafka: Some(kafka), borrowed, phase, login, grants, usage, .. } =
         session
     else {
@@ -425,7 +431,10 @@ fn read_next(
                 peer.socket_address().ip(),
                 opened_at,
                 random,
-                Surroundings { room_bytes: borrowed.room(cx), ..surroundings(cx, grants) },
+                Surroundings {
+                    room_bytes: borrowed.room(cx),
+                    ..surroundings(cx, grants, listener)
+                },
             )
             .inspect_err(|_| undecoded_bytes = Some(request.len()))
         };
@@ -472,7 +481,7 @@ fn read_next(
     } else {
         match kafka
             .produces
-            .read(bytes, &surroundings(cx, grants))
+            .read(bytes, &surroundings(cx, grants, listener))
             .map_err(|error| error.to_string())?
         {
             ProduceStep::Consumed(bytes) => Read::Consumed(bytes),
@@ -674,8 +683,10 @@ impl Connections {
         self.exchanges.cancel_wake(conn, exchange);
         exchange.set_session_room(cx.room_for_sessions(session.borrowed.loan()));
         let room_bytes = session.borrowed.room(cx);
-        let progress =
-            exchange.poll(Surroundings { room_bytes, ..surroundings(cx, &session.grants) });
+        let progress = exchange.poll(Surroundings {
+            room_bytes,
+            ..surroundings(cx, &session.grants, session.listener)
+        });
         let (has_calls, denial) = (exchange.has_calls(), exchange.take_denial());
         self.exchanges.sleeping.extend(exchange.wake_at().map(|at| (at, conn)));
         let need = exchange.take_need();

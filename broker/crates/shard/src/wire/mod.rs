@@ -33,6 +33,7 @@ mod connections;
 mod hello;
 mod kafka;
 mod links;
+mod listeners;
 mod login;
 mod memory;
 mod native;

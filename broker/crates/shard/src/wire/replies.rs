@@ -113,8 +113,12 @@ impl Connections {
         cx: &mut Cx<'_>,
         conn: Conn,
         ticket: Ticket,
-        result: Result<Reply, Refusal>,
+        mut result: Result<Reply, Refusal>,
     ) {
+        if let (Ok(Reply::Admin(answer)), Some(session)) = (&mut result, self.sessions.get(conn)) {
+            super::listeners::readdress(answer, cx.view, session.listener);
+        }
+
         let unsent = |all: &Self| {
             all.sessions.get(conn).map_or(0, |session| session.outgoing.pending_bytes())
         };

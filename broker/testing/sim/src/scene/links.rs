@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_protocol::ids::ShardId;
@@ -94,7 +94,7 @@ impl World {
     ) -> Client {
         let (client, conn) = self.new_link(shard);
         let peer = RemoteAddr { address, port: 1000 + client.link as u16 };
-        self.tell(shard, Event::Opened { conn, peer, transport });
+        self.tell(shard, Event::Opened { conn, peer, transport, listener: ListenerName::MAIN });
         client
     }
 
@@ -106,7 +106,10 @@ impl World {
     pub fn connect_kafka_with(&mut self, shard: usize, transport: Transport) -> Client {
         let (client, conn) = self.new_link(shard);
         let peer = RemoteAddr { address: CLIENT_ADDRESS, port: 1000 + client.link as u16 };
-        self.tell(shard, Event::KafkaOpened { conn, peer, transport });
+        self.tell(
+            shard,
+            Event::KafkaOpened { conn, peer, transport, listener: ListenerName::MAIN },
+        );
         client
     }
 

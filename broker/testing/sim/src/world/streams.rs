@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use corelog::engine::LinkId;
-use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
@@ -564,8 +564,10 @@ impl World {
         let peer = RemoteAddr { address, port: 1000 + (stream % 60_000) as u16 };
         let transport = self.transport_of(stream);
         let event = match self.streams[stream].protocol {
-            Protocol::Kafka { .. } => Event::KafkaOpened { conn, peer, transport },
-            _ => Event::Opened { conn, peer, transport },
+            Protocol::Kafka { .. } => {
+                Event::KafkaOpened { conn, peer, transport, listener: ListenerName::MAIN }
+            }
+            _ => Event::Opened { conn, peer, transport, listener: ListenerName::MAIN },
         };
         self.step(broker, shard, event);
         true

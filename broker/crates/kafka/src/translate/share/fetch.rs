@@ -508,9 +508,9 @@ impl<'a> SessionRequest<'a> {
             let (acknowledge_error_code, acknowledge_error_message) = error_of(answer.ack_failure);
             let error =
                 if error_code == KafkaError::NONE { acknowledge_error_code } else { error_code };
-            let leader = answer
-                .lane
-                .map(|lane| name_leader(&view, lane, error, &mut response.node_endpoints));
+            let leader = answer.lane.map(|lane| {
+                name_leader(self.broker, &view, lane, error, &mut response.node_endpoints)
+            });
             let partition = ShareFetchResponsePartition {
                 partition_index: name.index,
                 error_code,

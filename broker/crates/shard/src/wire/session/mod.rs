@@ -11,7 +11,7 @@ pub mod table;
 use borrowed::Borrowed;
 use corelog_api::{Grants, RequestClass, Subject};
 use corelog_base::account::Charge;
-use corelog_base::io::connection::{Conn, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::CLIENT_LABEL_BYTES_MAX;
@@ -102,6 +102,7 @@ pub struct Session {
     pub peer: RemoteAddr,
     /// What the TLS handshake of an accepted connection has proved. `Plain` for a connection that this broker dialed.
     pub transport: Transport,
+    pub listener: ListenerName,
     pub role: Role,
     /// Whether the session counts against the connection limits. Only its [`table`] changes this.
     is_counted: bool,
@@ -219,6 +220,7 @@ impl Session {
             conn,
             peer,
             transport,
+            listener: ListenerName::MAIN,
             role: Role::Client,
             is_counted: false,
             grants: Grants::default(),

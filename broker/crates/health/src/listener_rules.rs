@@ -1,0 +1,52 @@
+//! Finds the brokers that lack a listener which other brokers have. Clients of that listener may not reach the partitions of such a broker.
+
+use std::collections::BTreeSet;
+
+use corelog_base::limits::BROKER_OPTIONS_VERSION;
+use corelog_controller::BrokerRecord;
+use corelog_controller::listeners::Listeners;
+
+use super::Condition;
+use super::report::Membership;
+use super::round::Round;
+
+pub fn apply(round: &mut Round<'_>) {
+    let facts = round.facts;
+    let state = facts.view.state();
+    if facts.membership != Membership::Member || state.brokers().nth(1).is_none() {
+        return;
+    }
+
+    let has_further = facts.own_record.options.listeners != Listeners::default();
+    if has_further && state.settings().version < BROKER_OPTIONS_VERSION {
+        let summary =
+            "further listeners need cluster version 3: their clients are told the main addresses";
+        let advice = "upgrade all brokers, then run `corelog cluster upgrade`";
+        round.add(Condition::ListenerMissing, "", summary.into(), advice);
+    }
+
+    let all: BTreeSet<String> = state.brokers().flat_map(listeners_of).collect();
+    for broker in state.brokers() {
+        let own = listeners_of(broker);
+        let missing: Vec<&str> = all.difference(&own).map(String::as_str).collect();
+        if missing.is_empty() {
+            continue;
+        }
+        let summary = format!(
+            "{} lacks {}, which other brokers have: those clients may not reach its partitions",
+            round.broker(broker.id),
+            missing.join(" and ")
+        );
+        let advice = "give all brokers listeners with the same names, and restart that broker";
+        round.add(Condition::ListenerMissing, broker.id, summary, advice);
+    }
+}
+
+/// The listeners of a broker, as the operator finds them in its settings.
+fn listeners_of(broker: &BrokerRecord) -> BTreeSet<String> {
+    let Listeners { native, kafka } = &broker.options.listeners;
+    let native = native.keys().map(|name| format!("{name:?} in `listeners`"));
+    let kafka = kafka.keys().map(|name| format!("{name:?} in `kafka.listeners`"));
+    let main = broker.kafka.as_ref().map(|_| "`kafka.listen`".to_owned());
+    native.chain(kafka).chain(main).collect()
+}
