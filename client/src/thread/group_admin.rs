@@ -27,8 +27,8 @@ pub struct PartitionLag {
     pub end: Offset,
     /// Last stable offset. If it is below `end`, an open transaction stops members that read committed there.
     pub stable_end: Offset,
-    /// Number of retained offsets from the committed one to the end. Without a committed offset, or with one beyond the
-    /// end: all. `None`: a Kafka client owns the partition and has committed nothing, so it may have started anywhere.
+    /// Number of records that the group has yet to read, as in [`PartitionOffsets::backlog`]. Without a committed offset, or
+    /// with one beyond the end: all. `None`: a Kafka client owns the partition and has committed nothing, so it may have started anywhere.
     pub lag: Option<u64>,
     /// Time since the append of the first of these records, by the leader's clock. Zero without a lag. `None`: that
     /// record is unreadable, the lag is unknown, or the committed offset lies beyond the end.
@@ -46,10 +46,12 @@ impl PartitionLag {
 
     pub(super) fn new(partition: GroupPartition, bounds: PartitionOffsets) -> Self {
         let end = bounds.committed_end;
-        let committed =
-            Some(Self::position(&partition)).filter(|it| *it <= end).unwrap_or_default();
+        let backlog = match Self::position(&partition) > end {
+            true => end.0.saturating_sub(bounds.log_start.0),
+            false => bounds.backlog,
+        };
         let is_known = partition.committed.is_some() || !partition.owner_is_kafka;
-        let lag = is_known.then(|| end.0.saturating_sub(committed.max(bounds.log_start).0));
+        let lag = is_known.then_some(backlog);
         let lag_time = lag.and_then(|lag| if lag == 0 { Some(Duration::ZERO) } else { bounds.age });
         let lost = partition.committed.as_ref().map_or(0, |committed| {
             committed.lost.saturating_add(bounds.log_start.0.saturating_sub(committed.offset.0))
@@ -313,6 +315,7 @@ mod tests {
                 committed_end: Offset(9),
                 stable_end: Offset(9),
                 found: Offset(2),
+                backlog: 9 - offset.unwrap_or(2),
                 age: None,
                 timestamp_ms: None,
             };

@@ -334,12 +334,19 @@ pub enum OffsetSearch {
     HighestTimestamp,
     /// The end of the leader's log, with its uncommitted records. No replica has served this offset.
     LogEnd,
+    /// The lag of a consumer at `search_start`: the high watermark less the records that it will get, and the age of the first
+    /// of them. That is no offset to read from. Markers and aborted records may count if they lie far into a backlog.
+    Backlog,
 }
 
 impl OffsetSearch {
+    /// On the wire, [`Self::Backlog`] is a search for this append time. A broker of release 0.3.0 then counts all offsets.
+    const BACKLOG_TIME: i64 = i64::MIN + 1;
+
     fn from_wire(search: u32, time: i64) -> Result<Option<Self>, MalformedError> {
         match (search, time) {
             (0, 0) => Ok(None),
+            (1, Self::BACKLOG_TIME) => Ok(Some(Self::Backlog)),
             (1, _) => Ok(Some(Self::AppendTime(time))),
             (2, _) => Ok(Some(Self::Timestamp(time))),
             (3, 0) => Ok(Some(Self::HighestTimestamp)),
@@ -352,6 +359,8 @@ impl OffsetSearch {
     /// Returns the fields `search` and `time`.
     fn to_wire(self) -> (u32, i64) {
         match self {
+            Self::Backlog => (1, Self::BACKLOG_TIME),
+            Self::AppendTime(Self::BACKLOG_TIME) => (1, i64::MIN),
             Self::AppendTime(time) => (1, time),
             Self::Timestamp(time) => (2, time),
             Self::HighestTimestamp => (3, 0),

@@ -1,6 +1,7 @@
 //! Consumer groups, work queues and the async client against a real broker, over real sockets and files.
 
 mod examples;
+mod lag;
 mod queues;
 
 use std::fmt::Debug;

@@ -291,8 +291,7 @@ impl Context {
             AdminRequest::Offsets { partition, at, .. } => {
                 let Some(partition) = id_of(*partition) else { return false };
                 let (search, search_start) = match *at {
-                    // Asks for the age of the record.
-                    Position::Offset(offset) => (Some(OffsetSearch::AppendTime(i64::MIN)), offset),
+                    Position::Offset(offset) => (Some(OffsetSearch::Backlog), offset),
                     at => (at.search(), Offset(0)),
                 };
                 Offsets { partitions: vec![OffsetsQuery { partition, search, search_start }] }

@@ -16,7 +16,7 @@ use crate::engine::connection::wire::{self, ProtocolViolation};
 use crate::engine::{
     AdminReply, AdminRequest, Effects, Engine, Isolation, PartitionOffsets, RequestId,
 };
-use crate::{Error, Refusal};
+use crate::{Error, Position, Refusal};
 
 /// Maximum number of topics in one list.
 const TOPICS_LISTED_MAX: usize = 1_000_000;
@@ -224,7 +224,12 @@ fn read_answer(
                 (at.offset_in(&answer, Isolation::ReadUncommitted), answer.timestamp);
             let (log_start, committed_end) = (answer.log_start, answer.committed_end);
             let age = answer.age_ms.map(Duration::from_millis);
+            let counted_from = match at {
+                Position::Offset(_) => answer.offset_at.unwrap_or(committed_end),
+                _ => found,
+            };
             AdminReply::Offsets(PartitionOffsets {
+                backlog: committed_end.0.saturating_sub(counted_from.0),
                 log_start,
                 committed_end,
                 stable_end: answer.stable_end,

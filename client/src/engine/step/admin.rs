@@ -76,6 +76,9 @@ pub struct PartitionOffsets {
     pub stable_end: Offset,
     /// Offset of the requested position. The end is the high watermark.
     pub found: Offset,
+    /// Number of offsets from the position to the end. For a position by offset it leaves out deleted records, and near the
+    /// position also markers and aborted records. So it is 0 for a consumer that has nothing left to read.
+    pub backlog: u64,
     /// For a position by offset or by append time: how long ago the first record from there on was appended, by the leader's
     /// clock. `None` for other positions, and if there is no readable record.
     pub age: Option<Duration>,

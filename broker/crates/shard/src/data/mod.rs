@@ -2,6 +2,7 @@
 
 pub mod acks;
 pub mod assignment;
+mod backlog_search;
 pub mod delete_records;
 pub mod fetch;
 mod forwarded;

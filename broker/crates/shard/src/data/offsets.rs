@@ -1,5 +1,5 @@
-//! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp. A search may read
-//! the disk, so the queries of a request run one after the other.
+//! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp, or for a lag. A search
+//! may read the disk, so the queries of a request run one after the other.
 
 use corelog_api::{Caller, Reply};
 use corelog_base::account::Use;
@@ -14,6 +14,7 @@ use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
+use super::backlog_search::{self, BacklogSearch, EXACT_OFFSETS_MAX};
 use super::timestamp_search::{CostlyBatch, READ_BYTES, SearchStep, TimestampSearch};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
@@ -53,6 +54,9 @@ enum Search {
         time: i64,
     },
     Timestamp(TimestampSearch),
+    /// The index looks for the first batch of a long backlog.
+    BacklogStart(Offset),
+    Backlog(BacklogSearch),
     /// The search by timestamp is on the helper thread.
     Offloaded(Pending<TimestampSearch>),
     /// The answer is complete.
@@ -117,7 +121,21 @@ impl OffsetsJobs {
     }
 
     /// A read from the disk is complete. Releases its pieces.
-    pub fn on_read(&mut self, cx: &mut Cx<'_>, id: JobId, read: Read, pieces: Vec<Piece>) {
+    pub fn on_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &Lane,
+        id: JobId,
+        read: Read,
+        pieces: Vec<Piece>,
+    ) {
+        if let Some(OffsetsJob { searching: Some(searching), .. }) = self.jobs.get_mut(id)
+            && let Search::Backlog(search) = &mut searching.search
+        {
+            search.on_read(cx, &searching.answer, lane.log().transactions(), read, &pieces);
+            self.ready.push_back(id);
+        }
+
         if let Some(OffsetsJob { loan, searching: Some(searching), .. }) = self.jobs.get_mut(id)
             && let Search::Timestamp(search) = &mut searching.search
         {
@@ -199,7 +217,7 @@ impl OffsetsHandler<'_> {
                 }
             };
 
-            if let Some(mut answer) = searching.final_answer() {
+            if let Some(mut answer) = searching.final_answer(cx) {
                 // The search has skipped the records that were deleted meanwhile.
                 if let Some(bounds) = lane.log().partition(query.partition) {
                     answer.log_start = bounds.log_start.min(answer.committed_end);
@@ -277,16 +295,29 @@ impl Searching {
                 Search::AppendTime { start, time }
             }
             Some(OffsetSearch::Timestamp(time)) => by_timestamp(time, false),
+            Some(OffsetSearch::Backlog) => {
+                let start = start.max(bounds.log_start);
+                let is_far = bounds.committed_end.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
+                if is_far && !lane.log().transactions().has_aborted(partition) {
+                    Search::BacklogStart(start)
+                } else {
+                    Search::Backlog(BacklogSearch::new(start))
+                }
+            }
             Some(OffsetSearch::HighestTimestamp) => by_timestamp(i64::MIN, true),
         };
         Ok(Self { answer, search })
     }
 
     /// `None` while the search goes on.
-    fn final_answer(&self) -> Option<OffsetsAnswer> {
+    fn final_answer(&self, cx: &Cx<'_>) -> Option<OffsetsAnswer> {
         match &self.search {
             Search::Done => Some(self.answer),
-            Search::AppendTime { .. } | Search::Offloaded(_) => None,
+            Search::AppendTime { .. } | Search::BacklogStart(_) | Search::Offloaded(_) => None,
+            Search::Backlog(search) => {
+                let is_over = search.next_read(&self.answer).is_none();
+                is_over.then(|| search.answer(&self.answer, cx.now.wall.0))
+            }
             Search::Timestamp(search) => match search.step() {
                 SearchStep::Skip | SearchStep::Read | SearchStep::Corrupt(_) => None,
                 SearchStep::Done(Err(code)) => {
@@ -333,6 +364,23 @@ impl Searching {
             Search::AppendTime { start, time } => {
                 log.offset_at_time(&mut cx.io(), partition, *start, *time)
             }
+            Search::BacklogStart(start) => {
+                log.offset_at_time(&mut cx.io(), partition, *start, i64::MIN)
+            }
+            Search::Backlog(search) => {
+                let Some(start) = search.next_read(&self.answer) else {
+                    return Progress::Continues;
+                };
+                let (bytes_max, mut pieces) = (backlog_search::READ_BYTES, Vec::new());
+                let read = log.read(&mut cx.io(), (partition, 0), start, bytes_max, &mut pieces);
+                search.on_read(cx, &self.answer, log.transactions(), read, &pieces);
+                pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+                return match read {
+                    Read::Waiting(read) => Progress::Waits(read),
+                    Read::Busy => Progress::Busy,
+                    _ => Progress::Continues,
+                };
+            }
             Search::Timestamp(search) if search.step() == SearchStep::Skip => {
                 log.skip_by_timestamp(&mut cx.io(), search.filter().clone())
             }
@@ -367,6 +415,14 @@ impl Searching {
         }
         match lookup {
             Lookup::Waiting(_) | Lookup::Busy => return,
+            // The cleaner has removed most of the backlog, and only a marker may be left.
+            Lookup::Found(Some(found))
+                if matches!(self.search, Search::BacklogStart(_))
+                    && found.offset.advance(EXACT_OFFSETS_MAX) >= self.answer.committed_end =>
+            {
+                self.search = Search::Backlog(BacklogSearch::new(found.offset));
+                return;
+            }
             // A record that was committed during the search lies beyond the answer's high watermark.
             Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
                 // A record from a leader whose clock was ahead has the age 0.

@@ -209,7 +209,9 @@ impl Parts {
             Some(ReadOwner::Transactions(partition)) => {
                 self.coordinators.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
             }
-            Some(ReadOwner::Offsets(id)) => self.offsets.on_read(cx, id, answer, pieces),
+            Some(ReadOwner::Offsets(id)) => {
+                self.offsets.on_read(cx, &self.lanes[lane], id, answer, pieces)
+            }
             None => {
                 for piece in pieces {
                     cx.memory.release(piece.slot);

@@ -1,0 +1,124 @@
+//! Counts the records that a consumer will get from an offset on, and finds the first of them: its lag.
+//!
+//! Markers, aborted records and offsets that compaction has removed are no lag. Only the batches' headers tell them apart,
+//! and monitors ask for every partition of every group. So the search reads little, and counts the unread offsets as records.
+//! A consumer that has caught up gets exactly 0, and one that is far behind an upper bound.
+//!
+//! The records of open transactions count, since they may be committed. `offsets.rs` runs the reads.
+
+use corelog_base::io::memory::Piece;
+use corelog_log::{Read, Transactions};
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::entry::{Entries, EntryHeader};
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::OffsetsAnswer;
+
+use crate::Cx;
+use crate::step::work::cost;
+
+/// A longer backlog is not counted exactly. Without aborted records it has a real one near its start, and needs no read.
+pub(super) const EXACT_OFFSETS_MAX: u64 = 1_000;
+
+/// Bytes of one read.
+pub(super) const READ_BYTES: u32 = 16 << 10;
+
+/// The search ends after so many bytes once it has found a record, and after the larger number in any case.
+const COUNTED_BYTES_MAX: u64 = 64 << 10;
+const SKIPPED_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct BacklogSearch {
+    /// The offsets below this one are counted.
+    next: Offset,
+    record_count: u64,
+    /// Append time of the first record. While there is none: that of the last batch, if the search ends early.
+    oldest_time: Option<i64>,
+    read_bytes: u64,
+    /// A read has failed, so the remaining offsets count as records.
+    is_stuck: bool,
+}
+
+impl BacklogSearch {
+    pub fn new(start: Offset) -> Self {
+        Self { next: start, record_count: 0, oldest_time: None, read_bytes: 0, is_stuck: false }
+    }
+
+    /// The offset to read from. `None`: the search is over. `bounds`: those from its beginning.
+    pub fn next_read(&self, bounds: &OffsetsAnswer) -> Option<Offset> {
+        let has_enough = match self.record_count {
+            0 => self.read_bytes >= SKIPPED_BYTES_MAX,
+            _ => {
+                let left = bounds.stable_end.0.saturating_sub(self.next.0);
+                self.read_bytes >= COUNTED_BYTES_MAX || !(1..=EXACT_OFFSETS_MAX).contains(&left)
+            }
+        };
+        (self.next < bounds.committed_end && !has_enough && !self.is_stuck).then_some(self.next)
+    }
+
+    /// Takes the answer to a read. While the log waits or is busy, nothing changes.
+    pub fn on_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        bounds: &OffsetsAnswer,
+        transactions: &Transactions,
+        read: Read,
+        pieces: &[Piece],
+    ) {
+        match read {
+            Read::Waiting(_) | Read::Busy => {}
+            Read::Ready { bytes } => {
+                let before = self.next;
+                let entries = pieces.iter().flat_map(|piece| Entries::new(cx.memory.piece(*piece)));
+                for (entry, body) in entries.map_while(Result::ok) {
+                    self.count_batch(bounds, transactions, &entry, body);
+                }
+                cx.work.add(cost::copy(bytes.into()));
+                self.read_bytes += u64::from(bytes);
+                self.is_stuck = self.next == before;
+            }
+            // Compaction has removed the rest.
+            Read::AtEnd => self.next = bounds.committed_end,
+            Read::OutOfRange { log_start, .. } if log_start > self.next => self.next = log_start,
+            _ => self.is_stuck = true,
+        }
+    }
+
+    fn count_batch(
+        &mut self,
+        bounds: &OffsetsAnswer,
+        transactions: &Transactions,
+        entry: &EntryHeader,
+        body: &[u8],
+    ) {
+        let first = entry.base_offset.max(self.next);
+        self.next = entry.next_offset().min(bounds.committed_end).max(self.next);
+        let offset_count = self.next.0.saturating_sub(first.0);
+
+        // Behind the last stable offset all offsets count, so that clients can tell when a group waits for a transaction.
+        let header = BatchHeader::decode(body).ok().filter(|_| first < bounds.stable_end);
+        let is_aborted =
+            transactions.aborted_range(bounds.partition, entry.base_offset, body).is_some();
+        let record_count = match header {
+            Some(header) if header.flags.is_control() || is_aborted => 0,
+            Some(header) => offset_count.min(header.record_count.into()),
+            None => offset_count,
+        };
+
+        if self.record_count == 0 {
+            self.oldest_time = Some(entry.append_time);
+        }
+        self.record_count += record_count;
+    }
+
+    /// The answer of a search that is over. `now_ms`: the leader's clock.
+    pub fn answer(&self, bounds: &OffsetsAnswer, now_ms: i64) -> OffsetsAnswer {
+        let end = bounds.committed_end.0;
+        let backlog = self.record_count + end.saturating_sub(self.next.0);
+        if backlog == 0 {
+            return *bounds;
+        }
+        let age_ms =
+            self.oldest_time.map(|time| now_ms.saturating_sub(time).max(0).cast_unsigned());
+        OffsetsAnswer { offset_at: Some(Offset(end.saturating_sub(backlog))), age_ms, ..*bounds }
+    }
+}

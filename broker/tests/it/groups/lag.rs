@@ -1,0 +1,71 @@
+//! The lag of a group counts only the records that it will get.
+
+use std::time::Duration;
+
+use corelog::group::ResetTo;
+use corelog::{Offset, Position, Record, TopicSettings};
+
+use super::Host;
+use crate::support::{PATIENCE, eventually};
+
+/// Commits the offset for the group `g`, and waits until both ways to its lag show so many records.
+#[track_caller]
+fn await_lag(host: &Host, topic: &str, committed: u64, records: u64) {
+    let admin = host.admin();
+    let to = ResetTo::Position(Position::Offset(Offset(committed)));
+    admin.reset_group("g", &admin.plan_reset("g", topic, to).unwrap()).unwrap();
+    eventually(PATIENCE, || {
+        let shown = admin.group_lag("g").unwrap().remove(0);
+        let ranked = admin.rank_groups(&admin.list_groups().unwrap(), PATIENCE).unwrap();
+        let exported = ranked[0].lag().unwrap();
+        let has_right_time = match records {
+            0 => shown.lag_time == Some(Duration::ZERO) && exported.time.is_zero(),
+            _ => shown.lag_time.is_some(),
+        };
+        let is_right = shown.lag == Some(records) && exported.records == records && has_right_time;
+        if is_right { Ok(()) } else { Err((shown, exported)) }
+    });
+}
+
+#[test]
+fn markers_and_aborted_records_are_no_lag_and_open_transactions_are() {
+    let Some(mut host) = Host::start(1) else { return };
+    let mut producer = host.client.transactional("writer").unwrap();
+    for (count, is_committed) in [(5, true), (3_000, false)] {
+        let mut transaction = producer.begin();
+        (0..count).for_each(|_| _ = transaction.send(&Record::to("t").value("x")).unwrap());
+        transaction.flush_blocking().unwrap();
+        match is_committed {
+            true => transaction.commit_blocking().unwrap(),
+            false => transaction.abort_blocking().unwrap(),
+        }
+        if is_committed {
+            await_lag(&host, "t", 2, 3);
+        }
+        await_lag(&host, "t", 5, 0);
+    }
+
+    // After a restart the batches come from the disk.
+    host.restart();
+    await_lag(&host, "t", 5, 0);
+    host.send("t", 0, 2);
+    await_lag(&host, "t", 5, 2);
+
+    let mut open = producer.begin();
+    open.send(&Record::to("t").value("x")).unwrap();
+    open.flush_blocking().unwrap();
+    await_lag(&host, "t", 5, 3);
+}
+
+#[test]
+fn offsets_that_compaction_has_removed_are_no_lag() {
+    let Some(host) = Host::start(1) else { return };
+    let mut settings = TopicSettings::compacted(1);
+    settings.cleanup.lag_ms_max = Some(1_000);
+    host.admin().create_topic_with("prices", settings).unwrap();
+    let producer = host.client.producer();
+    for _ in 0..20 {
+        producer.send(&Record::to("prices").key("pear").value("7")).unwrap().wait().unwrap();
+    }
+    await_lag(&host, "prices", 0, 1);
+}
