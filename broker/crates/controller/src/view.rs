@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use corelog_base::limits::{
-    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, TRANSACTIONS_VERSION,
+    IGNORED_EPOCHS_VERSION, OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION,
+    TRANSACTIONS_VERSION,
 };
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
@@ -148,6 +149,11 @@ impl View {
     /// Whether all brokers can read the topic configs that Kafka lacks.
     pub fn has_own_topic_configs(&self) -> bool {
         self.state.settings().version >= OWN_TOPIC_CONFIGS_VERSION
+    }
+
+    /// Whether all brokers accept any leader epoch in a Kafka client's request. Release 0.3.0 refuses one above the lane's.
+    pub fn ignores_requested_epochs(&self) -> bool {
+        self.state.settings().version >= IGNORED_EPOCHS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -1,7 +1,15 @@
 //! [`ClientFamily`]: the library that a connection's client is built on.
 //!
-//! The protocol often allows several true answers, and the libraries survive different ones. This file decides nothing:
-//! each translation that asks for the family says which reaction it avoids.
+//! The protocol often allows several true answers, and the libraries survive different ones. Each translation that asks
+//! for the family says which reaction it avoids.
+
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::nodes::NO_LEADER_EPOCH;
+use corelog_controller::view::View;
+use corelog_protocol::ids::LaneId;
+
+/// A leader epoch above that of any lane. It neither falls nor rises.
+const CONSTANT_EPOCH: i32 = 1_000_000_000;
 
 /// Taken from the name and version of the software in the connection's ApiVersions request (KIP-511).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -31,13 +39,20 @@ impl ClientFamily {
         }
     }
 
-    /// Whether Metadata tells this client the leader epochs.
+    /// The leader epoch that Metadata tells this client for the partitions of a lane.
     ///
-    /// No client needs them: a quorum confirms each response, and no record that a consumer has seen is truncated.
+    /// No client needs epochs: a quorum confirms each response, and no record that a consumer has seen is truncated.
     /// They harm Java and librdkafka. Both ignore leaders whose epoch has fallen, as it may for a topic that is created again.
-    /// If it has risen instead, they move a consumer to the new topic's end. But franz-go never accepts -1 after an epoch.
-    pub(crate) fn gets_leader_epochs(self) -> bool {
-        self == Self::Other
+    /// If it has risen instead, they move a consumer to the new topic's end.
+    pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
+        let epoch = view.kafka_leader_epoch(lane);
+        match self {
+            _ if epoch == NO_LEADER_EPOCH || is_planted(Bug::KafkaEpochOfLoneBroker) => epoch,
+            Self::Unnamed | Self::Java => NO_LEADER_EPOCH,
+            // Like franz-go, librdkafka before 2.8 never accepts -1 after an epoch, and it takes epochs from hints too.
+            Self::Librdkafka if view.ignores_requested_epochs() => CONSTANT_EPOCH,
+            Self::Librdkafka | Self::Other => epoch,
+        }
     }
 }
 

@@ -228,7 +228,7 @@ impl Exchange {
         self.broker.client_family()
     }
 
-    /// Whether the client may hang after the response, until one of its connections closes.
+    /// Whether the client may hang after the response. If no request follows, the shard closes the connection, which wakes it.
     ///
     /// librdkafka sends the offsets to the group's coordinator next. After an outage it may wait for a connection that it has given up.
     pub fn may_leave_client_hanging(&self) -> bool {

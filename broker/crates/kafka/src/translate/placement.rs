@@ -9,8 +9,7 @@ use std::sync::Arc;
 use corelog_api::refusal::{MAJORITY_DOWN, NOT_CAUGHT_UP};
 use corelog_api::{AdminRequest, LiveView, Refusal, Reply};
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{Bug, is_planted};
-use corelog_controller::nodes::{NO_LEADER_EPOCH, Node};
+use corelog_controller::nodes::Node;
 use corelog_controller::topic::{is_internal_name, is_valid_name};
 use corelog_controller::{LaneRecord, Topic};
 use corelog_protocol::access::Operation;
@@ -75,10 +74,8 @@ impl Cluster {
             Err(refusal) => broker.disconnect(refusal.message).await,
         };
 
-        let has_epochs =
-            broker.client_family().gets_leader_epochs() || is_planted(Bug::KafkaEpochOfLoneBroker);
         let lanes = live.view.state().lanes().iter();
-        let placements = lanes.map(|lane| place(&live, lane, has_epochs)).collect();
+        let placements = lanes.map(|lane| place(&live, lane, broker.client_family())).collect();
         Self { broker: broker.clone(), live, placements }
     }
 
@@ -187,12 +184,12 @@ pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
     result
 }
 
-fn place(live: &LiveView, lane: &LaneRecord, has_epochs: bool) -> Placement {
+fn place(live: &LiveView, lane: &LaneRecord, client: ClientFamily) -> Placement {
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
     let mut placement = Placement {
         leader: leader.map_or(NO_NODE, |node| node.id),
-        leader_epoch: if has_epochs { view.kafka_leader_epoch(lane.id) } else { NO_LEADER_EPOCH },
+        leader_epoch: client.leader_epoch(view, lane.id),
         replicas: Vec::new(),
         in_sync: Vec::new(),
         offline: Vec::new(),

@@ -1,4 +1,4 @@
-//! Finds the pair that a batch belongs to.
+//! Finds the pair that a batch belongs to. A *pair* holds the sequences of one principal for a producer id in a partition.
 //!
 //! Every reader can learn a producer id. So each principal that writes with an id has its own pair in the partition, and
 //! cannot change or block the sequences of another one. A stored batch does not name its principal. The leader therefore

@@ -97,13 +97,13 @@ fn librdkafka_sees_a_dead_broker_without_leaderships_for_a_quarter_of_an_hour() 
 }
 
 #[test]
-fn only_clients_that_need_leader_epochs_get_them() {
+fn leader_epochs_of_java_and_librdkafka_never_change() {
     let mut cluster = begun();
     let mut epoch = |software| {
         let response = call(&mut cluster, 0, software, 13, &all_topics()).expect("a response");
         response.topics[0].partitions[0].leader_epoch
     };
-    assert_eq!([LIBRDKAFKA, JAVA, FRANZ_GO].map(&mut epoch), [-1, -1, 1]);
+    assert_eq!([LIBRDKAFKA, JAVA, FRANZ_GO].map(&mut epoch), [1_000_000_000, -1, 1]);
 }
 
 #[test]

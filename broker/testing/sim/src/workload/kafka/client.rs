@@ -182,7 +182,8 @@ impl Client {
 
     /// Whether the client says that it is librdkafka. It then reports the answers that librdkafka does not survive.
     pub fn is_librdkafka(&self) -> bool {
-        self.software_name() == "librdkafka"
+        // Earlier versions of the request have no name.
+        self.software_name() == "librdkafka" && self.version::<ApiVersionsRequest>() >= 3
     }
 
     /// The oldest clients send no ApiVersions, and so no name.
