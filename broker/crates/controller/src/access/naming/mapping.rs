@@ -19,6 +19,9 @@ const SYNTAX: &str =
 /// The attributes that a subject names by a keyword. Any other attribute appears as `number=#hexadecimal`.
 const KEYWORDS: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
 
+/// Matches a part of a subject that begins with a value: an unescaped `=` comes only behind a separator.
+const FROM_VALUE: &str = r"(?:[^=]|\\=)*(?:[,+].*)?";
+
 /// A list of mapping rules. A clone shares them.
 #[derive(Clone, Debug)]
 pub struct Mapping {
@@ -39,8 +42,10 @@ struct Replacement {
     whole: Regex,
     template: Vec<Piece>,
     case: Case,
-    /// Matches the names that the template can yield.
-    results: Regex,
+    /// Matches every name that the template can yield, whatever the pattern is. It guards a Deny against a new naming.
+    possible_results: Regex,
+    /// Narrower, by a look at the text of the pattern. It serves to recognize rules that can never match.
+    expected_results: Regex,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -93,7 +98,10 @@ impl Mapping {
     }
 
     pub(super) fn may_yield(&self, name: &str) -> bool {
-        self.keeps_subject(name) || self.last_replacement_for(name).is_some()
+        let is_expected = |replacement: &Replacement| {
+            replacement.may_yield(name) && replacement.expected_results.is_match(name)
+        };
+        self.keeps_subject(name) || self.reachable_replacements().any(is_expected)
     }
 
     /// Whether each subject that gets this name certainly gets it from `next` too.
@@ -113,12 +121,17 @@ impl Mapping {
 
     /// Index of the last rule that may turn a subject into this name.
     fn last_replacement_for(&self, name: &str) -> Option<usize> {
-        let reachable = self.rules.iter().map_while(|rule| match rule {
-            MappingRule::Default => None,
-            MappingRule::Replace(replacement) => Some(replacement),
-        });
+        let reachable = self.reachable_replacements();
         let yielding = reachable.enumerate().filter(|(_, replacement)| replacement.may_yield(name));
         yielding.map(|(index, _)| index).last()
+    }
+
+    /// The rules before the first `DEFAULT`.
+    fn reachable_replacements(&self) -> impl Iterator<Item = &Replacement> {
+        self.rules.iter().map_while(|rule| match rule {
+            MappingRule::Default => None,
+            MappingRule::Replace(replacement) => Some(replacement),
+        })
     }
 }
 
@@ -173,22 +186,30 @@ impl Replacement {
         let group_count = pattern.captures_len() - 1;
         let template = parse_template(template, group_count)?;
 
-        // A group that begins behind a `=` is meant to hold one value. Otherwise `$1` could stand for any whole subject, and
-        // no rule for a subject would be recognized as dead.
-        let holds_values = pattern_text.matches("=(").count() == group_count;
-        let mut results = String::from("^");
-        for piece in &template {
-            match *piece {
-                Piece::Literal(literal) => {
-                    results += &regex_lite::escape(&case.apply(literal.to_string()));
+        let results_with = |group: &str| {
+            let mut results = String::from("(?s)^");
+            for piece in &template {
+                match *piece {
+                    Piece::Literal(literal) => {
+                        results += &regex_lite::escape(&case.apply(literal.to_string()));
+                    }
+                    Piece::Group(0) => results += ".*",
+                    Piece::Group(_) => results += group,
                 }
-                Piece::Group(1..) if holds_values => results += "[^=]*",
-                Piece::Group(_) => results += ".*",
             }
-        }
+            results
+        };
+        let possible_results = compile(&results_with(".*"))?;
+
+        // If `$1` could stand for any whole subject, no rule for a subject would be recognized as dead.
+        let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
+        // A pattern that stops early leaves the rest of the subject in the name.
+        let end =
+            if pattern_text.ends_with('$') || pattern_text.ends_with(".*") { "$" } else { "" };
+        let expected_results = compile(&(results_with(group) + end))?;
 
         let whole = compile(&format!("^(?:{pattern_text})$"))?;
-        Ok(Self { pattern, whole, template, case, results: compile(&(results + "$"))? })
+        Ok(Self { pattern, whole, template, case, possible_results, expected_results })
     }
 
     fn apply(&self, subject: &str) -> Option<String> {
@@ -212,7 +233,7 @@ impl Replacement {
     }
 
     fn may_yield(&self, name: &str) -> bool {
-        self.results.is_match(name) && self.case.apply(name.into()) == name
+        self.possible_results.is_match(name) && self.case.apply(name.into()) == name
     }
 }
 
@@ -224,6 +245,12 @@ impl Case {
             Self::Upper => text.to_uppercase(),
         }
     }
+}
+
+/// Whether each group of a pattern stands right behind a `=`, and is not repeated.
+fn groups_begin_values(pattern: &str, group_count: usize) -> bool {
+    let is_plain = !["=(?", ")*", ")+", "){"].iter().any(|text| pattern.contains(text));
+    is_plain && pattern.matches("=(").count() == group_count
 }
 
 /// Reads a replacement as Java does: `\` escapes a character, and `$` takes as many digits as still name a group.

@@ -1,6 +1,8 @@
 use super::*;
 
 const SHORT: &str = "RULE:^CN=(.*?),OU=prod,.*$/$1/L";
+/// Its group takes all attributes between the first and the last one.
+const WITHOUT_ORGANIZATION: &str = "RULE:^CN=(.*),O=acme$/CN=$1/";
 
 fn naming(text: &str) -> CertificateNaming {
     text.parse().expect(text)
@@ -23,6 +25,8 @@ fn first_rule_that_matches_the_whole_subject_gives_the_name() {
         (rules, "CN=shop,OU=dev,O=acme", "SHOP@DEV"),
         (rules, "O=acme,CN=shop", "O=acme,CN=shop"),
         ("cn", "CN=shop,OU=prod", "CN=shop"),
+        (WITHOUT_ORGANIZATION, "CN=shop,OU=test,O=acme", "CN=shop,OU=test"),
+        ("RULE:CN=(.*?)/$1x/", "CN=shop", "xshop"),
         ("RULE:CN=shop/part/,DEFAULT", "CN=shop,O=acme", "CN=shop,O=acme"),
         (r"RULE:^CN=a\/(.*)$/$10_\./", "CN=a/b", "b0_."),
         ("RULE:CN=(.*?)/x$1/", "CN=shop", "xshop"),
@@ -81,6 +85,10 @@ fn names_that_no_certificate_can_get_are_recognized() {
         ("RULE:^CN=(.*?),.*$/CN=$1/", "CN=shop", true),
         ("RULE:^[^,]*,(.*)$/$1/", "OU=test,O=acme", true),
         ("RULE:^(.*)$/$1/L", "cn=shop,o=acme", true),
+        (WITHOUT_ORGANIZATION, "CN=shop,OU=test", true),
+        (WITHOUT_ORGANIZATION, r"CN=a\=b", true),
+        ("RULE:^CN=(?:[^,]*),(.*)$/$1/", "OU=test", true),
+        ("RULE:CN=(.*?)/$1x/", "xshop", true),
     ] {
         assert_eq!(naming(rules).may_yield(&user(name)), may_yield, "{rules} {name}");
     }
@@ -98,6 +106,9 @@ fn name_is_kept_only_if_all_its_certificates_certainly_keep_it() {
         ("DEFAULT", short_or_whole, "CN=shop,OU=test,O=acme", true),
         ("DEFAULT", short_or_whole, "CN=shop,OU=prod,O=acme", false),
         (SHORT, short_or_whole, "shop", true),
+        (&format!("{WITHOUT_ORGANIZATION},DEFAULT"), "DEFAULT", "CN=shop,OU=test", false),
+        ("RULE:CN=(.*?)/$1x/", "DEFAULT", "xshop", false),
+        (WITHOUT_ORGANIZATION, "DEFAULT", "shop", true),
         (SHORT, &format!("DEFAULT,{SHORT}"), "shop", false),
     ] {
         assert_eq!(
