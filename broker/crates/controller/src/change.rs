@@ -200,12 +200,7 @@ impl Change {
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
             &Self::TopicSetQueues { topic, digest, ref marks } => {
-                match state.topic_with_id(topic) {
-                    None => Err(Outcome::UnknownTopic),
-                    Some(found) if found.queues_digest == digest => Err(Outcome::Done(topic)),
-                    Some(_) if marks.is_empty() => Ok(Command::TopicSetQueues { topic, digest }),
-                    Some(_) => Ok(Command::TopicMarkQueues { topic, digest, marks: marks.clone() }),
-                }
+                state.topic_set_queues(topic, digest, marks)
             }
             Self::GroupAlter { group, edits } => {
                 Ok(Command::GroupAlter { group: group.clone(), edits: edits.clone() })

@@ -118,6 +118,32 @@ impl State {
         outcome
     }
 
+    /// Builds the command that stores the digest of a topic's queues, or the marks that were left out beside it.
+    pub(crate) fn topic_set_queues(
+        &self,
+        topic: TopicId,
+        digest: u32,
+        marks: &[u64],
+    ) -> Result<Command, Outcome> {
+        let found = self.topic_with_id(topic).ok_or(Outcome::UnknownTopic)?;
+
+        // The sender repeats its request while the marks are missing, and commands without effect would fill the log.
+        let gains_marks = || {
+            let mut next = self.clone();
+            next.set_queues(topic, digest, marks);
+            next.topic_with_id(topic).is_some_and(|marked| !marked.queue_marks.is_empty())
+        };
+        let is_due = found.queues_digest != digest || found.queue_marks.is_empty() && gains_marks();
+        if !is_due {
+            return Err(Outcome::Done(topic));
+        }
+
+        Ok(match marks {
+            [] => Command::TopicSetQueues { topic, digest },
+            _ => Command::TopicMarkQueues { topic, digest, marks: marks.into() },
+        })
+    }
+
     /// Stores the digest of a topic's queues. Their marks count as its configs, and are left out if they have no room.
     pub(super) fn set_queues(&mut self, id: TopicId, digest: u32, marks: &[u64]) -> Outcome {
         let outcome = self.replace_queues(id, digest, marks);

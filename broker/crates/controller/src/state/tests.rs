@@ -500,6 +500,23 @@ fn holder_pays_for_growth_and_gets_all_back_at_the_deletion() {
 }
 
 #[test]
+fn marks_that_were_left_out_are_proposed_again_once_they_have_room() {
+    let mut state = booted(1);
+    let creation = state.topic_create("a", settings(1)).unwrap();
+    let Outcome::Done(topic) = apply_for(&mut state, 1, creation) else { panic!("no topic") };
+    let change = crate::Change::TopicSetQueues { topic, digest: 7, marks: vec![5, 6] };
+
+    let real_bytes = std::mem::replace(&mut state.config_bytes, CONFIG_BYTES_MAX);
+    state.apply(&change.command(&state, None).unwrap());
+    assert_eq!(change.command(&state, None), Err(Outcome::Done(topic)));
+
+    state.config_bytes = real_bytes;
+    state.apply(&change.command(&state, None).expect("the marks have room"));
+    assert_eq!(state.topic("a").unwrap().queue_marks, [5, 6]);
+    assert_eq!(change.command(&state, None), Err(Outcome::Done(topic)));
+}
+
+#[test]
 fn marks_of_queues_count_as_configs_of_their_holder_and_are_left_out_without_room() {
     let mut state = booted(1);
     let creation = state.topic_create("a", settings(1)).unwrap();

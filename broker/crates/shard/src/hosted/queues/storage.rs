@@ -23,6 +23,8 @@ use crate::lanes::lane::Lane;
 const SEARCH_TICKS: u64 = 10;
 /// Pause before a request to the controller is repeated.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
+/// Pause before marks are sent again that the metadata had no room for.
+const MARKS_PAUSE: Nanos = Nanos::from_secs(10);
 /// Time for which a client may repeat its creation of a queue. Afterwards the digest is set again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
@@ -93,7 +95,7 @@ pub struct Storage {
     removed_jobs: u64,
     /// A client wants to create a queue until then.
     creation_until: Monotonic,
-    /// The digest in the latest request to the controller, and the time for its repetition.
+    /// The digest in the latest request to the controller, and the time of that request.
     asked: Option<(u32, Monotonic)>,
 }
 
@@ -116,14 +118,32 @@ impl Storage {
         let now = cx.now.monotonic;
         let is_cleared = now < self.creation_until || names.is_empty();
         let (names, digest) = if is_cleared { (&[][..], 0) } else { (names, digest) };
-        let has_just_asked = self.asked.is_some_and(|(asked, at)| asked == digest && now < at);
-        if digest == topic.queues_digest || has_just_asked {
+        let lacks_marks = topic.queue_marks.is_empty()
+            && names.first().is_some_and(|name| mark_of(cx, name).is_some());
+        if !self.is_request_due(digest, topic.queues_digest, lacks_marks, now) {
             return None;
         }
-        self.asked = Some((digest, now + ASK_PAUSE));
+        self.asked = Some((digest, now));
 
         let marks = names.iter().filter_map(|name| mark_of(cx, name)).collect();
         Some(Change::TopicSetQueues { topic: topic.id, digest, marks })
+    }
+
+    fn is_request_due(
+        &self,
+        digest: u32,
+        stored_digest: u32,
+        lacks_marks: bool,
+        now: Monotonic,
+    ) -> bool {
+        let has_paused = |pause: Nanos| {
+            self.asked.is_none_or(|(asked, at)| asked != digest || at + pause <= now)
+        };
+        if digest == stored_digest {
+            lacks_marks && has_paused(MARKS_PAUSE)
+        } else {
+            has_paused(ASK_PAUSE)
+        }
     }
 }
 
@@ -159,5 +179,23 @@ impl PartitionQueuesHandler<'_> {
         // A deletion that is not committed may be undone by the next leader.
         let is_committed = *queues_changed_end <= self.context.committed_end;
         (is_first && is_committed).then(|| storage.next_change(cx, topic, &names, digest)).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_marks_are_sent_again_after_a_longer_pause_than_a_missing_digest() {
+        let asked_at = Monotonic::default();
+        let storage = Storage { asked: Some((7, asked_at)), ..Storage::default() };
+
+        assert!(!storage.is_request_due(7, 0, true, asked_at));
+        assert!(storage.is_request_due(7, 0, true, asked_at + ASK_PAUSE));
+
+        assert!(!storage.is_request_due(7, 7, true, asked_at + ASK_PAUSE));
+        assert!(storage.is_request_due(7, 7, true, asked_at + MARKS_PAUSE));
+        assert!(!storage.is_request_due(7, 7, false, asked_at + MARKS_PAUSE));
     }
 }
