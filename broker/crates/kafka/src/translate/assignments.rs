@@ -8,7 +8,10 @@ use corelog_controller::{LaneAssignment, LaneRecord, REPLICAS_MAX, View};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
 use super::changes::{Failure, repeated};
-use crate::KafkaError;
+use crate::{Broker, KafkaError};
+
+/// Lanes and partitions that a request visits between two turns.
+const SLICE_VISITS: usize = 2_048;
 
 /// Checks the assignments of one request, and chooses lanes for new partitions.
 pub(super) struct Assigner<'a> {
@@ -17,6 +20,8 @@ pub(super) struct Assigner<'a> {
     lanes_by_broker: BTreeMap<BrokerId, Vec<Candidate<'a>>>,
     /// Partitions of each lane, with those that this request has placed.
     partition_counts: BTreeMap<LaneId, u32>,
+    /// Lanes and partitions visited since the last turn, for all topics of the request.
+    visit_count: usize,
 }
 
 struct Candidate<'a> {
@@ -41,7 +46,7 @@ impl<'a> Assigner<'a> {
         }
 
         let brokers_by_node = view.nodes().map(|node| (node.id, node.broker)).collect();
-        Self { brokers_by_node, lanes_by_broker, partition_counts }
+        Self { brokers_by_node, lanes_by_broker, partition_counts, visit_count: 0 }
     }
 
     pub fn broker_of(&self, node: i32) -> Option<BrokerId> {
@@ -62,52 +67,69 @@ impl<'a> Assigner<'a> {
 
     /// Chooses a lane for each new partition of a topic. `existing`: the lanes of its present partitions.
     ///
-    /// A lane that the wished leader leads comes first, then one whose followers read back as assigned, then the emptiest.
-    pub fn choose_lanes<'n>(
+    /// Each assignment ranks all lanes of a broker, so a small request can cause much work. That is done in slices.
+    pub async fn choose_lanes(
         &mut self,
+        broker: &Broker,
         existing: &[LaneAssignment],
         factor: usize,
-        assignments: impl Iterator<Item = &'n [i32]>,
+        assignments: &[&[i32]],
     ) -> Result<Vec<LaneId>, Failure> {
         let mut of_topic: BTreeMap<LaneId, u32> = BTreeMap::new();
         for assignment in existing {
             *of_topic.entry(assignment.lane).or_default() += 1;
         }
+        self.visit_count += existing.len();
 
         let mut chosen = Vec::new();
         for nodes in assignments {
-            let brokers = self.brokers_of(nodes)?;
-            if nodes.len() != factor {
-                let message = format!("each partition of the topic must have {factor} replicas");
-                return Err(invalid_assignment(message));
+            if self.visit_count >= SLICE_VISITS {
+                self.visit_count = 0;
+                broker.take_turn().await;
             }
 
-            let rank = |candidate: &&Candidate<'_>| {
-                let id = candidate.lane.id;
-                (
-                    Some(&candidate.lane.preferred_leader()) != brokers.first(),
-                    candidate.nodes.first() != nodes.first(),
-                    !candidate.nodes.starts_with(nodes),
-                    of_topic.get(&id).copied(),
-                    self.partition_counts.get(&id).copied(),
-                )
-            };
-            let of_leader = brokers.first().and_then(|leader| self.lanes_by_broker.get(leader));
-            let candidates = of_leader.into_iter().flatten();
-            let best =
-                candidates.filter(|other| has_brokers(other.lane, &brokers)).min_by_key(rank);
-            let Some(lane) = best.map(|candidate| candidate.lane.id) else {
-                return Err(invalid_assignment(format!(
-                    "no lane has replicas on the nodes {nodes:?}: partitions share lanes, which \
-                     `corelog cluster status --all` lists"
-                )));
-            };
-
+            let lane = self.best_lane(&of_topic, factor, nodes)?;
             *of_topic.entry(lane).or_default() += 1;
             *self.partition_counts.entry(lane).or_default() += 1;
             chosen.push(lane);
         }
         Ok(chosen)
+    }
+
+    /// A lane that the wished leader leads comes first, then one whose followers read back as assigned, then the emptiest.
+    fn best_lane(
+        &mut self,
+        of_topic: &BTreeMap<LaneId, u32>,
+        factor: usize,
+        nodes: &[i32],
+    ) -> Result<LaneId, Failure> {
+        let brokers = self.brokers_of(nodes)?;
+        if nodes.len() != factor {
+            let message = format!("each partition of the topic must have {factor} replicas");
+            return Err(invalid_assignment(message));
+        }
+
+        let of_leader = brokers.first().and_then(|leader| self.lanes_by_broker.get(leader));
+        self.visit_count += 1 + of_leader.map_or(0, Vec::len);
+
+        let rank = |candidate: &&Candidate<'_>| {
+            let id = candidate.lane.id;
+            (
+                Some(&candidate.lane.preferred_leader()) != brokers.first(),
+                candidate.nodes.first() != nodes.first(),
+                !candidate.nodes.starts_with(nodes),
+                of_topic.get(&id).copied(),
+                self.partition_counts.get(&id).copied(),
+            )
+        };
+        let candidates = of_leader.into_iter().flatten();
+        let best = candidates.filter(|other| has_brokers(other.lane, &brokers)).min_by_key(rank);
+        best.map(|candidate| candidate.lane.id).ok_or_else(|| {
+            invalid_assignment(format!(
+                "no lane has replicas on the nodes {nodes:?}: partitions share lanes, which \
+                 `corelog cluster status --all` lists"
+            ))
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use corelog_protocol::message::AdminAnswer;
 use crate::{Broker, KafkaError};
 
 /// Changes that are made together. They share a flush of the metadata.
-const CHANGES_AT_ONCE: usize = 32;
+pub(super) const CHANGES_AT_ONCE: usize = 32;
 
 /// A call that is refused for a passing reason is repeated for 2 s, which outlasts an election of the controller. Clients
 /// can only repeat a whole request, and would then find some of its changes made.

@@ -21,6 +21,7 @@ use super::assignments::{Assigner, has_brokers, invalid_assignment};
 use super::changes::{Failure, error_of, make_changes};
 use super::elections::{RESULT_BYTES, partition_result, transfer_leaders};
 use super::placement::Cluster;
+use super::repeats::Repeats;
 use crate::message::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsRequestPartition as Wanted,
     AlterPartitionReassignmentsResponse, ListPartitionReassignmentsRequest,
@@ -231,14 +232,21 @@ pub(super) async fn list_reassignments(
             })
             .collect(),
     };
+    let mut repeats = Repeats::new();
     for (topic, indexes) in wanted {
-        let ongoing = |index| ongoing_of(&cluster, topic, index);
-        let partitions: Vec<_> = match indexes {
-            None => (0..topic.settings.partitions.cast_signed()).filter_map(ongoing).collect(),
-            Some(indexes) => indexes.iter().copied().filter_map(ongoing).collect(),
+        let is_moving = |index: &i32| moving_lane(&cluster, topic, *index).is_some();
+        let moving: Vec<i32> = match indexes {
+            None => (0..topic.settings.partitions.cast_signed()).filter(is_moving).collect(),
+            Some(indexes) => {
+                let named = indexes.iter().copied().filter(is_moving);
+                named.filter(|index| repeats.admit((topic.id, *index))).collect()
+            }
         };
-        if !partitions.is_empty() {
-            broker.reserve(partitions.len() * RESULT_BYTES).await;
+
+        if !moving.is_empty() {
+            broker.reserve(moving.len() * RESULT_BYTES).await;
+            let ongoing = |index| ongoing_of(&cluster, topic, index);
+            let partitions = moving.into_iter().filter_map(ongoing).collect();
             let name = topic.name.to_string();
             response.topics.push(ListPartitionReassignmentsResponseTopic { name, partitions });
         }
@@ -252,9 +260,16 @@ fn listed_target<'a>(topic: &Topic, lane: &'a LaneRecord) -> Option<&'a [LaneRep
     (target.len().max(lane.replicas.len()) <= topic.configs.listed_replicas_max()).then_some(target)
 }
 
+/// The lane of a partition, if the list shows its move.
+fn moving_lane<'a>(cluster: &'a Cluster, topic: &Topic, index: i32) -> Option<&'a LaneRecord> {
+    let assignment = topic.assignments.get(usize::try_from(index).ok()?)?;
+    let lane = cluster.live().view.lane(assignment.lane)?;
+    listed_target(topic, lane).map(|_| lane)
+}
+
 fn ongoing_of(cluster: &Cluster, topic: &Topic, partition_index: i32) -> Option<Ongoing> {
     let view = &cluster.live().view;
-    let lane = view.lane(topic.assignments.get(usize::try_from(partition_index).ok()?)?.lane)?;
+    let lane = moving_lane(cluster, topic, partition_index)?;
     let nodes_of = |replicas: &[LaneReplica]| -> Vec<i32> {
         let nodes =
             replicas.iter().filter_map(|replica| view.replica_node(lane.id, replica.broker));

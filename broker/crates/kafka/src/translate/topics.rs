@@ -16,7 +16,7 @@ use corelog_protocol::message::{
 
 use super::alter_configs::check_config;
 use super::assignments::{Assigner, invalid_assignment};
-use super::changes::{Failure, confirmed_view, error_of, make_changes, repeated};
+use super::changes::{CHANGES_AT_ONCE, Failure, confirmed_view, error_of, make_changes, repeated};
 use super::describe_configs::{CONFIG_BYTES, topic_configs};
 use crate::codec::Uuid;
 use crate::message::{
@@ -65,13 +65,17 @@ pub(super) async fn create_topics(
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
     let mut assigner = None;
-    let check = |topic: &CreateTopicsRequestCreatableTopic| {
-        broker.require_creation(&topic.name)?;
-        let view = view.as_ref().map_err(Failure::clone)?;
-        check_unique(&duplicates, &topic.name)?;
-        check_new_topic(broker, view, &mut assigner, topic)
-    };
-    let checked: Vec<Result<NewTopic, Failure>> = topics.iter().map(check).collect();
+    let mut checked: Vec<Result<NewTopic, Failure>> = Vec::new();
+    for topic in &topics {
+        let check = async {
+            broker.require_creation(&topic.name)?;
+            let view = view.as_ref().map_err(Failure::clone)?;
+            check_unique(&duplicates, &topic.name)?;
+            check_new_topic(broker, view, &mut assigner, topic).await
+        };
+        checked.push(check.await);
+    }
+
     // The memory of the response is reserved before any topic is created.
     let lists_configs = broker.version() >= LISTS_CONFIGS_FROM;
     if lists_configs && let Ok(view) = &view {
@@ -110,7 +114,7 @@ pub(super) async fn create_topics(
 }
 
 /// `assigner` is created for the first topic of the request that has assignments.
-fn check_new_topic<'v>(
+async fn check_new_topic<'v>(
     broker: &Broker,
     view: &'v View,
     assigner: &mut Option<Assigner<'v>>,
@@ -150,9 +154,9 @@ fn check_new_topic<'v>(
         }
         Some(first) => {
             let factor = first.broker_ids.len();
-            let assignments = sorted_assignments(topic)?.into_iter();
+            let assignments = sorted_assignments(topic)?;
             let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
-            lanes = assigner.choose_lanes(&[], factor, assignments)?;
+            lanes = assigner.choose_lanes(broker, &[], factor, &assignments).await?;
             (lanes.len() as i32, Some(factor))
         }
     };
@@ -299,14 +303,22 @@ pub(super) async fn create_partitions(
     let view = confirmed_view(broker).await;
     let (topics, duplicates) = without_duplicates(request.topics, |topic| topic.name.clone());
     let mut assigner = None;
-    let changes = topics.iter().map(|topic| {
-        broker.require_topic(Operation::Alter, &topic.name)?;
-        let view = view.as_ref().map_err(Failure::clone)?;
-        check_unique(&duplicates, &topic.name)?;
-        let (alter, lanes) = check_new_partitions(broker, view, &mut assigner, topic)?;
-        Ok(request_for(TopicEdit::Alter(alter), lanes, request.validate_only))
-    });
-    let results = make_changes(broker, changes).await;
+    let mut results = Vec::new();
+    for chunk in topics.chunks(CHANGES_AT_ONCE) {
+        let mut changes: Vec<Result<AdminRequest, Failure>> = Vec::new();
+        for topic in chunk {
+            let change = async {
+                broker.require_topic(Operation::Alter, &topic.name)?;
+                let view = view.as_ref().map_err(Failure::clone)?;
+                check_unique(&duplicates, &topic.name)?;
+                let (alter, lanes) =
+                    check_new_partitions(broker, view, &mut assigner, topic).await?;
+                Ok(request_for(TopicEdit::Alter(alter), lanes, request.validate_only))
+            };
+            changes.push(change.await);
+        }
+        results.extend(make_changes(broker, changes.into_iter()).await);
+    }
 
     let mut response = CreatePartitionsResponse::default();
     for (topic, result) in topics.into_iter().zip(results) {
@@ -325,7 +337,7 @@ pub(super) async fn create_partitions(
 }
 
 /// Returns the alteration, and the lanes of the new partitions if the client has assigned them.
-fn check_new_partitions<'v>(
+async fn check_new_partitions<'v>(
     broker: &Broker,
     view: &'v View,
     assigner: &mut Option<Assigner<'v>>,
@@ -352,9 +364,10 @@ fn check_new_partitions<'v>(
         }
         let copies = usize::from(view.state().new_topic_replicas());
         let factor = topic.configs.listed_replicas_max().min(copies);
-        let assignments = assignments.iter().map(|assignment| &assignment.broker_ids[..]);
+        let assignments: Vec<&[i32]> =
+            assignments.iter().map(|assignment| &assignment.broker_ids[..]).collect();
         let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
-        lanes = assigner.choose_lanes(&topic.assignments, factor, assignments)?;
+        lanes = assigner.choose_lanes(broker, &topic.assignments, factor, &assignments).await?;
     }
 
     // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.

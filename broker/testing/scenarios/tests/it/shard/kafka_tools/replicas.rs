@@ -1,14 +1,15 @@
 //! Replication factors, assignments, elections and the quorum.
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::{SLICE_WORK, STEP_WORK_MAX};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::*;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{Operation, TopicDescribe, TopicDescribeReply};
-use corelog_sim::scene::kafka_fetch;
+use corelog_sim::scene::{World, kafka_fetch};
 
-use super::{Brokers, OK, new_topic};
+use super::{Brokers, OK, configure, new_topic};
 
 const NO_LANE: KafkaError = KafkaError::INVALID_REPLICA_ASSIGNMENT;
 
@@ -117,6 +118,45 @@ fn assignment_chooses_a_lane_that_has_its_brokers_and_that_its_first_broker_lead
 }
 
 #[test]
+fn ranking_of_lanes_for_many_assignments_is_counted_and_spread_over_steps() {
+    // Returns the work of CreateTopics and of CreatePartitions.
+    let work_with = |lane_count| {
+        let mut brokers = Brokers::Lone(Box::new(World::with(1, move |config| {
+            configure(config);
+            config.lanes_per_shard = lane_count;
+        })));
+        assert_eq!(brokers.create(assigned("t", &[&[1]])), OK);
+        let total = |brokers: &mut Brokers| brokers.world().nodes[0].shard.work().total();
+        brokers.world().step_work_max = 0;
+        let at_start = total(&mut brokers);
+
+        // No single topic fills a slice.
+        let topics = (0..40).map(|number| assigned(&format!("t{number}"), &[&[1][..]; 100]));
+        let create = CreateTopicsRequest {
+            topics: topics.collect(),
+            validate_only: true,
+            ..Default::default()
+        };
+        assert!(brokers.call(&create).topics.iter().all(|topic| topic.error_code == OK));
+        let after_create = total(&mut brokers);
+
+        let assignments =
+            Some(vec![CreatePartitionsRequestAssignment { broker_ids: vec![1] }; 4_000]);
+        let topics =
+            vec![CreatePartitionsRequestTopic { name: "t".into(), count: 4_001, assignments }];
+        let grow = CreatePartitionsRequest { topics, validate_only: true, ..Default::default() };
+        assert_eq!(brokers.call(&grow).results[0].error_code, OK);
+
+        assert!(brokers.world().step_work_max <= STEP_WORK_MAX);
+        [after_create - at_start, total(&mut brokers) - after_create]
+    };
+
+    for (few, many) in work_with(1).into_iter().zip(work_with(16)) {
+        assert!(many > few + 20 * SLICE_WORK, "{few} with one lane, {many} with 16");
+    }
+}
+
+#[test]
 fn reassignment_changes_the_factor_of_a_whole_topic_or_the_leader_of_a_whole_lane() {
     let mut brokers = Brokers::cluster(3, 3);
     assert_eq!(brokers.create(assigned("t", &[&[1], &[1], &[2]])), OK);
@@ -156,6 +196,13 @@ fn move_of_a_lane_is_listed_but_no_reassignment_begins_one() {
     };
     let topics = brokers.call(&ListPartitionReassignmentsRequest::default()).topics;
     assert_eq!(topics[0].partitions, [ongoing]);
+
+    let named = NamedPartitions { name: "t".into(), partition_indexes: vec![0; 100] };
+    let repeating =
+        ListPartitionReassignmentsRequest { topics: Some(vec![named; 2]), ..Default::default() };
+    let topics = brokers.call(&repeating).topics;
+    let answer_count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
+    assert_eq!(answer_count, 9, "the partition, and eight of its repeats");
 }
 
 #[test]
