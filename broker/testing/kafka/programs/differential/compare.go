@@ -233,9 +233,10 @@ func joinTopics(response *kmsg.FetchResponse) {
 	response.Topics = joined
 }
 
-// lacksSomePartitions tells whether Corelog's fetch has batches, but none of a partition for which Kafka has some.
+// lacksSomePartitions tells whether Corelog's fetch has batches or errors, but no batch of a partition for which Kafka has some.
 func lacksSomePartitions(responses [2]kmsg.Response) bool {
 	served := [2]map[string]bool{{}, {}}
+	hasError := false
 	for side, response := range responses {
 		fetched, ok := response.(*kmsg.FetchResponse)
 		if !ok {
@@ -243,6 +244,7 @@ func lacksSomePartitions(responses [2]kmsg.Response) bool {
 		}
 		for _, topic := range fetched.Topics {
 			for _, partition := range topic.Partitions {
+				hasError = hasError || side == corelog && partition.ErrorCode != 0
 				if len(wholeBatches(partition.RecordBatches)) > 0 {
 					served[side][fmt.Sprint(topic.Topic, topic.TopicID, partition.Partition)] = true
 				}
@@ -251,7 +253,7 @@ func lacksSomePartitions(responses [2]kmsg.Response) bool {
 	}
 	for partition := range served[kafka] {
 		if !served[corelog][partition] {
-			return len(served[corelog]) > 0
+			return len(served[corelog]) > 0 || hasError
 		}
 	}
 	return false

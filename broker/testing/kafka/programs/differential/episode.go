@@ -17,9 +17,12 @@ const (
 	day             = 86_400_000
 )
 
-// The pauses before each repeat of a fetch. A consumer would move on in the partitions that it has got. A repeat does not,
-// so one pause outlasts the second for which Corelog keeps their batches in memory.
-var fetchPausesMs = []time.Duration{20, 1200, 20, 100, 200}
+// A fetch is repeated at most for this long. A consumer would move on in the partitions that it has got. A repeat does not,
+// so Corelog may read the other partitions only when it drops those batches from memory, after a second.
+const (
+	fetchRepeatsTimeout = 30 * time.Second
+	fetchPause          = 50 * time.Millisecond
+)
 
 // episode knows what its requests have created, as far as it needs that to make further requests that mostly succeed.
 type episode struct {
@@ -203,11 +206,9 @@ func (e *episode) finish(x exchange) kmsg.Response {
 		}
 		normalize()
 		// Corelog does not let records in memory wait for those on the disk. A later fetch must have these too.
-		for _, pauseMs := range fetchPausesMs {
-			if side != corelog || !lacksSomePartitions(responses) {
-				break
-			}
-			time.Sleep(pauseMs * time.Millisecond)
+		deadline := time.Now().Add(fetchRepeatsTimeout)
+		for side == corelog && lacksSomePartitions(responses) && time.Now().Before(deadline) {
+			time.Sleep(fetchPause)
 			broker.send(x.connection, broker.withRealIDs(x.request), false)
 			responses[side], outcomes[side] = broker.receive(x.connection, awaited)
 			normalize()
