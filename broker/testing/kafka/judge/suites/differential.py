@@ -22,6 +22,9 @@ KAFKA_SETTINGS = {
     # A heartbeat computes the new assignment before it is answered.
     "group.consumer.assignment.interval.ms": 0,
     "group.consumer.assignor.offload.enable": False,
+    "group.share.assignment.interval.ms": 0,
+    "group.share.assignor.offload.enable": False,
+    "share.coordinator.append.linger.ms": 0,
     "group.coordinator.append.linger.ms": 0,
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 200,
 }

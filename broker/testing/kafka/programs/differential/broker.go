@@ -61,7 +61,7 @@ func (broker *broker) createTopic(name string) {
 	})
 }
 
-// prepare waits until the coordinators of groups, of transactions and of producer ids are ready.
+// prepare waits until the coordinators of groups, of share groups, of transactions and of producer ids are ready.
 func (broker *broker) prepare() {
 	broker.createTopic(anchorTopic)
 	for index := range 50 {
@@ -76,6 +76,7 @@ func (broker *broker) prepare() {
 			return found.ErrorCode == 0 && broker.transaction(group).ErrorCode == transactionalIDNotFound
 		})
 	}
+	broker.anchorShareGroup(ignoredPrefix + "shares")
 	waitUntil("there are producer ids", func() bool {
 		return broker.call(kmsg.NewPtrInitProducerIDRequest(), 0).(*kmsg.InitProducerIDResponse).ErrorCode == 0
 	})

@@ -18,11 +18,11 @@ import (
 // These fields are never compared: texts, addresses, and numbers that each broker chooses freely.
 var masked = list(
 	"UnknownTags", "ErrorMessage", "Documentation", "ThrottleMillis", "Host", "Port", "ClusterID", "Dir", "TotalBytes", "UsableBytes",
-	"HeartbeatIntervalMillis", "FinalizedFeaturesEpoch", "CRC",
+	"HeartbeatIntervalMillis", "FinalizedFeaturesEpoch", "CRC", "AcknowledgeErrorMessage",
 )
 
 // Of these fields only the sign is compared.
-var counters = list("Size", "MemberEpoch", "Epoch", "AssignmentEpoch", "SessionID")
+var counters = list("Size", "MemberEpoch", "Epoch", "GroupEpoch", "AssignmentEpoch", "SessionID")
 
 var nodeFields = list("NodeID", "ControllerID", "Leader", "LeaderID", "Replicas", "ISR")
 
@@ -93,7 +93,7 @@ func (c *comparison) text(side int, name string, value reflect.Value) string {
 		return "positive"
 	case value.CanInt() && slices.Contains(nodeFields, name) && value.Int() == int64(c.nodeIDs[side]):
 		return "itself"
-	case value.CanInt() && strings.Contains(name, "Time") && time.Since(time.UnixMilli(value.Int())).Abs() < time.Hour:
+	case value.CanInt() && strings.Contains(name, "Time") && isNow(value.Int()):
 		return "now"
 	case value.Kind() == reflect.Array, value.Type() == reflect.TypeFor[[]byte]():
 		return fmt.Sprintf("0x%.16x (%d bytes, sum %x)", value.Interface(), value.Len(), crc32.ChecksumIEEE(fmt.Append(nil, value.Interface())))
@@ -113,6 +113,8 @@ func (c *comparison) text(side int, name string, value reflect.Value) string {
 	}
 	return text
 }
+
+func isNow(timeMs int64) bool { return time.Since(time.UnixMilli(timeMs)).Abs() < time.Hour }
 
 func (c *comparison) lists(path string, values [2]reflect.Value) {
 	ofKafka, ofCorelog := c.byIdentity(values[kafka]), c.byIdentity(values[corelog])

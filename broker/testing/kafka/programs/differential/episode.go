@@ -36,6 +36,7 @@ type episode struct {
 	createdTopics []string
 	classic       classicGroup
 	consumers     consumerGroup
+	shares        *shareGroup
 	producers     []*producer
 	// Metadata requests create further topics during an episode.
 	topicsWithOneSegment int
@@ -51,7 +52,7 @@ type step struct {
 
 // Each episode takes the common steps, and those of one subject.
 var commonSteps = []step{{2, (*episode).metadata}, {1, (*episode).describeCluster}, {1, (*episode).apiVersions}, {1, (*episode).findCoordinator}}
-var subjects = [][]step{recordSteps, recordSteps, topicSteps, offsetSteps, classicSteps, consumerSteps, transactionSteps, transactionSteps}
+var subjects = [][]step{recordSteps, recordSteps, topicSteps, offsetSteps, classicSteps, consumerSteps, transactionSteps, transactionSteps, shareSteps}
 
 func runEpisode(worker *worker, number int) {
 	e := &episode{Rand: rand.New(rand.NewPCG(worker.seed, uint64(number))), worker: worker, number: number, prefix: fmt.Sprintf("e%d-", number)}
@@ -80,6 +81,7 @@ func (e *episode) cleanUp() {
 	}
 	for _, broker := range e.worker.brokers {
 		broker.forget()
+		e.deleteShareGroups(broker)
 		broker.call(&kmsg.DeleteGroupsRequest{Groups: e.allGroups()}, 1)
 		broker.call(&kmsg.DeleteTopicsRequest{TopicNames: e.createdTopics, TimeoutMillis: timeoutMs}, 4)
 	}
@@ -128,6 +130,8 @@ type exchange struct {
 	// A request that waits for others needs a connection of its own.
 	connection string
 	alsoMasked []string
+	// keepsStatesEqual lets the episode go on, even if only one of the brokers refuses the request.
+	keepsStatesEqual bool
 	// adjust puts numbers that a broker has chosen into its copy of the request.
 	adjust func(side int, request kmsg.Request)
 	// learn sees each answer before the ids in it are replaced.
@@ -138,6 +142,7 @@ var reading = list(
 	kmsg.Fetch, kmsg.ListOffsets, kmsg.Metadata, kmsg.OffsetFetch, kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.ApiVersions,
 	kmsg.OffsetForLeaderEpoch, kmsg.DescribeConfigs, kmsg.DescribeLogDirs, kmsg.DescribeCluster, kmsg.ConsumerGroupDescribe,
 	kmsg.DescribeTopicPartitions, kmsg.Heartbeat, kmsg.DescribeProducers, kmsg.DescribeTransactions, kmsg.ListTransactions,
+	kmsg.DescribeClientQuotas, kmsg.ShareGroupDescribe, kmsg.DescribeShareGroupOffsets,
 )
 
 func isReadOnly(request kmsg.Request) bool {
@@ -222,7 +227,7 @@ func (e *episode) finish(x exchange) kmsg.Response {
 		c.structs("", [2]reflect.Value{reflect.ValueOf(responses[kafka]).Elem(), reflect.ValueOf(responses[corelog]).Elem()})
 	}
 	e.record(x, responses, c.differences)
-	if c.hasDiverged && !isReadOnly(x.request) {
+	if c.hasDiverged && !x.keepsStatesEqual && !isReadOnly(x.request) {
 		panic(diverged{})
 	}
 	return responses[kafka]
@@ -240,6 +245,9 @@ func (e *episode) record(x exchange, responses [2]kmsg.Response, differences []s
 	}
 	for _, text := range differences {
 		line := fmt.Sprintf("%s (%s) %s", api, x.oddity, text)
+		if e.worker.trace {
+			log.Print("  differs: ", line)
+		}
 		if report.Differences[line] == nil {
 			report.Differences[line] = &difference{
 				Episode: e.number, Request: showBriefly(x.request), Kafka: showBriefly(responses[kafka]), Corelog: showBriefly(responses[corelog]),

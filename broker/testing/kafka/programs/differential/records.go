@@ -116,6 +116,8 @@ func (e *episode) newBatch(oddity string, produceVersion int16) *kmsg.RecordBatc
 	switch oddity {
 	case "zstd in any version":
 		batch.Attributes = codecZstd
+	case "uncompressed":
+		batch.Attributes = 0
 	case "huge batch":
 		batch.Attributes, batch.NumRecords = 0, 2
 	case "gap in the offsets":

@@ -15,6 +15,7 @@ var topicSteps = []step{
 	{1, (*episode).alterConfigs}, {2, (*episode).alterConfigsIncrementally}, {12, (*episode).describeTopicPartitions}, {12, (*episode).metadata},
 	{2, (*episode).describeLogDirs}, {1, (*episode).accessRules}, {1, (*episode).listConfigResources},
 	{1, (*episode).electLeaders}, {1, (*episode).alterReassignments}, {1, (*episode).listReassignments}, {1, (*episode).describeQuorum},
+	{3, (*episode).alterQuotas}, {4, (*episode).describeQuotas},
 }
 
 type topic struct {
