@@ -23,7 +23,7 @@ fn await_lag(host: &Host, topic: &str, committed: u64, records: u64) {
             _ => shown.lag_time.is_some(),
         };
         let is_right = shown.lag == Some(records) && exported.records == records && has_right_time;
-        if is_right { Ok(()) } else { Err((shown, exported)) }
+        if is_right { Ok(()) } else { Err(format!("{shown:?} {exported:?}")) }
     });
 }
 

@@ -19,7 +19,7 @@ pub(crate) enum Received {
     /// The group has to work.
     GroupInput,
     /// A replica's report calls for this command.
-    Propose(Command),
+    Propose(Box<Command>),
     /// The disk of this member was lost or is an old copy, so it must not vote any more.
     LostLog,
 }
@@ -49,7 +49,7 @@ impl ControllerHandler<'_> {
                     return self
                         .controller
                         .on_lane_report(cx.config, from, report)
-                        .map_or(Received::Done, Received::Propose);
+                        .map_or(Received::Done, |command| Received::Propose(command.into()));
                 }
                 Ok(_) => {}
                 Err(_) => cx.counters.frames_malformed += 1,
@@ -117,7 +117,7 @@ impl ControllerHandler<'_> {
 
         let record = self.controller.record_to_register(cx.config);
         match self.controller.next_registration_step(&record)? {
-            RegistrationStep::Propose(command) => return Some(command),
+            RegistrationStep::Propose(command) => return Some(*command),
             RegistrationStep::Announce => {
                 for broker in self.connections.links().brokers_up() {
                     self.announce_self(cx, broker);

@@ -43,7 +43,7 @@ pub(super) enum RegistrationStep {
     /// the address, and may be needed for a quorum.
     Announce,
     /// Propose the record: this broker is the leader.
-    Propose(Command),
+    Propose(Box<Command>),
     /// Send the record to the leader.
     Send(BrokerId),
     /// Send the record to any broker of the cluster, see [`Registration::next_host`].
@@ -129,7 +129,8 @@ impl Controller {
             self.registration.on_sent();
             let change = Change::BrokerRegister { record: record.clone() };
             // If the proposal fails, a later tick tries again.
-            return change.command(metadata.state(), None).ok().map(RegistrationStep::Propose);
+            let command = change.command(metadata.state(), None).ok()?;
+            return Some(RegistrationStep::Propose(command.into()));
         }
         if self.is_joining() {
             return Some(RegistrationStep::AskToJoin);

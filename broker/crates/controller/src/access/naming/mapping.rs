@@ -32,7 +32,7 @@ pub struct Mapping {
 #[derive(Debug)]
 enum MappingRule {
     Default,
-    Replace(Replacement),
+    Replace(Box<Replacement>),
 }
 
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Mapping {
     fn reachable_replacements(&self) -> impl Iterator<Item = &Replacement> {
         self.rules.iter().map_while(|rule| match rule {
             MappingRule::Default => None,
-            MappingRule::Replace(replacement) => Some(replacement),
+            MappingRule::Replace(replacement) => Some(&**replacement),
         })
     }
 }
@@ -157,7 +157,7 @@ impl MappingRule {
             Some(("U", rest)) => (Case::Upper, rest),
             _ => (Case::Unchanged, rest),
         };
-        Ok((Self::Replace(Replacement::new(pattern, template, case)?), rest))
+        Ok((Self::Replace(Box::new(Replacement::new(pattern, template, case)?)), rest))
     }
 }
 
