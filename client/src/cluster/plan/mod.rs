@@ -186,6 +186,12 @@ pub fn plan_removal(
 /// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only steps of the second kind could be left, and
 /// [`NoPlan::SpaceNotKnown`] likewise for the fourth.
 pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
+    // A controller that has just lost all other brokers still answers. With nowhere to move to, all would look balanced.
+    let live_count = status.brokers.iter().filter(|broker| broker.is_alive == Some(true)).count();
+    if live_count == 1 && status.lanes.iter().any(|lane| lane.replicas.len() >= 3) {
+        return Err(NoPlan::ControllerUnreachable);
+    }
+
     let mut model = Model::of(status)?;
     let mut steps: Vec<Operation> =
         status.lanes.iter().filter_map(unfinished_reassignment).collect();

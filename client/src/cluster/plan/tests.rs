@@ -314,6 +314,13 @@ fn balanced_cluster_needs_no_steps_for_draining_or_dead_brokers() {
 }
 
 #[test]
+fn last_broker_of_three_is_not_called_balanced() {
+    let mut status = status("123 123 123", "---");
+    status.brokers[1..].iter_mut().for_each(|broker| broker.is_alive = Some(false));
+    assert_eq!(plan_balance(&status), Err(NoPlan::ControllerUnreachable));
+}
+
+#[test]
 fn balancing_never_puts_all_replicas_into_one_rack() {
     // No step moves a replica into a rack that has one already.
     let mut status = status("123 124 153 154 123 124", "abcca");
