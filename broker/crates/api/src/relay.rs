@@ -12,7 +12,9 @@
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{OffsetSearch, OffsetsQuery, QueueRequest};
+use corelog_protocol::message::{
+    GroupRemoveMember, GroupRequest, OffsetSearch, OffsetsQuery, QueueRequest,
+};
 
 use crate::{Request, Subject};
 
@@ -25,6 +27,8 @@ pub enum LeaderRequest {
     Queue(QueueRequest),
     /// Asks for the first offset with this timestamp or a later one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
+    /// For the coordinator of a group. Needs cluster version 3.
+    RemoveMember { home: PartitionId, removal: GroupRemoveMember },
 }
 
 /// A request on its way between two brokers.
@@ -41,7 +45,9 @@ impl LeaderRequest {
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::Queue(request) => request.partition(),
-            Self::FirstFrom { partition, .. } => *partition,
+            Self::FirstFrom { partition, .. } | Self::RemoveMember { home: partition, .. } => {
+                *partition
+            }
         }
     }
 
@@ -53,14 +59,21 @@ impl LeaderRequest {
                 search: Some(OffsetSearch::Timestamp(timestamp)),
                 ..OffsetsQuery::bounds(partition)
             }]),
+            Self::RemoveMember { ref removal, .. } => {
+                Request::Group(Box::new(GroupRequest::RemoveMember(removal.clone())))
+            }
         }
     }
 }
 
 impl Relay {
     pub fn encode(&self) -> Vec<u8> {
-        let is_queue = matches!(self.request, LeaderRequest::Queue(_));
-        let mut writer = Writer::new(FORMAT, if is_queue { 1 } else { 2 });
+        let tag = match self.request {
+            LeaderRequest::Queue(_) => 1,
+            LeaderRequest::FirstFrom { .. } => 2,
+            LeaderRequest::RemoveMember { .. } => 3,
+        };
+        let mut writer = Writer::new(FORMAT, tag);
         writer.u64(self.token);
         writer.put(&self.subject);
         match &self.request {
@@ -72,6 +85,11 @@ impl Relay {
             LeaderRequest::FirstFrom { partition, timestamp } => {
                 writer.put(partition);
                 writer.u64(timestamp.cast_unsigned());
+            }
+            LeaderRequest::RemoveMember { home, removal } => {
+                writer.put(home);
+                writer.text(&removal.group);
+                writer.text(&removal.member);
             }
         }
         writer.finish()
@@ -87,6 +105,13 @@ impl Relay {
             2 => LeaderRequest::FirstFrom {
                 partition: reader.get()?,
                 timestamp: reader.u64()?.cast_signed(),
+            },
+            3 => LeaderRequest::RemoveMember {
+                home: reader.get()?,
+                removal: GroupRemoveMember {
+                    group: reader.text()?.into(),
+                    member: reader.text()?.into(),
+                },
             },
             _ => return Err(DecodeError),
         };

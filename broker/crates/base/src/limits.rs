@@ -105,6 +105,8 @@ pub const OWN_TOPIC_CONFIGS_VERSION: u16 = 3;
 pub const BROKER_OPTIONS_VERSION: u16 = 3;
 /// The first cluster version in which no broker checks the leader epoch in a request of Kafka's protocol.
 pub const IGNORED_EPOCHS_VERSION: u16 = 3;
+/// The first cluster version in which a broker passes the leave of a member on to its coordinator.
+pub const RELAYED_LEAVES_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corelog_base::limits::{
     IGNORED_EPOCHS_VERSION, OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION,
-    TRANSACTIONS_VERSION,
+    RELAYED_LEAVES_VERSION, TRANSACTIONS_VERSION,
 };
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
@@ -149,6 +149,11 @@ impl View {
     /// Whether all brokers can read the topic configs that Kafka lacks.
     pub fn has_own_topic_configs(&self) -> bool {
         self.state.settings().version >= OWN_TOPIC_CONFIGS_VERSION
+    }
+
+    /// Whether all brokers take a relayed request to remove a member.
+    pub fn relays_leaves(&self) -> bool {
+        self.state.settings().version >= RELAYED_LEAVES_VERSION
     }
 
     /// Whether all brokers accept any leader epoch in a Kafka client's request. Release 0.3.0 refuses one above the lane's.

@@ -12,6 +12,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 
 use super::coordinator::{coordinator_error, is_group_name};
+use super::leaving::relay_leave;
 use super::shortened;
 use crate::message::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
@@ -151,9 +152,20 @@ pub(super) async fn leave_group(broker: &Broker, request: LeaveGroupRequest) -> 
         vec![MemberName { id: request.member_id, instance: None }]
     };
 
-    let results = match ask(broker, request.group_id, ClassicRequest::Leave(names.clone())).await {
+    let group = request.group_id;
+    let results = match ask(broker, group.clone(), ClassicRequest::Leave(names.clone())).await {
         Ok(ClassicReply::Left(results)) => results,
-        result => return LeaveGroupResponse { error_code: error_of(result), ..Default::default() },
+        result => {
+            let error_code = error_of(result);
+            match &names[..] {
+                [MemberName { id, instance: None }]
+                    if relay_leave(broker, &group, id, error_code).await =>
+                {
+                    vec![Ok(())]
+                }
+                _ => return LeaveGroupResponse { error_code, ..Default::default() },
+            }
+        }
     };
 
     let mut response = LeaveGroupResponse::default();

@@ -10,6 +10,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::message::GroupHeartbeat;
 
 use super::coordinator::{GroupFailure, WRONG_REPLY, ask_coordinator, is_group_name};
+use super::leaving::relay_leave;
 use super::repeats::Repeats;
 use super::shortened;
 use crate::message::{
@@ -41,7 +42,17 @@ pub(super) async fn consumer_group_heartbeat(
         request.member_id = format!("{:016x}{:016x}", broker.random(), broker.random());
     }
     let member_id = request.member_id.clone();
-    heartbeat_response(broker, member_id, send_heartbeat(broker, request).await)
+    let left_group =
+        (request.member_epoch == GroupHeartbeat::LEAVE).then(|| request.group_id.clone());
+    let result = send_heartbeat(broker, request).await;
+
+    if let (Some(group), Err(failure)) = (left_group, &result)
+        && relay_leave(broker, &group, &member_id, failure.error).await
+    {
+        let (member_id, member_epoch) = (Some(member_id), GroupHeartbeat::LEAVE);
+        return ConsumerGroupHeartbeatResponse { member_id, member_epoch, ..Default::default() };
+    }
+    heartbeat_response(broker, member_id, result)
 }
 
 pub(super) fn heartbeat_response(

@@ -135,7 +135,7 @@ def run_faults(trial, cluster, programs):
         longest = max(longest, seconds)
         if has_guests:
             dismiss_guests(programs, join)
-            # A LeaveGroup is lost if the coordinator is just returning to its preferred broker. The session then ends after 45 s.
+            # If a client cannot send its leave, its partitions wait for the end of its session.
             wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)
     print(f"{count} faults; the slowest role went on {longest:.1f} s after a repair", flush=True)
 

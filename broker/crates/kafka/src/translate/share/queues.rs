@@ -47,7 +47,10 @@ pub async fn call_with_retries(
 }
 
 /// Sends each request to the leader of its partition, on this broker or another one.
-async fn call_leaders(broker: &Broker, requests: &[LeaderRequest]) -> Vec<Result<Reply, Refusal>> {
+pub async fn call_leaders(
+    broker: &Broker,
+    requests: &[LeaderRequest],
+) -> Vec<Result<Reply, Refusal>> {
     broker.reserve(requests.len() * CALL_BYTES).await;
     let request_at = |at: usize| {
         let (view, request) = (broker.view(), &requests[at]);

@@ -7,7 +7,9 @@ use corelog_base::io::memory::Piece;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ShardId};
-use corelog_protocol::message::{ErrorReply, OffsetsReply, QueueDescribeReply, QueueReply};
+use corelog_protocol::message::{
+    ErrorReply, GroupChanged, GroupReply, OffsetsReply, QueueDescribeReply, QueueReply,
+};
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, common_peer_version};
 
 use super::PeerShard;
@@ -194,6 +196,9 @@ fn decode_relay_result(
     Some(match kind {
         FrameKind::QueueDescribeReply => {
             Ok(QueueReply::Describe(QueueDescribeReply::decode(control).ok()?).into())
+        }
+        FrameKind::GroupChanged => {
+            Ok(GroupReply::Changed(GroupChanged::decode(control).ok()?).into())
         }
         FrameKind::OffsetsReply => {
             Ok(Reply::Offsets(OffsetsReply::decode(control).ok()?.partitions))

@@ -6,8 +6,9 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
-    Api, ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest, OffsetFetchRequest,
-    OffsetFetchRequestTopic,
+    Api, ApiVersionsRequest, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest,
+    JoinGroupRequest, JoinGroupRequestProtocol, LeaveGroupRequest, MetadataRequest,
+    OffsetFetchRequest, OffsetFetchRequestTopic,
 };
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_shard::event::Event;
@@ -210,4 +211,57 @@ fn librdkafka_keeps_its_last_connection_until_a_majority_has_returned() {
     cluster.pass(SECONDS);
     let (_, response) = cluster.world(0).kafka_take::<MetadataRequest>(client, 13).unwrap();
     assert_eq!(response.topics.len(), 1);
+}
+
+#[test]
+fn leave_of_an_incremental_member_reaches_its_coordinator_through_another_broker() {
+    let mut cluster = begun();
+    let coordinator = coordinator(&mut cluster);
+    let heartbeat = |member_epoch| ConsumerGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "member".into(),
+        member_epoch,
+        ..Default::default()
+    };
+    let join = ConsumerGroupHeartbeatRequest {
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..heartbeat(0)
+    };
+    let joined = call(&mut cluster, coordinator, JAVA, 1, &join).expect("a response");
+    assert_eq!(joined.error_code, KafkaError::NONE, "{joined:?}");
+
+    let mut error = |broker, epoch| {
+        call(&mut cluster, broker, JAVA, 1, &heartbeat(epoch)).expect("a response").error_code
+    };
+    let other = (coordinator + 1) % 3;
+    assert_eq!(error(other, joined.member_epoch), KafkaError::NOT_COORDINATOR);
+    assert_eq!(error(other, -1), KafkaError::NONE);
+    assert_eq!(error(coordinator, joined.member_epoch), KafkaError::UNKNOWN_MEMBER_ID);
+}
+
+#[test]
+fn leave_of_a_classic_member_reaches_its_coordinator_through_another_broker() {
+    let mut cluster = begun();
+    let coordinator = coordinator(&mut cluster);
+    let join = JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: 60_000,
+        rebalance_timeout_ms: 60_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }],
+        ..Default::default()
+    };
+    let joined = call(&mut cluster, coordinator, JAVA, 3, &join).expect("a response");
+    assert_eq!(joined.error_code, KafkaError::NONE);
+
+    let leave = LeaveGroupRequest {
+        group_id: "g".into(),
+        member_id: joined.member_id,
+        ..Default::default()
+    };
+    let mut error = |broker| call(&mut cluster, broker, JAVA, 2, &leave).unwrap().error_code;
+    assert_eq!(error((coordinator + 1) % 3), KafkaError::NONE);
+    assert_eq!(error(coordinator), KafkaError::UNKNOWN_MEMBER_ID);
 }
