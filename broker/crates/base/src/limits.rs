@@ -103,8 +103,6 @@ pub const ACCOUNTS_VERSION: u16 = 3;
 pub const OWN_TOPIC_CONFIGS_VERSION: u16 = 3;
 /// From this cluster version on, the metadata says how certificates are named, and brokers register their further listeners.
 pub const BROKER_OPTIONS_VERSION: u16 = 3;
-/// The first cluster version in which no broker checks the leader epoch in a request of Kafka's protocol.
-pub const IGNORED_EPOCHS_VERSION: u16 = 3;
 /// The first cluster version in which a broker passes the leave of a member on to its coordinator.
 pub const RELAYED_LEAVES_VERSION: u16 = 3;
 

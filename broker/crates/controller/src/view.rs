@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use corelog_base::limits::{
-    IGNORED_EPOCHS_VERSION, OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION,
-    RELAYED_LEAVES_VERSION, TRANSACTIONS_VERSION,
+    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, RELAYED_LEAVES_VERSION,
+    TRANSACTIONS_VERSION,
 };
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
 
@@ -154,11 +154,6 @@ impl View {
     /// Whether all brokers take a relayed request to remove a member.
     pub fn relays_leaves(&self) -> bool {
         self.state.settings().version >= RELAYED_LEAVES_VERSION
-    }
-
-    /// Whether all brokers accept any leader epoch in a Kafka client's request. Release 0.3.0 refuses one above the lane's.
-    pub fn ignores_requested_epochs(&self) -> bool {
-        self.state.settings().version >= IGNORED_EPOCHS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -233,7 +233,7 @@ impl Exchange {
     /// librdkafka sends the offsets to the group's coordinator next. After an outage it may wait for a connection that it has given up.
     pub fn may_leave_client_hanging(&self) -> bool {
         self.broker.header().key == AddOffsetsToTxnRequest::KEY
-            && self.client_family() == ClientFamily::Librdkafka
+            && self.client_family().is_librdkafka()
     }
 
     /// Sets the bytes by which the fetch session may grow in the next poll.

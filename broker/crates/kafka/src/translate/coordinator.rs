@@ -21,7 +21,7 @@ use crate::message::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeleteGroupsResponseDeletableGroupResult,
     FindCoordinatorRequest, FindCoordinatorResponse, FindCoordinatorResponseCoordinator,
 };
-use crate::{Broker, ClientFamily, KafkaError};
+use crate::{Broker, KafkaError};
 
 /// The types of FindCoordinator's keys.
 const KEY_GROUP: i8 = 0;
@@ -184,8 +184,7 @@ pub(super) async fn find_coordinator(
     } = answer(request.key);
 
     // After the third such error, librdkafka's producer asks again only when a connection opens or closes.
-    if error_code == KafkaError::COORDINATOR_NOT_AVAILABLE
-        && broker.client_family() == ClientFamily::Librdkafka
+    if error_code == KafkaError::COORDINATOR_NOT_AVAILABLE && broker.client_family().is_librdkafka()
     {
         return broker.disconnect("its coordinator is not available").await;
     }

@@ -33,7 +33,7 @@ use crate::message::{
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use crate::{Broker, ClientFamily, KafkaError, ids};
+use crate::{Broker, KafkaError, ids};
 
 /// The first version of OffsetCommit and OffsetFetch that knows KIP-848 and its errors.
 const MEMBER_EPOCHS_FROM: i16 = 9;
@@ -282,7 +282,7 @@ fn errors_of_failed_fetch(broker: &Broker, error: KafkaError) -> (KafkaError, Op
 
     let of_partitions = if broker.version() < GROUP_ERROR_FROM {
         Some(error)
-    } else if is_transient && broker.client_family() == ClientFamily::Librdkafka {
+    } else if is_transient && broker.client_family().is_librdkafka() {
         // Only this error makes librdkafka ask again in every case. Otherwise it keeps the partitions, and never reads them.
         Some(KafkaError::UNSTABLE_OFFSET_COMMIT)
     } else {

@@ -22,7 +22,7 @@ use crate::message::{
     DescribeTopicPartitionsResponseTopic, MetadataRequest, MetadataRequestTopic, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{Broker, ClientFamily, KafkaError, Need};
+use crate::{Broker, KafkaError, Need};
 
 /// In place of the operations, if the client has not asked for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
@@ -181,7 +181,7 @@ fn without_topics(
 ) -> MetadataResponse {
     // If a coordinator that librdkafka remembers leaves the list, its next `send_offsets_to_transaction` never returns.
     // Other clients get only live nodes, since Java's tools ask every listed node for its groups.
-    let lists_recent = broker.client_family() == ClientFamily::Librdkafka;
+    let lists_recent = broker.client_family().is_librdkafka();
     let listed = cluster.nodes().filter(|node| {
         cluster.is_live(node) || lists_recent && cluster.live().was_recently_live(node.broker)
     });

@@ -174,7 +174,7 @@ pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
     let mut result = ask().await;
 
     let is_outage = matches!(result, Err(MAJORITY_DOWN | NOT_CAUGHT_UP));
-    if is_outage && broker.client_family() == ClientFamily::Librdkafka {
+    if is_outage && broker.client_family().is_librdkafka() {
         let deadline = broker.now().monotonic + OUTAGE_WAIT_MAX;
         while result.is_err() && broker.now().monotonic < deadline {
             broker.sleep(OUTAGE_POLL_INTERVAL).await;

@@ -30,7 +30,7 @@ use crate::message::{
     InitProducerIdResponse, OffsetCommitRequestPartition, TransactionPartitionResult,
     TransactionTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use crate::{ClientFamily, KafkaError, ids};
+use crate::{KafkaError, ids};
 
 /// The first version of EndTxn and of TxnOffsetCommit that means version 2 of the protocol.
 const PROTOCOL_2_FROM: i16 = 5;
@@ -152,7 +152,7 @@ pub(super) async fn end(broker: &Broker, request: EndTxnRequest) -> EndTxnRespon
         // The transaction has never reached the coordinator. librdkafka would die of this error.
         // After the other one it takes a new epoch, which ends the abort and keeps late requests out.
         Err(KafkaError::INVALID_TXN_STATE)
-            if !request.committed && broker.client_family() == ClientFamily::Librdkafka =>
+            if !request.committed && broker.client_family().is_librdkafka() =>
         {
             let error_code = KafkaError::INVALID_PRODUCER_ID_MAPPING;
             EndTxnResponse { error_code, ..Default::default() }

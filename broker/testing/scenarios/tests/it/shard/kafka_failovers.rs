@@ -21,6 +21,7 @@ const SECONDS: Nanos = Nanos::from_secs(4);
 
 const LIBRDKAFKA: &str = "librdkafka";
 const JAVA: &str = "apache-kafka-java";
+const UNKNOWN_WRAPPER: &str = "some-rdkafka";
 const FRANZ_GO: &str = "kgo";
 
 /// Three brokers with a lane each, the topic "t", and the coordinators of groups.
@@ -40,7 +41,7 @@ fn begun() -> Cluster {
 fn connect(cluster: &mut Cluster, broker: usize, software: &str) -> Client {
     let greeting = ApiVersionsRequest {
         client_software_name: software.into(),
-        client_software_version: "1".into(),
+        client_software_version: "2.16.2".into(),
         ..Default::default()
     };
     let world = cluster.world(broker);
@@ -98,13 +99,13 @@ fn librdkafka_sees_a_dead_broker_without_leaderships_for_a_quarter_of_an_hour() 
 }
 
 #[test]
-fn leader_epochs_of_java_and_librdkafka_never_change() {
+fn only_clients_that_need_leader_epochs_get_them() {
     let mut cluster = begun();
     let mut epoch = |software| {
         let response = call(&mut cluster, 0, software, 13, &all_topics()).expect("a response");
         response.topics[0].partitions[0].leader_epoch
     };
-    assert_eq!([LIBRDKAFKA, JAVA, FRANZ_GO].map(&mut epoch), [1_000_000_000, -1, 1]);
+    assert_eq!([LIBRDKAFKA, JAVA, FRANZ_GO, UNKNOWN_WRAPPER].map(&mut epoch), [-1, -1, 1, 1]);
 }
 
 #[test]
