@@ -176,7 +176,11 @@ fn mapped_certificate_never_has_the_name_of_a_user_with_a_password() {
 #[test]
 fn new_naming_waits_for_all_brokers_and_for_the_deny_that_it_would_void() {
     let Some(folder) = real_directory() else { return };
-    let mut site = Site::start(folder.path(), 3, "cn");
+
+    // The rule gives the names of "cn". But unlike that, it lets no certificate in before the metadata has it.
+    let mut site = Site::start(folder.path(), 3, "RULE:^CN=([^,]*),.*$/CN=$1/");
+    site.await_name(0, "test", Ok("CN=shop"));
+
     site.add(Permission::Allow, "*", "deny-test").unwrap();
     site.add(Permission::Allow, "CN=shop", "short-name").unwrap();
     site.add(Permission::Deny, "CN=shop", "deny-test").unwrap();
