@@ -144,15 +144,10 @@ impl Generations {
         is_static: bool,
         bytes: &[u8],
     ) -> Result<BTreeSet<PartitionRef>, Violation> {
-        let find = || {
-            let (number, share) = str::from_utf8(bytes).ok()?.split_once(' ')?;
-            let number: usize = number.parse().ok()?;
-            let proposal = self.proposals.get(number)?;
-            let share = proposal.shares.get(share.parse::<usize>().ok()?)?;
-            (proposal.generation == generation && (is_static || share.member == member))
-                .then_some((number, proposal, share))
-        };
-        let Some((number, proposal, share)) = find() else {
+        let found = find_share(&self.proposals, bytes).filter(|(_, proposal, share)| {
+            proposal.generation == generation && (is_static || share.member == member)
+        });
+        let Some((number, proposal, share)) = found else {
             let text =
                 format!("no leader has given {bytes:?} to {member} in generation {generation}");
             return Err(Violation::new("one owner", text));
@@ -166,6 +161,23 @@ impl Generations {
         })?;
         Ok(share.partitions.clone())
     }
+
+    /// The partitions that an assignment names, without any check.
+    pub fn partitions_in(&self, bytes: &[u8]) -> BTreeSet<PartitionRef> {
+        let found = find_share(&self.proposals, bytes);
+        found.map(|(_, _, share)| share.partitions.clone()).unwrap_or_default()
+    }
+}
+
+/// Decodes an assignment into the number of its proposal, that proposal, and the member's share.
+fn find_share<'a>(
+    proposals: &'a [Proposal],
+    bytes: &[u8],
+) -> Option<(usize, &'a Proposal, &'a Share)> {
+    let (number, share) = str::from_utf8(bytes).ok()?.split_once(' ')?;
+    let number: usize = number.parse().ok()?;
+    let proposal = proposals.get(number)?;
+    Some((number, proposal, proposal.shares.get(share.parse::<usize>().ok()?)?))
 }
 
 /// The partitions that the members of a KIP-848 group hold.

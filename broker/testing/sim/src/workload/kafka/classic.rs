@@ -191,8 +191,9 @@ impl Classic {
             .generations
             .on_received(self.generation, &self.member, is_static, assignment)
             .unwrap_or_else(|violation| {
+                // A group whose records a disk has lost counts its generations again. A real member takes its assignment.
                 check_unless_lost(cx, Err(violation));
-                BTreeSet::new()
+                check.generations.partitions_in(assignment)
             })
     }
 
