@@ -177,25 +177,24 @@ fn mapped_certificate_never_has_the_name_of_a_user_with_a_password() {
 fn new_naming_waits_for_all_brokers_and_for_the_deny_that_it_would_void() {
     let Some(folder) = real_directory() else { return };
 
-    // The rule gives the names of "cn". But unlike that, it lets no certificate in before the metadata has it.
-    let mut site = Site::start(folder.path(), 3, "RULE:^CN=([^,]*),.*$/CN=$1/");
-    site.await_name(0, "test", Ok("CN=shop"));
+    // A mapping rule lets no certificate in before the metadata has it. So the login proves that it is stored.
+    let mut site = Site::start(folder.path(), 3, "RULE:^CN=shop,.*$/shop/");
+    site.await_name(0, "test", Ok("shop"));
 
     site.add(Permission::Allow, "*", "deny-test").unwrap();
-    site.add(Permission::Allow, "CN=shop", "short-name").unwrap();
-    site.add(Permission::Deny, "CN=shop", "deny-test").unwrap();
+    site.add(Permission::Deny, "shop", "deny-test").unwrap();
 
     site.restart_with(0, "DEFAULT");
     site.await_finding("naming_not_in_force", Some("has another one"));
-    site.await_name(0, "test", Ok("CN=shop"));
+    site.await_name(0, "test", Ok("shop"));
 
     site.restart_with(1, "DEFAULT");
     site.restart_with(2, "DEFAULT");
-    site.await_finding("naming_not_in_force", Some("void a Deny for \"User:CN=shop\""));
+    site.await_finding("naming_not_in_force", Some("void a Deny for \"User:shop\""));
     assert!(!site.may_write("test", "deny-test"));
 
     eventually(PATIENCE, || site.add(Permission::Deny, TEST, "deny-test"));
-    let old_deny = AccessEdit::RemoveRule(rule(Permission::Deny, "CN=shop", "deny-test"));
+    let old_deny = AccessEdit::RemoveRule(rule(Permission::Deny, "shop", "deny-test"));
     eventually(PATIENCE, || site.edit(old_deny.clone()));
     (0..3).for_each(|broker| site.await_name(broker, "test", Ok(TEST)));
     assert!(site.may_write("prod", "deny-test"));
