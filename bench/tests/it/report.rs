@@ -27,8 +27,13 @@ fn a_run_fills_every_chart_of_its_page() {
     for (title, lines) in
         [("Percentiles", 4), ("Response time over time", 3), ("Throughput over time", 2)]
     {
-        let points = points(&page, title);
+        let mut points = points(&page, title);
         assert_eq!(points.len(), lines, "{title}");
+
+        // The floor is measured for a fixed time, so a busy disk gives it few samples. One sample makes two points.
+        if title == "Percentiles" {
+            assert!(points.pop() >= Some(2), "the floor has no curve");
+        }
         assert!(points.iter().all(|&count| count >= 8), "{title}: {points:?} points");
     }
     assert_eq!(points(&page, "Throughput against offered load").len(), 2);
