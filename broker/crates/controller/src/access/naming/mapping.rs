@@ -109,6 +109,10 @@ impl Mapping {
         if self.keeps_subject(name) && !next.keeps_subject(name) {
             return false;
         }
+        // A Deny for a whole subject that only the next rules yield has been added for them, and must not hold them up.
+        if next.keeps_subject(name) && !self.may_yield(name) {
+            return true;
+        }
         // Any subject may reach a replacement. So that rule must stay, and so must all rules before it.
         self.last_replacement_for(name)
             .is_none_or(|last| self.rules.get(..=last) == next.rules.get(..=last))
