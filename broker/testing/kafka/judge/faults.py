@@ -27,9 +27,10 @@ def private_network():
 
 
 class Faults:
-    """The cluster must run in a private network, with `Layout.own_groups`."""
+    """The cluster must run in a private network, with `Layout.own_groups`. `await_progress` returns when all clients have gone on."""
 
-    def __init__(self, cluster, chance, renewed_topics, partitions):
+    def __init__(self, cluster, chance, renewed_topics, partitions, await_progress):
+        self._await_progress = await_progress
         self._cluster = cluster
         self._chance = chance
         self._renewed_topics = renewed_topics
@@ -37,7 +38,7 @@ class Faults:
 
     def all(self):
         """The kinds of faults, each with its weight. A change of copies takes as long as ten others."""
-        common = [self.kill, self.stop, self.cut_from_brokers, self.renew_topics, self.pause_two, self.transfer, self.pause, self.cut_from_all, self.kill_two]
+        common = [self.kill, self.stop, self.kill_for_long, self.cut_from_brokers, self.renew_topics, self.pause_two, self.transfer, self.pause, self.cut_from_all, self.kill_two]
         return dict.fromkeys(common, 3) | {self.change_copies: 1}
 
     def _choose(self, count):
@@ -57,6 +58,15 @@ class Faults:
 
     def kill(self):
         self._restart(self._choose(1), self._cluster.kill_broker)
+
+    def kill_for_long(self):
+        """The broker returns only after all clients have gone on without it."""
+        self._cluster.wait_until_complete()
+        (number,) = self._choose(1)
+        self._cluster.kill_broker(number)
+        self._await_progress()
+        self._cluster.start_broker(number)
+        self._cluster.wait_until_complete()
 
     def kill_two(self):
         self._restart(self._choose(2), self._cluster.kill_broker)

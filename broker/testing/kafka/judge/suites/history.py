@@ -109,7 +109,8 @@ def dismiss_guests(programs, signal):
 
 def run_faults(trial, cluster, programs):
     chance = random.Random(trial.options.seed)
-    weights = Faults(cluster, chance, [f"{program.name}-renewed" for program in programs], PARTITIONS).all()
+    renewed_topics = [f"{program.name}-renewed" for program in programs]
+    weights = Faults(cluster, chance, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)).all()
     kinds = list(weights)
     join = trial.folder / "join"
     wait_for_progress(cluster, programs, START_SECONDS_MAX)
