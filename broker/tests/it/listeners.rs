@@ -85,6 +85,7 @@ fn every_kafka_response_has_the_addresses_of_the_clients_listener() {
     let cluster = LocalCluster::start(directory.path(), 3, &settings).expect("they start");
     eventually(PATIENCE, || {
         let nodes = advertised_nodes(first, 3);
+        assert_eq!(nodes[0], "1 far:501", "a client could not come back to this broker");
         if nodes == ["1 far:501", "2 far:502", "3 far:503"] { Ok(()) } else { Err(nodes) }
     });
     assert!(

@@ -2,19 +2,19 @@
 //!
 //! Clients send a request about a partition to its leader. But Kafka's requests about the offsets of a share group go to
 //! the group's coordinator, and the first fetch of such a group creates its queue in all partitions.
+//! Some clients also keep asking a broker that was the coordinator of their group.
 //!
 //! ```text
 //! crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | token u64 | subject | fields
 //! tag 1 Queue:     length u32, a native frame with the request
 //! tag 2 FirstFrom: partition u32, timestamp i64
+//! tag 3 Group:     home u32, length u32, a native frame with the request
 //! ```
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{
-    GroupRemoveMember, GroupRequest, OffsetSearch, OffsetsQuery, QueueRequest,
-};
+use corelog_protocol::message::{GroupRequest, OffsetSearch, OffsetsQuery, QueueRequest};
 
 use crate::{Request, Subject};
 
@@ -27,8 +27,8 @@ pub enum LeaderRequest {
     Queue(QueueRequest),
     /// Asks for the first offset with this timestamp or a later one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
-    /// For the coordinator of a group. Needs cluster version 3.
-    RemoveMember { home: PartitionId, removal: GroupRemoveMember },
+    /// For the coordinator of a group: a page of its offsets, or the removal of a member. Needs cluster version 3.
+    Group { home: PartitionId, request: GroupRequest },
 }
 
 /// A request on its way between two brokers.
@@ -45,9 +45,7 @@ impl LeaderRequest {
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::Queue(request) => request.partition(),
-            Self::FirstFrom { partition, .. } | Self::RemoveMember { home: partition, .. } => {
-                *partition
-            }
+            Self::FirstFrom { partition, .. } | Self::Group { home: partition, .. } => *partition,
         }
     }
 
@@ -59,9 +57,7 @@ impl LeaderRequest {
                 search: Some(OffsetSearch::Timestamp(timestamp)),
                 ..OffsetsQuery::bounds(partition)
             }]),
-            Self::RemoveMember { ref removal, .. } => {
-                Request::Group(Box::new(GroupRequest::RemoveMember(removal.clone())))
-            }
+            Self::Group { ref request, .. } => Request::Group(Box::new(request.clone())),
         }
     }
 }
@@ -71,7 +67,7 @@ impl Relay {
         let tag = match self.request {
             LeaderRequest::Queue(_) => 1,
             LeaderRequest::FirstFrom { .. } => 2,
-            LeaderRequest::RemoveMember { .. } => 3,
+            LeaderRequest::Group { .. } => 3,
         };
         let mut writer = Writer::new(FORMAT, tag);
         writer.u64(self.token);
@@ -86,10 +82,11 @@ impl Relay {
                 writer.put(partition);
                 writer.u64(timestamp.cast_unsigned());
             }
-            LeaderRequest::RemoveMember { home, removal } => {
+            LeaderRequest::Group { home, request } => {
+                let mut frame = Vec::new();
+                request.encode(0, &mut frame);
                 writer.put(home);
-                writer.text(&removal.group);
-                writer.text(&removal.member);
+                writer.bytes(&frame);
             }
         }
         writer.finish()
@@ -101,25 +98,35 @@ impl Relay {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
         let (token, subject) = (reader.u64()?, reader.get()?);
         let request = match tag {
-            1 => LeaderRequest::Queue(decode_frame(reader.bytes()?).ok_or(DecodeError)?),
+            1 => {
+                let (header, control) = read_frame(&mut reader)?;
+                LeaderRequest::Queue(
+                    QueueRequest::decode(header.kind, control).or(Err(DecodeError))?,
+                )
+            }
             2 => LeaderRequest::FirstFrom {
                 partition: reader.get()?,
                 timestamp: reader.u64()?.cast_signed(),
             },
-            3 => LeaderRequest::RemoveMember {
-                home: reader.get()?,
-                removal: GroupRemoveMember {
-                    group: reader.text()?.into(),
-                    member: reader.text()?.into(),
-                },
-            },
+            3 => {
+                let (home, (header, control)) = (reader.get()?, read_frame(&mut reader)?);
+                match GroupRequest::decode(header.kind, control) {
+                    Ok(request @ (GroupRequest::Offsets(_) | GroupRequest::RemoveMember(_))) => {
+                        LeaderRequest::Group { home, request }
+                    }
+                    _ => return Err(DecodeError),
+                }
+            }
             _ => return Err(DecodeError),
         };
         reader.finish().map(|()| Self { token, subject, request })
     }
 }
 
-fn decode_frame(frame: &[u8]) -> Option<QueueRequest> {
-    let header = FrameHeader::decode(frame, u32::try_from(frame.len()).ok()?).ok()?;
-    QueueRequest::decode(header.kind, header.control(frame).ok()?).ok()
+/// Returns the header of a native frame, and its control table.
+fn read_frame<'a>(reader: &mut Reader<'a>) -> Result<(FrameHeader, &'a [u8]), DecodeError> {
+    let frame = reader.bytes()?;
+    let length = u32::try_from(frame.len()).or(Err(DecodeError))?;
+    let header = FrameHeader::decode(frame, length).or(Err(DecodeError))?;
+    Ok((header, header.control(frame).or(Err(DecodeError))?))
 }

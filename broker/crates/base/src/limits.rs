@@ -103,8 +103,8 @@ pub const ACCOUNTS_VERSION: u16 = 3;
 pub const OWN_TOPIC_CONFIGS_VERSION: u16 = 3;
 /// From this cluster version on, the metadata says how certificates are named, and brokers register their further listeners.
 pub const BROKER_OPTIONS_VERSION: u16 = 3;
-/// The first cluster version in which a broker passes the leave of a member on to its coordinator.
-pub const RELAYED_LEAVES_VERSION: u16 = 3;
+/// The first cluster version in which a broker passes a request about a group on to its coordinator.
+pub const RELAYED_GROUPS_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corelog_base::limits::{
-    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, RELAYED_LEAVES_VERSION,
+    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, RELAYED_GROUPS_VERSION,
     TRANSACTIONS_VERSION,
 };
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
@@ -151,9 +151,9 @@ impl View {
         self.state.settings().version >= OWN_TOPIC_CONFIGS_VERSION
     }
 
-    /// Whether all brokers take a relayed request to remove a member.
-    pub fn relays_leaves(&self) -> bool {
-        self.state.settings().version >= RELAYED_LEAVES_VERSION
+    /// Whether all brokers take a relayed request about a group.
+    pub fn relays_group_requests(&self) -> bool {
+        self.state.settings().version >= RELAYED_GROUPS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -5,21 +5,16 @@ use std::sync::Arc;
 
 use corelog_api::refusal::{ShortName, TOPIC_DENIED};
 use corelog_api::{AdminRequest, Denial, Refusal, Reply};
-use corelog_base::io::time::Nanos;
 use corelog_controller::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::AdminAnswer;
 
+use super::leaders::{call_with_retries, is_safe_to_repeat};
 use crate::{Broker, KafkaError};
 
 /// Changes that are made together. They share a flush of the metadata.
 pub(super) const CHANGES_AT_ONCE: usize = 32;
-
-/// A call that is refused for a passing reason is repeated for 2 s, which outlasts an election of the controller. Clients
-/// can only repeat a whole request, and would then find some of its changes made.
-const RETRIES_MAX: usize = 20;
-const RETRY_DELAY: Nanos = Nanos::from_millis(100);
 
 /// The error of one topic or resource.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -108,7 +103,7 @@ pub(super) fn repeated<K: Ord + Clone>(keys: impl IntoIterator<Item = K>) -> BTr
 
 /// Returns a view that has every change which was acknowledged before this call (I19).
 pub(super) async fn confirmed_view(broker: &Broker) -> Result<Arc<View>, Failure> {
-    match call_with_retries(broker, &[Ok(AdminRequest::LiveView)]).await.pop() {
+    match call_controller(broker, &[Ok(AdminRequest::LiveView)]).await.pop() {
         Some(Ok(Reply::LiveView(live))) => Ok(live.view),
         Some(Err(failure)) => Err(failure),
         other => unreachable!("{other:?} answers no request for the view"),
@@ -136,7 +131,7 @@ pub(super) async fn make_changes(
         if next.is_empty() {
             return results;
         }
-        for result in call_with_retries(broker, &next).await {
+        for result in call_controller(broker, &next).await {
             broker
                 .reserve(result.as_ref().err().map_or(0, |failure| 2 * failure.message.len()))
                 .await;
@@ -145,41 +140,21 @@ pub(super) async fn make_changes(
     }
 }
 
-/// Returns one result for each request, in their order.
-pub(super) async fn call_with_retries(
+/// Makes the calls that have not failed already. Returns one result for each request, in their order.
+///
+/// Clients can only repeat a whole request, and would then find some of its changes made. So the calls outlast an election.
+pub(super) async fn call_controller(
     broker: &Broker,
     requests: &[Result<AdminRequest, Failure>],
 ) -> Vec<Result<Reply, Failure>> {
-    let mut results = Vec::new();
-    let mut open = Vec::new();
-    for (at, request) in requests.iter().enumerate() {
-        match request {
-            Ok(request) => open.push((at, request)),
-            Err(failure) => results.push((at, Err(failure.clone()))),
-        }
-    }
+    let valid: Vec<&AdminRequest> = requests.iter().flatten().collect();
+    let request_at = |at: usize| valid[at].clone().into();
+    let replies = call_with_retries(broker, valid.len(), request_at, is_safe_to_repeat).await;
 
-    let mut retries_left = RETRIES_MAX;
-    loop {
-        let replies =
-            broker.call_all(open.iter().map(|&(_, request)| request.clone().into())).await;
-        for ((at, request), reply) in std::mem::take(&mut open).into_iter().zip(replies) {
-            match reply {
-                // Only a change that certainly has not happened may be sent again.
-                Err(Refusal { code, .. })
-                    if retries_left > 0 && code.is_definite() && code.may_retry() =>
-                {
-                    open.push((at, request));
-                }
-                reply => results.push((at, reply.map_err(Failure::from))),
-            }
-        }
-
-        if open.is_empty() {
-            results.sort_by_key(|(at, _)| *at);
-            return results.into_iter().map(|(_, result)| result).collect();
-        }
-        retries_left -= 1;
-        broker.sleep(RETRY_DELAY).await;
-    }
+    let mut replies = replies.into_iter();
+    let result_of = |request: &Result<AdminRequest, Failure>| match request {
+        Ok(_) => replies.next().map(|reply| reply.map_err(Failure::from)),
+        Err(failure) => Some(Err(failure.clone())),
+    };
+    requests.iter().filter_map(result_of).collect()
 }

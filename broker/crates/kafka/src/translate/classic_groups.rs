@@ -12,7 +12,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 
 use super::coordinator::{coordinator_error, is_group_name};
-use super::leaving::relay_leave;
+use super::leaders::relay_leave;
 use super::shortened;
 use crate::message::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,

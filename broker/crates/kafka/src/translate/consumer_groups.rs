@@ -10,7 +10,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::message::GroupHeartbeat;
 
 use super::coordinator::{GroupFailure, WRONG_REPLY, ask_coordinator, is_group_name};
-use super::leaving::relay_leave;
+use super::leaders::relay_leave;
 use super::repeats::Repeats;
 use super::shortened;
 use crate::message::{

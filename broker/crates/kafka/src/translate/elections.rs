@@ -9,7 +9,7 @@ use corelog_protocol::access;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{AdminAnswer, Operate, OperateReply, Operation};
 
-use super::changes::{Failure, call_with_retries, error_of};
+use super::changes::{Failure, call_controller, error_of};
 use super::placement::{Cluster, NO_NODE, Placement};
 use crate::message::{
     ElectLeadersRequest, ElectLeadersResponse, NamedPartitions, PartitionResult, PartitionResults,
@@ -123,7 +123,7 @@ pub(super) async fn transfer_leaders(
         Ok(AdminRequest::call(Operate { operation, check_only: false, timeout_ms: 0 }))
     };
     let requests: Vec<_> = leaders.iter().map(transfer).collect();
-    let replies = call_with_retries(broker, &requests).await;
+    let replies = call_controller(broker, &requests).await;
 
     let mut failures = BTreeMap::new();
     for (&lane, reply) in leaders.keys().zip(replies) {

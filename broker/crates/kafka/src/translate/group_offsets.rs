@@ -6,22 +6,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corelog_api::Refusal;
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
+use corelog_api::{Refusal, Reply};
 use corelog_controller::Topic;
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
-use corelog_protocol::message::{CommittedOffset, GROUP_PAGE_MAX, OFFSET_TEXT_BYTES_MAX};
+use corelog_protocol::message::{
+    CommittedOffset, GROUP_PAGE_MAX, GroupOffsets, GroupReply, GroupRequest, OFFSET_TEXT_BYTES_MAX,
+};
 
 use super::classic_groups;
 use super::coordinator::{
     WRONG_REPLY, ask_coordinator, confirmed_live_view, coordinator_error, is_group_name,
 };
+use super::leaders::{call_coordinator, has_missed_coordinator};
 use super::repeats::Repeats;
 use crate::codec::Uuid;
 use crate::message::{
@@ -256,11 +259,12 @@ async fn fetch_group(
         Ok(view) => fetch_topics(broker, view, &wanted, requires_stable).await,
         Err(error) => Err(error),
     };
-    let group_id = wanted.group_id;
+    let group_id = wanted.group_id.clone();
     match result {
         Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::NONE },
         Err(error) => {
-            let (error_code, of_partitions) = errors_of_failed_fetch(broker, error);
+            let is_relayed = is_relayed(broker, &member_of(&wanted), requires_stable);
+            let (error_code, of_partitions) = errors_of_failed_fetch(broker, error, is_relayed);
             let topics = of_partitions.into_iter().flat_map(|error| {
                 let failed = move |topic| answer_topic(topic, |index| without_offset(index, error));
                 listed.clone().map(failed)
@@ -270,10 +274,34 @@ async fn fetch_group(
     }
 }
 
+fn member_of(wanted: &OffsetFetchRequestGroup) -> Option<MemberClaim> {
+    (wanted.member_id.is_some() || wanted.member_epoch >= 0).then(|| MemberClaim {
+        id: wanted.member_id.clone().unwrap_or_default(),
+        instance: None,
+        epoch: wanted.member_epoch,
+    })
+}
+
+/// Whether any broker answers this fetch, by asking the coordinator.
+///
+/// librdkafka's admin client never forgets a coordinator that is up, and `NOT_COORDINATOR` crashes its process.
+/// It names no member, and by default accepts offsets that a transaction is about to change.
+fn is_relayed(broker: &Broker, member: &Option<MemberClaim>, requires_stable: bool) -> bool {
+    let may_be_admin = broker.client_family().is_librdkafka() && member.is_none();
+    may_be_admin && !requires_stable && broker.view().relays_group_requests()
+}
+
 /// The error of the group, and that of each partition if the response lists them.
-fn errors_of_failed_fetch(broker: &Broker, error: KafkaError) -> (KafkaError, Option<KafkaError>) {
-    // Java before 3.9 throws an exception for the first error, and looks for the coordinator after the second.
+fn errors_of_failed_fetch(
+    broker: &Broker,
+    error: KafkaError,
+    is_relayed: bool,
+) -> (KafkaError, Option<KafkaError>) {
     let error = match error {
+        _ if is_relayed && has_missed_coordinator(error) => {
+            KafkaError::COORDINATOR_LOAD_IN_PROGRESS
+        }
+        // Java before 3.9 throws an exception for the first error, and looks for the coordinator after the second.
         KafkaError::COORDINATOR_NOT_AVAILABLE => KafkaError::NOT_COORDINATOR,
         error => error,
     };
@@ -298,12 +326,8 @@ async fn fetch_topics(
     wanted: &OffsetFetchRequestGroup,
     requires_stable: bool,
 ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
-    let member = (wanted.member_id.is_some() || wanted.member_epoch >= 0).then(|| MemberClaim {
-        id: wanted.member_id.clone().unwrap_or_default(),
-        instance: None,
-        epoch: wanted.member_epoch,
-    });
-    let mut reader = OffsetReader::new(broker, &wanted.group_id, member, requires_stable);
+    let mut reader =
+        OffsetReader::new(broker, &wanted.group_id, member_of(wanted), requires_stable);
     let Some(listed) = &wanted.topics else {
         reader.read(None).await?;
         return Ok(answer_all(broker, view, &reader));
@@ -387,11 +411,48 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// Reads all pages for these partitions. `None`: for all of the group's.
+    /// Reads all pages for these partitions, which ascend. `None`: for all of the group's.
     async fn read(&mut self, partitions: Option<Vec<PartitionId>>) -> Result<(), KafkaError> {
         if !is_group_name(self.group) {
             return Ok(());
         }
+        let is_relayed = is_relayed(self.broker, &self.member, self.unstable.is_some());
+        match self.read_here(&partitions).await {
+            Err(error) if is_relayed && has_missed_coordinator(error) => {
+                self.read_elsewhere(partitions.as_deref()).await
+            }
+            result => result,
+        }
+    }
+
+    /// Asks the coordinator on another broker. Only native requests travel there, and their pages have all of a group's partitions.
+    async fn read_elsewhere(&mut self, wanted: Option<&[PartitionId]>) -> Result<(), KafkaError> {
+        let mut next = wanted.map_or(Some(PartitionId(0)), |wanted| wanted.first().copied());
+        while let Some(first) = next {
+            let request = GroupRequest::Offsets(GroupOffsets { group: self.group.into(), first });
+            let page = match call_coordinator(self.broker, request).await {
+                Some(Ok(Reply::Group(reply))) => match *reply {
+                    GroupReply::Offsets(page) => page,
+                    _ => return Err(coordinator_error(WRONG_REPLY)),
+                },
+                Some(Ok(_)) => return Err(coordinator_error(WRONG_REPLY)),
+                Some(Err(Refusal { code: ErrorCode::UnknownGroup, .. })) => return Ok(()),
+                Some(Err(refusal)) => return Err(coordinator_error(refusal)),
+                None => return Err(KafkaError::NOT_COORDINATOR),
+            };
+
+            let last = page.partitions.last().map(|partition| partition.id).filter(|_| page.more);
+            next = last.and_then(|last| match wanted {
+                Some(wanted) => wanted.iter().copied().find(|partition| *partition > last),
+                None => last.0.checked_add(1).map(PartitionId),
+            });
+            let offsets = page.partitions.into_iter().filter_map(|partition| partition.committed);
+            self.offsets.extend(offsets.map(|offset| (offset.partition, offset)));
+        }
+        Ok(())
+    }
+
+    async fn read_here(&mut self, partitions: &Option<Vec<PartitionId>>) -> Result<(), KafkaError> {
         let mut first = PartitionId(0);
         loop {
             let fetch =

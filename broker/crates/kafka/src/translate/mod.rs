@@ -19,7 +19,7 @@ mod group_lists;
 mod group_offsets;
 mod incremental_fetch;
 mod leader_epochs;
-mod leaving;
+mod leaders;
 mod list_offsets;
 mod log_dirs;
 mod metadata;

@@ -168,6 +168,10 @@ impl Cluster {
 /// that the client has. It would start over with its bootstrap brokers, and an open transaction could then hang.
 pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
     let ask = async || match broker.call(AdminRequest::LiveView).await? {
+        // The client would replace its bootstrap addresses by ones that it cannot reach.
+        Reply::LiveView(live) if live.view.awaits_own_listener(broker.identity().listener) => {
+            Err(NOT_CAUGHT_UP)
+        }
         Reply::LiveView(live) => Ok(live),
         reply => unreachable!("{reply:?} answers another request"),
     };
@@ -187,9 +191,15 @@ pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
 fn place(live: &LiveView, lane: &LaneRecord, client: ClientFamily) -> Placement {
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
+    let leader_epoch = match client.leader_epoch(view, lane.id) {
+        // A lane's epoch begins before its leader is chosen. But librdkafka 2.4 to 2.6 accepts a leader only with a rising epoch.
+        epoch if leader.is_none() && epoch > 0 => epoch - 1,
+        epoch => epoch,
+    };
+
     let mut placement = Placement {
         leader: leader.map_or(NO_NODE, |node| node.id),
-        leader_epoch: client.leader_epoch(view, lane.id),
+        leader_epoch,
         replicas: Vec::new(),
         in_sync: Vec::new(),
         offline: Vec::new(),

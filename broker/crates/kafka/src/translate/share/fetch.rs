@@ -16,7 +16,7 @@ use corelog_protocol::message::{
     QueueFetchReply, QueueRecord, QueueReply, QueueRequest, QueueWatch,
 };
 
-use super::queues::{ask_queue, call_with_retries, creation, ensure_queues, partition_failure};
+use super::queues::{ask_queue, creation, ensure_queues, partition_failure};
 use super::records::{acquired_ranges, encode_batches, queue_acks};
 use super::{check_group, error_of};
 use crate::codec::Records;
@@ -28,6 +28,7 @@ use crate::message::{
 use crate::share_session::{CLOSE, OPEN, TopicPartition};
 use crate::translate::coordinator::{GroupFailure, WRONG_REPLY};
 use crate::translate::fetch::name_leader;
+use crate::translate::leaders::call_with_retries;
 use crate::{Broker, KafkaError, ShareSession, ids};
 
 /// A round leases from min(max records / 64, max bytes / 1 MiB) partitions: at least 1, and at most 8. A queue's reply has up

@@ -22,7 +22,6 @@ pub(super) use offsets::{
     alter_share_group_offsets, delete_all_queues, delete_share_group_offsets,
     describe_share_group_offsets,
 };
-pub(super) use queues::call_leaders;
 
 use super::coordinator::GroupFailure;
 use crate::{Broker, KafkaError};

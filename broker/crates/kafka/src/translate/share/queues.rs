@@ -1,10 +1,9 @@
-//! Creates the queues of a share group, and makes calls to the leaders of partitions on any broker.
+//! Creates the queues of a share group, and asks their leaders about them.
 
 use std::ops::Range;
 
 use corelog_api::refusal::QUEUE_CREATION_DENIED;
-use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply, Request};
-use corelog_base::io::time::Nanos;
+use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply};
 use corelog_controller::{GroupConfigs, OffsetReset, Topic};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
@@ -15,54 +14,9 @@ use corelog_protocol::message::{
 };
 
 use crate::translate::coordinator::{GroupFailure, WRONG_REPLY};
+use crate::translate::leaders::call_leaders;
 use crate::translate::partitions::partition_error;
 use crate::{Broker, KafkaError};
-
-/// A call that is refused for a passing reason is repeated for 2 s. That outlasts an election, and the replay of a queue.
-const RETRIES_MAX: usize = 40;
-const RETRY_DELAY: Nanos = Nanos::from_millis(50);
-/// Estimate of the heap bytes of a call and its result, while the other calls are made.
-const CALL_BYTES: usize = 512;
-
-/// Makes `count` calls, and repeats those whose refusal `is_passing`. Returns the results in the order of the calls.
-pub async fn call_with_retries(
-    broker: &Broker,
-    count: usize,
-    request_at: impl Fn(usize) -> Request,
-    is_passing: fn(ErrorCode) -> bool,
-) -> Vec<Result<Reply, Refusal>> {
-    let mut results = broker.call_all((0..count).map(&request_at)).await;
-    for _ in 0..RETRIES_MAX {
-        let is_open =
-            |at: &usize| results[*at].as_ref().is_err_and(|refusal| is_passing(refusal.code));
-        let open: Vec<_> = (0..count).filter(is_open).collect();
-        if open.is_empty() {
-            break;
-        }
-        broker.sleep(RETRY_DELAY).await;
-        let repeated = broker.call_all(open.iter().map(|at| request_at(*at))).await;
-        open.into_iter().zip(repeated).for_each(|(at, result)| results[at] = result);
-    }
-    results
-}
-
-/// Sends each request to the leader of its partition, on this broker or another one.
-pub async fn call_leaders(
-    broker: &Broker,
-    requests: &[LeaderRequest],
-) -> Vec<Result<Reply, Refusal>> {
-    broker.reserve(requests.len() * CALL_BYTES).await;
-    let request_at = |at: usize| {
-        let (view, request) = (broker.view(), &requests[at]);
-        let location = view.locate(request.partition(), broker.identity().shards);
-        match location.and_then(|location| location.broker) {
-            Some(leader) if leader != view.me() => AdminRequest::Relay(request.clone()).into(),
-            _ => request.to_request(),
-        }
-    };
-    let is_passing = |code: ErrorCode| code.is_definite() && code.may_retry();
-    call_with_retries(broker, requests.len(), request_at, is_passing).await
-}
 
 /// Sends requests that name one queue each to their leaders. Returns the status of each queue, if it exists.
 pub async fn ask_queues(

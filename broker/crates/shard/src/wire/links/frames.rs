@@ -8,7 +8,8 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::{
-    ErrorReply, GroupChanged, GroupReply, OffsetsReply, QueueDescribeReply, QueueReply,
+    ErrorReply, GroupChanged, GroupOffsetsReply, GroupReply, OffsetsReply, QueueDescribeReply,
+    QueueReply,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, common_peer_version};
 
@@ -200,13 +201,16 @@ fn decode_relay_result(
         FrameKind::GroupChanged => {
             Ok(GroupReply::Changed(GroupChanged::decode(control).ok()?).into())
         }
+        FrameKind::GroupOffsetsReply => {
+            Ok(GroupReply::Offsets(GroupOffsetsReply::decode(control).ok()?).into())
+        }
         FrameKind::OffsetsReply => {
             Ok(Reply::Offsets(OffsetsReply::decode(control).ok()?.partitions))
         }
         FrameKind::Error => {
             let ErrorReply { code, retry_after_ms, message, .. } =
                 ErrorReply::decode(control).ok()?;
-            if !code.may_retry() {
+            if !code.may_retry() && code != ErrorCode::UnknownGroup {
                 tracing::warn!(%leader, "the leader of a partition has refused a relayed request: {message}");
             }
             let message = "the leader of the partition has refused the request: this broker's log has the reason";

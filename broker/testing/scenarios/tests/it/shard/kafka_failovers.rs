@@ -1,5 +1,6 @@
 //! Answers around a failover that the protocol allows, and that a real client does not survive.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::time::Nanos;
@@ -8,6 +9,7 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, ApiVersionsRequest, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest,
     JoinGroupRequest, JoinGroupRequestProtocol, LeaveGroupRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, OffsetFetchRequestTopic,
 };
 use corelog_protocol::ids::{BrokerId, LaneId};
@@ -135,6 +137,7 @@ fn failed_offset_fetch_makes_each_client_ask_again() {
     let request = OffsetFetchRequest {
         group_id: "g".into(),
         topics: Some(vec![topic]),
+        require_stable: true,
         ..Default::default()
     };
     let errors = |cluster: &mut Cluster, broker, software| {
@@ -150,6 +153,81 @@ fn failed_offset_fetch_makes_each_client_ask_again() {
         let unstable = KafkaError::UNSTABLE_OFFSET_COMMIT;
         assert_eq!(errors(&mut cluster, broker, LIBRDKAFKA), (moved, unstable));
     }
+}
+
+#[test]
+fn librdkafkas_admin_client_gets_offsets_from_any_broker_and_never_the_error_that_crashes_it() {
+    let mut cluster = begun();
+    let coordinator = coordinator(&mut cluster);
+    let other = (coordinator + 1) % 3;
+    let fetch = |cluster: &mut Cluster, broker, software, partitions: Option<Vec<i32>>| {
+        let topic =
+            |partition_indexes| OffsetFetchRequestTopic { name: "t".into(), partition_indexes };
+        let topics = partitions.map(|partitions| vec![topic(partitions)]);
+        let request = OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() };
+
+        let client = connect(cluster, broker, software);
+        cluster.world(broker).kafka_ask(client, 7, 1, &request);
+        cluster.pass(Nanos::from_secs(30));
+        let (_, response) =
+            cluster.world(broker).kafka_take::<OffsetFetchRequest>(client, 7).unwrap();
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        (response.error_code, partitions.map(|answer| answer.committed_offset).collect::<Vec<_>>())
+    };
+    assert_eq!(fetch(&mut cluster, other, LIBRDKAFKA, None), (KafkaError::NONE, vec![]));
+
+    let partition = OffsetCommitRequestPartition {
+        partition_index: 1,
+        committed_offset: 7,
+        ..Default::default()
+    };
+    let topic = OffsetCommitRequestTopic {
+        name: "t".into(),
+        partitions: vec![partition],
+        ..Default::default()
+    };
+    let commit =
+        OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
+    call(&mut cluster, coordinator, JAVA, 7, &commit).expect("a response");
+
+    assert_eq!(fetch(&mut cluster, other, LIBRDKAFKA, None), (KafkaError::NONE, vec![7]));
+    let listed = fetch(&mut cluster, other, LIBRDKAFKA, Some(vec![0, 1, 2]));
+    assert_eq!(listed, (KafkaError::NONE, vec![-1, 7, -1]));
+    assert_eq!(fetch(&mut cluster, other, JAVA, None).0, KafkaError::NOT_COORDINATOR);
+
+    cluster.isolate(other);
+    let (error, _) = fetch(&mut cluster, other, LIBRDKAFKA, None);
+    assert_eq!(error, KafkaError::COORDINATOR_LOAD_IN_PROGRESS);
+}
+
+#[test]
+fn client_that_follows_only_rising_epochs_finds_the_next_leader() {
+    let mut cluster = begun();
+    let lane = cluster.shard(0).view().topic("t").unwrap().assignments[0].lane;
+    let dead = cluster.shard(0).view().lane(lane).unwrap().leader_id().unwrap().0 as usize - 1;
+    let asked = (dead + 1) % 3;
+
+    // The requests fall into each phase of the failover.
+    let clients: Vec<_> = (0..60).map(|_| connect(&mut cluster, asked, UNKNOWN_WRAPPER)).collect();
+    cluster.kill(dead);
+    for client in &clients {
+        cluster.world(asked).kafka_ask(*client, 12, 1, &all_topics());
+        cluster.pass(Nanos::from_millis(5));
+    }
+    cluster.pass(SECONDS);
+
+    let mut leaders = BTreeMap::new();
+    for client in clients {
+        let Some((_, response)) = cluster.world(asked).kafka_take::<MetadataRequest>(client, 12)
+        else {
+            continue;
+        };
+        let partition = &response.topics[0].partitions[0];
+        leaders.entry(partition.leader_epoch).or_insert(partition.leader_id);
+    }
+    assert!(leaders.len() > 1, "no request has met the election: {leaders:?}");
+    let successor = cluster.shard(asked).view().lane(lane).unwrap().leader_id().unwrap();
+    assert_eq!(leaders.pop_last().map(|(_, leader)| leader), Some(successor.0.cast_signed()));
 }
 
 /// The broker that is neither the isolated one nor its successor as the coordinator.
