@@ -122,11 +122,9 @@ impl Site {
     fn readiness(&self) -> Result<Probe, NoResult> {
         Ok(match self.monitor.results()?.evaluator.unready() {
             None => Probe { status: 200, word: "ready", text: "ready".into() },
-            Some(finding) => Probe {
-                status: 503,
-                word: "unready",
-                text: format!("not ready: {}", finding.summary),
-            },
+            Some(reason) => {
+                Probe { status: 503, word: "unready", text: format!("not ready: {reason}") }
+            }
         })
     }
 

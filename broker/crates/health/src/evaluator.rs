@@ -12,7 +12,7 @@ use super::access_rules::AccessFindings;
 use super::disk_quotas::{self, DiskQuotas};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
-use super::report::{BrokerReport, Fault, OutOfSync};
+use super::report::{BrokerReport, Fault, Membership, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
 use super::{Condition, broker_rules, cluster_rules, listener_rules, share_rules};
@@ -37,6 +37,16 @@ pub struct Evaluator {
     disk_quotas: Arc<DiskQuotas>,
     access: AccessFindings,
     unreachable: BTreeSet<BrokerId>,
+    catch_up: CatchUp,
+}
+
+/// Whether this broker's replicas have caught up since its start. A rollout must not stop the next broker before that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum CatchUp {
+    #[default]
+    Pending,
+    /// Final: a lag under load must not take a serving broker out of its load balancer.
+    Done,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -74,6 +84,10 @@ impl Evaluator {
         self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(ROUND_MAX);
         (self.me, self.evaluated_at) = (facts.me, facts.now.monotonic);
         self.update_brokers(facts, own);
+        if self.catch_up == CatchUp::Pending && self.is_in_sync(facts) {
+            self.catch_up = CatchUp::Done;
+        }
+
         self.holds.begin_round(self.awake);
         let Self { brokers, holds, affected, .. } = self;
         let mut round = Round {
@@ -162,13 +176,25 @@ impl Evaluator {
         replicas
     }
 
+    /// Whether the leaders of all replicas on this broker report them as in sync.
+    fn is_in_sync(&self, facts: &ClusterFacts) -> bool {
+        let is_behind = self.out_of_sync(facts).iter().any(|(_, broker)| *broker == self.me);
+        facts.membership == Membership::Member && !is_behind
+    }
+
     /// Number of findings with this condition.
     pub fn count(&self, condition: Condition) -> usize {
         self.findings.keys().filter(|key| key.0 == condition).count()
     }
 
-    /// The finding for which new clients should avoid this broker, if there is one.
-    pub fn unready(&self) -> Option<&Finding> {
+    /// The reason for which new clients should avoid this broker, and a rollout should wait for it.
+    pub fn unready(&self) -> Option<&str> {
+        let is_catching_up = self.catch_up == CatchUp::Pending;
+        let finding = self.disqualifying_finding().map(|finding| finding.summary.as_str());
+        finding.or(is_catching_up.then_some("its replicas have not caught up since its start"))
+    }
+
+    fn disqualifying_finding(&self) -> Option<&Finding> {
         let find = |condition, subject: String| self.findings.get(&(condition, subject));
         let faults = self.brokers.get(&self.me)?.report.iter().flat_map(|report| &report.faults);
         let mut failed = faults.filter_map(|fault| match fault {

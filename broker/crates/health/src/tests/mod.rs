@@ -166,7 +166,7 @@ fn broker_that_is_out_of_date_or_whose_disk_hangs_is_not_ready_and_the_cluster_k
     (rig.facts.membership, rig.reports[0].membership) =
         (Membership::OutOfDate, Membership::OutOfDate);
     assert_eq!(rig.after(20), "broker_not_ready");
-    assert!(rig.evaluator.unready().is_some_and(|finding| finding.summary.contains("out of date")));
+    assert!(rig.evaluator.unready().is_some_and(|reason| reason.contains("out of date")));
 
     let mut rig = Rig::new(3, 3);
     rig.reports[1].faults.push(Fault::FollowerBehind {
@@ -182,6 +182,19 @@ fn broker_that_is_out_of_date_or_whose_disk_hangs_is_not_ready_and_the_cluster_k
     });
     rig.after(1);
     assert!(rig.evaluator.unready().is_some());
+}
+
+#[test]
+fn restarted_broker_is_ready_once_it_has_caught_up_and_stays_ready_when_it_lags() {
+    let mut rig = Rig::new(3, 3);
+    rig.evaluator = Evaluator::new(Nanos(0));
+
+    for (is_behind, is_ready) in [(true, false), (false, true), (true, true)] {
+        let replica = (LaneId(2), BrokerId(1));
+        rig.reports[1].out_of_sync = is_behind.then_some(replica).into_iter().collect();
+        rig.after(1);
+        assert_eq!(rig.evaluator.unready().is_none(), is_ready);
+    }
 }
 
 #[test]
