@@ -243,6 +243,17 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: PlanOptions,
     },
+    /// Wait until a broker can stop without costing a lane or the metadata its quorum. Changes nothing.
+    ///
+    /// For scripts and hooks that restart hosts. The exit code is 1 if a quorum still needs the broker after --patience.
+    SafeToStop {
+        /// Number of the broker.
+        #[arg(value_name = "BROKER")]
+        number: u32,
+        /// Maximum time to wait.
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = span)]
+        patience: Duration,
+    },
     /// Spread replicas and leadership evenly over the brokers and their disks, for example after adding one.
     ///
     /// If interrupted, run it again to continue.

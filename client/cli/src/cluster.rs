@@ -5,6 +5,7 @@ mod health;
 mod plan;
 mod progress;
 mod restart;
+mod safe_to_stop;
 
 use std::time::Duration;
 
@@ -98,6 +99,9 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         }
         ClusterCommand::Restart { numbers, run, how } => {
             return restart::restart(context, cluster, &numbers, run.as_deref(), &how);
+        }
+        ClusterCommand::SafeToStop { number, patience } => {
+            return cluster.await_safe_stop(BrokerId(number), patience);
         }
         ClusterCommand::Balance { how } => return cluster.balance(&how),
     };

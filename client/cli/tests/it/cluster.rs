@@ -180,6 +180,8 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     assert!(printed.contains("return to it"), "{printed}");
     host.wait_until_settled();
 
+    host.ok(&["cluster", "safe-to-stop", "1"]);
+
     // A stopped broker is shown as silent, and gets no lanes.
     host.cluster.kill(2);
     host.wait_for(|status| status["brokers"][2]["alive"] == false);
@@ -188,6 +190,8 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     // The remaining brokers are not restarted while one is down. The one that is down may be restarted.
     let restart = |id| ["cluster", "restart", id, "--run", "exit 7", "--patience", "5s"];
     host.refused(&restart("1"), 1, "broker 1 is not restarted: broker 3 is unreachable");
+    host.refused(&["cluster", "safe-to-stop", "1", "--patience", "5s"], 1, "lose its quorum");
+    host.ok(&["cluster", "safe-to-stop", "3"]);
     host.refused(&restart("3"), 1, "broker 3 failed: exit status: 7");
     assert_eq!(host.status()["brokers"][2]["draining"], false);
 }

@@ -1,0 +1,105 @@
+//! `corelog cluster safe-to-stop`: waits until no quorum depends on a broker.
+//!
+//! The answer is no reservation. Two brokers that ask at the same moment may both be told to stop.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog::BrokerId;
+use corelog::cluster::{ClusterStatusReply, LaneStatus};
+use serde_json::json;
+
+use super::Cluster;
+use crate::failure::{Exit, Failure, Result};
+
+const POLL: Duration = Duration::from_millis(500);
+
+impl Cluster<'_> {
+    pub(super) fn await_safe_stop(&mut self, broker: BrokerId, patience: Duration) -> Result<()> {
+        let deadline = Instant::now() + patience;
+        let mut progress = self.output.progress();
+        loop {
+            let failure = match self.admin.cluster() {
+                Ok(status) => match objection(&status, broker) {
+                    Some(failure) => failure,
+                    None => break,
+                },
+                Err(error) if error.may_retry() => error.into(),
+                Err(error) => return Err(error.into()),
+            };
+            if Instant::now() >= deadline {
+                return Err(failure);
+            }
+            progress.say(format!("waiting until broker {broker} can stop"));
+            thread::sleep(POLL);
+        }
+
+        drop(progress);
+        let result = json!({ "broker": broker.0, "is_safe": true });
+        self.output
+            .result(&result, |_| format!("broker {broker} can stop: no quorum depends on it"))
+    }
+}
+
+fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
+    let failure = |exit, what: String| {
+        Failure::new(exit, what).fix("see the cluster with `corelog cluster status --all`")
+    };
+    if status.broker(broker).is_none() {
+        return Some(failure(Exit::NotFound, format!("broker {broker} does not exist")));
+    }
+    if status.brokers.iter().any(|broker| broker.is_alive.is_none()) {
+        return Some(failure(Exit::Unreachable, "the metadata leader is unknown".into()));
+    }
+
+    let is_alive = |id| status.broker(id).is_some_and(|broker| broker.is_alive == Some(true));
+    let voters = status.voters.iter().map(|voter| (*voter, is_alive(*voter)));
+    if is_needed(broker, voters.collect()) {
+        let what = format!("the metadata would lose its quorum without broker {broker}");
+        return Some(failure(Exit::Refused, what));
+    }
+
+    let needs_broker = |lane: &&LaneStatus| {
+        let replicas = lane.replicas.iter();
+        let members = replicas.map(|replica| {
+            // A lane without a leader reports no positions. Its election may need any replica.
+            let is_candidate = !lane.is_serving && replica.broker == broker;
+            (replica.broker, is_alive(replica.broker) && (replica.is_caught_up || is_candidate))
+        });
+        // During the switch to new replicas, the previous ones need a quorum too.
+        is_needed(broker, members.collect()) || lane.before.contains(&broker)
+    };
+    let lane = status.lanes.iter().find(needs_broker)?.lane;
+    let what =
+        format!("lane {lane} would have no quorum that is caught up without broker {broker}");
+    Some(failure(Exit::Refused, what))
+}
+
+/// Whether the broker works for this group, and the other working members are no majority. Each member comes with whether it works.
+///
+/// Waiting cannot help a group of one or two, which loses its majority with any member.
+fn is_needed(broker: BrokerId, members: Vec<(BrokerId, bool)>) -> bool {
+    let others = members.iter().filter(|(id, works)| *works && *id != broker).count();
+    members.len() > 2 && members.contains(&(broker, true)) && 2 * others <= members.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_working_member_of_a_bare_majority_is_needed() {
+        for (working, needed) in [
+            ("+++", false),
+            ("++-", true),
+            ("+--", true),
+            ("-+-", false),
+            ("++++-", false),
+            ("+++--", true),
+            ("+", false),
+        ] {
+            let members = (1..).map(BrokerId).zip(working.chars().map(|sign| sign == '+'));
+            assert_eq!(is_needed(BrokerId(1), members.collect()), needed, "{working}");
+        }
+    }
+}
