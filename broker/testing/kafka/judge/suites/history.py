@@ -1,6 +1,7 @@
 """Applications on librdkafka, Java's client and franz-go, through a series of faults. Afterwards their history is checked."""
 
 import random
+import re
 import sys
 import time
 
@@ -41,6 +42,12 @@ class Applications:
         self.events.update()
         if not self._process.is_running():
             raise Failure(f"{self.name} has ended with {self._process.exit_code()}:\n{self._process.output()[-1500:]}")
+
+    def remedies(self):
+        """How often the program had to help its library, for a comparison between brokers."""
+        restarts = sum(len(self.events.numbers(role, "restarted")) for role in ["transactions", "copies"])
+        purges = sum(len(self.events.numbers(role, "purged")) for role in ["renewed", "renewed-reader"])
+        return f"{restarts} new clients after a refused connection, and {purges} purges of a renewed topic"
 
     def _stored(self, topic):
         return [int(line) for line in kcat(self._cluster, "-C", "-t", f"{self.name}-{topic}", "-e").split()]
@@ -111,6 +118,7 @@ def run_faults(trial, cluster, programs):
     chance = random.Random(trial.options.seed)
     renewed_topics = [f"{program.name}-renewed" for program in programs]
     weights = Faults(cluster, chance, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)).all()
+    weights = {fault: weight for fault, weight in weights.items() if re.search(trial.options.faults, fault.__name__)}
     kinds = list(weights)
     join = trial.folder / "join"
     wait_for_progress(cluster, programs, START_SECONDS_MAX)
@@ -161,13 +169,14 @@ def suite(trial):
         programs = [Applications(name, command, cluster, trial.folder) for name, command in commands.items()]
         with trial.test("every client goes on"):
             run_faults(trial, cluster, programs)
+        for program in programs:
+            print(f"{program.name} has needed {program.remedies()}", flush=True)
 
         (trial.folder / "stop").touch()
         for program in programs:
             with trial.test(f"history of {program.name}"):
                 history = program.finish()
                 sizes = ", ".join(f"{len(numbers)} {topic}" for topic, numbers in history.stored.items())
-                restarts = sum(len(program.events.numbers(role, "restarted")) for role in ["transactions", "copies"])
-                print(f"{program.name}: {sizes}; {restarts} new clients after a refused connection", flush=True)
+                print(f"{program.name}: {sizes}", flush=True)
                 history.check()
                 check_checker(history)

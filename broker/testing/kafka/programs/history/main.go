@@ -95,6 +95,7 @@ func write(role string, pause time.Duration) {
 		// By design, franz-go refuses a topic that was created again until the application purges it.
 		if isTopicNew.Swap(false) {
 			client.PurgeTopicsFromProducing(prefix + role)
+			report(role, "purged", 0)
 		}
 		client.Produce(forever, record(role, number), func(_ *kgo.Record, err error) {
 			if err == nil {
@@ -214,6 +215,7 @@ func read(role, topic string, isWanted func() bool, group ...kgo.Opt) {
 		if topic == "renewed" && errors.Is(fetches.Err(), kerr.UnknownTopicID) {
 			client.PurgeTopicsFromClient(prefix + topic)
 			client.AddConsumeTopics(prefix + topic)
+			report(role, "purged", 0)
 		}
 	}
 }
