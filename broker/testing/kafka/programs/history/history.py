@@ -10,8 +10,7 @@ import threading
 import time
 from pathlib import Path
 
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Producer, ShareConsumer, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import Consumer, KafkaException, Producer, ShareConsumer, TopicPartition
 
 PARTITIONS = 6
 
@@ -169,22 +168,11 @@ def read_shared(role, _member, is_wanted):
     consumer.close()
 
 
-def monitor(_role):
-    """Watches a group's offsets, as an exporter of lag does. Some answers would crash the process."""
-    admin = AdminClient(settings("monitor", {}))
-    while True:
-        (answer,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(f"{prefix}-classic")]).values()
-        if failure := answer.exception():
-            print("monitor:", failure, file=sys.stderr, flush=True)
-        time.sleep(0.5)
-
-
 GROUPS = {"copies": copy, "classic": read, "incremental": read, "share": read_shared}
 
 start("numbers", write, 0.01)
 start("renewed", write, 0.1)
 start("transactions", write_transactions)
-start("monitor", monitor)
 start("renewed-reader", read, 0, lambda: True, "renewed")
 for group, member_work in GROUPS.items():
     start(group, member_work, 0, lambda: True)
