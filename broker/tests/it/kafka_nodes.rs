@@ -264,3 +264,28 @@ fn dead_broker_is_left_out_until_it_returns_under_its_new_name() {
     assert_eq!(ask(addresses[0], &by_names(&["b"], false), 13), None);
     assert_eq!(ask(addresses[0], &all_topics(), 13), None);
 }
+
+/// franz-go fails its records after an orderly close, unless the connection has had a response.
+#[test]
+fn refused_first_request_of_franz_go_resets_its_connection() {
+    let Some(directory) = real_directory() else { return };
+    let broker = Broker::start(small_config(directory.path())).expect("it starts");
+    let address = broker.kafka_addresses()[0];
+    settled(address, 1);
+
+    let end_after_refusal = |software: &str| {
+        let mut stream = connect(address);
+        let greeting =
+            ApiVersionsRequest { client_software_name: software.into(), ..Default::default() };
+        stream.write_all(&encode_request(&greeting, 3, 1, "test")).unwrap();
+        let mut length = [0; 4];
+        stream.read_exact(&mut length).unwrap();
+        stream.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize]).unwrap();
+
+        let unknown_api = [0, 0, 0, 10, 0x7f, 0x7f, 0, 0, 0, 0, 0, 2, 0xff, 0xff];
+        stream.write_all(&unknown_api).unwrap();
+        stream.read(&mut length).map_err(|error| error.kind())
+    };
+    assert_eq!(end_after_refusal("kgo"), Err(std::io::ErrorKind::ConnectionReset));
+    assert_eq!(end_after_refusal("apache-kafka-java"), Ok(0));
+}

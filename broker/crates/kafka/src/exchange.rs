@@ -32,8 +32,8 @@ use corelog_protocol::message::{QueueRequest, QueueWatch};
 
 use crate::codec::{DecodeError, Encoded};
 use crate::message::{
-    AddOffsetsToTxnRequest, Api, FetchRequest, RequestHeader, ShareAcknowledgeRequest,
-    ShareFetchRequest,
+    AddOffsetsToTxnRequest, Api, ApiVersionsRequest, FetchRequest, RequestHeader,
+    ShareAcknowledgeRequest, ShareFetchRequest,
 };
 use crate::translate::{EncodedTopics, TopicList};
 use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, translate};
@@ -226,6 +226,11 @@ impl Exchange {
     /// The family for the connection's next request. Only ApiVersions changes it.
     pub fn client_family(&self) -> ClientFamily {
         self.broker.client_family()
+    }
+
+    /// Whether the request is ApiVersions, with which clients begin a connection.
+    pub fn is_greeting(&self) -> bool {
+        self.broker.header().key == ApiVersionsRequest::KEY
     }
 
     /// Whether the client may hang after the response. If no request follows, the shard closes the connection, which wakes it.

@@ -46,7 +46,9 @@ pub fn effect_number(effect: &Effect) -> u64 {
         Effect::Send { conn, pieces } => {
             23 + (u64::from(conn.index) << 8) + (u64::from(pieces.end - pieces.start) << 32)
         }
-        Effect::Close { conn, .. } => 24 + (u64::from(conn.index) << 8),
+        Effect::Close { conn, .. } | Effect::ResetOnClose { conn } => {
+            24 + (u64::from(conn.index) << 8)
+        }
         Effect::Disk { op, .. } => 25 + (op.0 << 8),
         Effect::SendToShard { to, .. } => 26 + (u64::from(to.0) << 8),
         Effect::Verify { conn, .. } => 32 + (u64::from(conn.index) << 8),

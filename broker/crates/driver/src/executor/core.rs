@@ -276,6 +276,11 @@ impl Inner {
                     connection.close(if after_sends { Closing::AfterSends } else { Closing::Now });
                 }
             }
+            Effect::ResetOnClose { conn } => {
+                if let Some(connection) = self.connections.get(conn) {
+                    connection.reset_on_close();
+                }
+            }
             Effect::Dial { dial, address, broker, shard } => {
                 self.disks.on_disturbed();
                 self.dials.push(Dial { dial, address, broker, shard });

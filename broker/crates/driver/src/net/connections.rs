@@ -212,6 +212,11 @@ impl Connection {
         self.task.wake();
     }
 
+    /// If the kernel refuses this, the connection ends in the ordinary way.
+    pub fn reset_on_close(&self) {
+        _ = socket2::SockRef::from(&self.socket).set_linger(Some(std::time::Duration::ZERO));
+    }
+
     /// Queues the pieces of one send, and takes over their references.
     pub fn enqueue(&mut self, pieces: &[Piece], memory: &mut DmaMemory) {
         for (index, piece) in pieces.iter().enumerate() {

@@ -39,6 +39,10 @@ pub enum Effect {
         conn: Conn,
         after_sends: bool,
     },
+    /// The `Close` that follows ends the connection with a TCP reset. The peer may lose bytes that it has not read yet.
+    ResetOnClose {
+        conn: Conn,
+    },
     /// Connect to a shard of another broker, and report `Dialed` within about a second. A TLS handshake may add a few seconds.
     Dial {
         dial: DialId,

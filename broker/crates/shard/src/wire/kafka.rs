@@ -32,6 +32,7 @@ use super::session::{Session, Wait};
 use super::{Connections, Unparsed};
 use crate::Cx;
 use crate::step::admission::Line;
+use crate::step::effect::Effect;
 use crate::step::turns::{Turn, Turns};
 use crate::step::work::cost;
 
@@ -61,7 +62,9 @@ pub struct KafkaSession {
     produces: Produces,
     exchange: Option<Exchange>,
     client_family: ClientFamily,
-    /// When the connection is closed to wake its client, unless a request comes first.
+    /// A request other than ApiVersions has been answered, or a Produce request has begun.
+    has_served: bool,
+    /// When the connection is closed to wake its client, unless its transaction goes on first.
     wake_client_at: Option<Monotonic>,
     /// Created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
@@ -381,7 +384,16 @@ impl Connections {
             let client = session.peer.socket_address();
             tracing::warn!(%client, "closing the connection of a Kafka client: {reason}");
         }
-        self.close(cx, conn, true);
+
+        // franz-go takes an orderly close before its first response for a missing login, and fails its records.
+        let is_new =
+            |kafka: &KafkaSession| kafka.client_family == ClientFamily::Other && !kafka.has_served;
+        let has_unsent_response = session.is_dirty || session.outgoing.has_sends();
+        let resets = !has_unsent_response && session.kafka.as_deref().is_some_and(is_new);
+        if resets {
+            cx.effects.push(Effect::ResetOnClose { conn });
+        }
+        self.close(cx, conn, !resets);
     }
 }
 
@@ -520,7 +532,8 @@ fn begin_request(
         );
     }
     let len = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
-    let is_produce = i16::from_be_bytes([k0, k1]) == message::ProduceRequest::KEY;
+    let key = i16::from_be_bytes([k0, k1]);
+    let is_produce = key == message::ProduceRequest::KEY;
     let len_max = if is_produce { KAFKA_PRODUCE_BYTES_MAX } else { KAFKA_REQUEST_BYTES_MAX };
     if len > len_max {
         return Err(format!(
@@ -532,8 +545,12 @@ fn begin_request(
         return Ok(Read::WaitForResults);
     }
     kafka.list_bytes = 0;
-    kafka.wake_client_at = None;
+    // librdkafka adds partitions from a timer, and so also while the application's call hangs.
+    if key != message::AddPartitionsToTxnRequest::KEY {
+        kafka.wake_client_at = None;
+    }
     if is_produce {
+        kafka.has_served = true;
         kafka.produces.begin(len);
         return Ok(Read::Consumed(LENGTH_BYTES));
     }
@@ -694,7 +711,10 @@ impl Connections {
         kafka.client_family = exchange.client_family();
         let answered = kafka.exchange.take_if(|_| matches!(progress, Progress::Answered(_)));
         let may_hang = answered.as_ref().is_some_and(Exchange::may_leave_client_hanging);
-        kafka.wake_client_at = may_hang.then(|| cx.now.monotonic + HANGING_AFTER);
+        if may_hang {
+            kafka.wake_client_at = Some(cx.now.monotonic + HANGING_AFTER);
+        }
+        kafka.has_served |= answered.as_ref().is_some_and(|exchange| !exchange.is_greeting());
         kafka.recount(cx);
         session.recount_requests();
 

@@ -322,6 +322,8 @@ fn librdkafka_is_woken_by_a_closed_connection_only_if_it_stands_still_after_addi
             kafka.scene.kafka_call(kafka.coordinator, V1, &add).error_code,
             KafkaError::NONE
         );
+        // The client's timer may add a partition after the offsets.
+        kafka.add();
         if commits {
             assert_eq!(kafka.end(V1, true), KafkaError::NONE);
         }
