@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_protocol::ids::{BrokerId, LaneId};
-
 use super::{Lane, Model};
+use crate::ids::{BrokerId, LaneId};
 
 /// Load differences per core below this are ignored: 64 KiB per second, or 16 requests per second.
 const LOAD_NOISE: u64 = 64 << 10;

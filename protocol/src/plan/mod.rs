@@ -7,14 +7,17 @@
 mod disks;
 mod load;
 mod resize;
+mod standing;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_protocol::disk_balance::Disks;
-use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{ClusterStatusReply, LaneStatus, Operation};
 pub use disks::plan_disk_drain;
 pub use resize::{plan_move_of_only_copy, plan_replicas};
+pub use standing::{PlannedTransfer, Standing, bytes_left, planned_transfers, standing};
+
+use crate::disk_balance::Disks;
+use crate::ids::{BrokerId, LaneId};
+use crate::message::{ClusterStatusReply, LaneStatus, Operation};
 
 /// Reason for which there is no plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

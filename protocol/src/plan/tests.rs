@@ -1,11 +1,9 @@
 //! Plans for scripted cluster states. `carry_out` changes the state as the cluster would.
 
-use corelog_protocol::ids::{Epoch, Incarnation};
-use corelog_protocol::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
-use corelog_protocol::random::Random;
-
 use super::*;
-use crate::cluster::{Standing, standing};
+use crate::ids::{Epoch, Incarnation};
+use crate::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
+use crate::random::Random;
 
 /// A cluster status. `lanes`: the replicas of each lane, as in "123 231"; the first one leads. `racks`: the rack of
 /// each broker, as in "abc"; "-" for none.

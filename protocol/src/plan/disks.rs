@@ -1,12 +1,9 @@
 //! Plans that move replicas between the disks of one broker.
 
-use corelog_protocol::disk_balance::{Disk, Disks};
-use corelog_protocol::ids::BrokerId;
-use corelog_protocol::message::{
-    BrokerStatus, ClusterStatusReply, DiskStatus, LaneStatus, Operation,
-};
-
 use super::{NoPlan, unfinished_reassignment};
+use crate::disk_balance::{Disk, Disks};
+use crate::ids::BrokerId;
+use crate::message::{BrokerStatus, ClusterStatusReply, DiskStatus, LaneStatus, Operation};
 
 /// The working disks of a broker, each with the replicas that it has or is getting. `None` if their space is unknown.
 pub(super) fn disks_of(status: &ClusterStatusReply, broker: &BrokerStatus) -> Option<Disks> {

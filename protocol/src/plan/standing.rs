@@ -1,7 +1,7 @@
 //! Cluster operations, evaluated from a cluster status: the leaders that an operation would change, and its progress.
 
-use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
+use crate::ids::{BrokerId, LaneId};
+use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 
 /// A leadership transfer that an operation would cause, as far as that can be predicted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -238,10 +238,9 @@ fn has_replicas(lane: &LaneStatus, brokers: &[BrokerId]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use corelog_protocol::ids::{Epoch, Incarnation};
-    use corelog_protocol::message::BrokerStatus;
-
     use super::*;
+    use crate::ids::{Epoch, Incarnation};
+    use crate::message::BrokerStatus;
 
     const LANES: [LaneId; 2] = [LaneId(1), LaneId(2)];
 

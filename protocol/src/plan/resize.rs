@@ -2,10 +2,9 @@
 
 use std::cmp::Reverse;
 
-use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{ClusterStatusReply, Operation, ReplicaStatus};
-
 use super::{Model, NoPlan, cancellation, unfinished_reassignment};
+use crate::ids::{BrokerId, LaneId};
+use crate::message::{ClusterStatusReply, Operation, ReplicaStatus};
 
 /// The metadata has at most this many voters.
 const VOTERS_MAX: usize = 5;
