@@ -5,8 +5,9 @@
 //! [`Admin::carry_out_plan`](crate::Admin::carry_out_plan).
 
 pub use corelog_protocol::message::{
-    BrokerStatus, ClusterStatusReply, DiskStatus, FailedPrecondition, Finding, HealthReply,
-    LaneLoad, LaneStatus, Operation, Peer, ReplicaFiles, ReplicaStatus, Severity,
+    BrokerStatus, ClusterStatusReply, DiskStatus, FailedPrecondition, Finding, HealingState,
+    HealingStatus, HealthReply, LaneLoad, LaneStatus, Operation, Peer, ReplicaFiles, ReplicaStatus,
+    Severity,
 };
 pub use corelog_protocol::plan::{
     NoPlan, PlannedTransfer, Standing, bytes_left, plan_balance, plan_disk_drain,

@@ -90,6 +90,15 @@ tests:
           - { labels: 'ALERTS{alertname="CorelogReplicaMissing", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="healing_stopped"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogHealingStopped", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'corelog_health_findings{job="corelog", instance="a", condition="too_few_replicas"}', values: 0x30 1x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }

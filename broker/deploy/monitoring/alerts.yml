@@ -46,6 +46,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A replica is missing. Run `corelog cluster status` for the next step." }
+      - alert: CorelogHealingStopped
+        expr: max by (job) (corelog_health_findings{condition="healing_stopped"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster cannot rebuild lost replicas by itself. Run `corelog cluster status` for the next step." }
       - alert: CorelogTooFewReplicas
         expr: max by (job) (corelog_health_findings{condition="too_few_replicas"}) > 0
         for: 15m

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use corelog::cluster::HealingState;
 use corelog_driver::audit::AuditCounts;
 use corelog_driver::keys::Keyring;
 use corelog_driver::monitor::{Results, shard_status};
@@ -54,6 +55,17 @@ fn write_health(page: &mut Exposition, results: &Results) {
     page.family("health_findings", "Current problems of the cluster, as this broker sees them.");
     for &condition in Condition::ALL {
         page.sample(&[("condition", &condition.name())], evaluator.count(condition));
+    }
+    if let Some(healing) = evaluator.healing() {
+        page.family(
+            "healing_state",
+            "The present work of healing, or its reason for none: 1 for that state.",
+        );
+        for state in HealingState::ALL {
+            page.sample(&[("state", &state.name())], u8::from(state == healing.state));
+        }
+        page.family("healing_replicas_lost", "Replicas that are given up, and not rebuilt yet.")
+            .sample(&[], healing.replicas_lost);
     }
     page.family("ready", "Whether this broker is ready for clients.")
         .sample(&[], u8::from(evaluator.unready().is_none()));

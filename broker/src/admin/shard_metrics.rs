@@ -60,6 +60,7 @@ const METRICS: &[(&str, &str, &str)] = &[
     ("lanes", "lane_replicas", "Lanes with a log on the shard."),
     ("lanes_led", "lanes_led", "Lanes that the shard leads."),
     ("lanes_begun", "leaderships_total", "Times that a replica became leader."),
+    ("healing_steps", "healing_steps_total", "Copies, transfers and additions of lanes that healing has begun."),
     ("partitions", "partition_replicas", "Partitions with a replica on the shard."),
     ("producers", "remembered_producers", "Pairs of producer and partition that the shard's lanes remember."),
     ("producers_max", "remembered_producers_max", "Sum of the bounds of these lanes."),

@@ -261,6 +261,9 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: PlanOptions,
     },
+    /// Show, pause or resume healing: the cluster replaces dead brokers and disks, and gives new brokers their share.
+    #[command(subcommand)]
+    Healing(crate::cluster::healing::HealingCommand),
     /// Allow a drained broker to lead again. Lanes that prefer it return once it has been caught up for 5 s.
     Undrain {
         /// Number of the broker.

@@ -1,6 +1,7 @@
 //! `corelog cluster`: shows brokers and lanes, and runs cluster operations.
 
 pub mod erase;
+pub mod healing;
 mod health;
 mod plan;
 mod progress;
@@ -15,7 +16,7 @@ use corelog::cluster::{
 };
 use corelog::{Admin, BrokerId, Error, LaneId};
 use corelog_admin::Session;
-use corelog_admin::cluster::{ClusterStatus, Survey, load_of_broker, survey};
+use corelog_admin::cluster::{ClusterStatus, Healing, Survey, load_of_broker, survey};
 use corelog_admin::units::{bytes, count, listed, rate};
 use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 use serde_json::{Value, json};
@@ -23,6 +24,7 @@ use serde_json::{Value, json};
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, of_topic};
+use crate::operation::Runner;
 use crate::output::{Output, row};
 
 /// The connection and the output of one command. `plan` and `erase` add their commands to it.
@@ -32,6 +34,9 @@ struct Cluster<'a> {
 }
 
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<()> {
+    if let ClusterCommand::Healing(command) = &command {
+        return healing::run(Runner { context, output }, command);
+    }
     let session = context.session()?;
     let mut cluster = Cluster { output, admin: &session.admin };
     let (operation, how) = match command {
@@ -103,6 +108,7 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::SafeToStop { number, patience } => {
             return cluster.await_safe_stop(BrokerId(number), patience);
         }
+        ClusterCommand::Healing(_) => unreachable!("it has its own session, above"),
         ClusterCommand::Balance { how } => return cluster.balance(&how),
     };
     cluster.operate(&operation, &how)
@@ -212,6 +218,8 @@ fn effect(operation: &Operation) -> String {
                 rate(*bytes_per_second)
             )
         }
+        Operation::PauseHealing { is_paused: true } => "healing is paused".into(),
+        Operation::PauseHealing { is_paused: false } => "healing is resumed".into(),
         Operation::Upgrade { version } => {
             format!("the cluster version is {version}, the newest that its brokers support")
         }
@@ -300,6 +308,9 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
             learners => format!(", replicated to {}", brokers_text(learners)),
         };
         writeln!(output, "voters: {}{replicated}", brokers_text(&status.voters))?;
+    }
+    if let Some(healing) = status.healing {
+        output.line(&Healing::of(healing, status).summary)?;
     }
     let mut columns = vec![
         ">BROKER",

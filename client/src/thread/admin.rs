@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_protocol::plan::steps_to_begin;
+
 use super::{AsyncAdmin, Inner};
 use crate::access::{
     AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, DiskQuotaUse, Membership, Quota,
@@ -222,7 +224,7 @@ impl Admin {
     }
 
     /// Executes a plan: carries out its first step, computes the plan anew from the new status, and repeats that until
-    /// no step is left. A step that is in progress already is waited for, so an interrupted plan continues. Each step
+    /// no step is left. Copies of other lanes begin together with the first step, at most two for each broker. A step that is in progress already is waited for, so an interrupted plan continues. Each step
     /// may go without progress for `patience`. A failed precondition is retried for 3 s.
     ///
     /// Calls `on_progress` before each step, and with each status while the step is in progress.
@@ -294,6 +296,7 @@ impl Admin {
                 thread::sleep(POLL);
                 continue;
             }
+            self.begin_companions(&steps, &status);
             let done = self.carry_out(step, left, |status, standing| {
                 on_progress(&PlanProgress { steps: &steps, status, standing });
             });
@@ -314,6 +317,22 @@ impl Admin {
                 Err(error) if error.may_retry() && !left.is_zero() => thread::sleep(POLL),
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Begins the reassignments that may run beside the first step. A plan does not count running ones, so each round
+    /// waits for the one before.
+    fn begin_companions(&self, steps: &[Operation], status: &ClusterStatusReply) {
+        let Some(first @ Operation::Replace { .. }) = steps.first() else { return };
+        let mut companions = steps_to_begin(steps, status);
+        companions.retain(|step| *step != first);
+        let is_at_rest = !status.lanes.iter().any(|lane| lane.is_reassigning());
+        if companions.is_empty() || !is_at_rest || self.check(first).is_err() {
+            return;
+        }
+        for step in companions {
+            // A step that is refused comes up again as the first one, and its error is reported then.
+            _ = self.operate(step);
         }
     }
 }

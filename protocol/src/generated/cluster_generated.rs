@@ -1106,6 +1106,136 @@ impl ::core::fmt::Debug for LaneStatus<'_> {
       ds.finish()
   }
 }
+pub enum HealingStatusOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct HealingStatus<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for HealingStatus<'a> {
+  type Inner = HealingStatus<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> HealingStatus<'a> {
+  pub const VT_STATE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REPLICAS_LOST: ::flatbuffers::VOffsetT = 6;
+  pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    HealingStatus { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args HealingStatusArgs
+  ) -> ::flatbuffers::WIPOffset<HealingStatus<'bldr>> {
+    let mut builder = HealingStatusBuilder::new(_fbb);
+    builder.add_wait_ms(args.wait_ms);
+    builder.add_replicas_lost(args.replicas_lost);
+    builder.add_state(args.state);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn state(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(HealingStatus::VT_STATE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn replicas_lost(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(HealingStatus::VT_REPLICAS_LOST, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn wait_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(HealingStatus::VT_WAIT_MS, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for HealingStatus<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u8>("state", Self::VT_STATE, false)?
+     .visit_field::<u32>("replicas_lost", Self::VT_REPLICAS_LOST, false)?
+     .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct HealingStatusArgs {
+    pub state: u8,
+    pub replicas_lost: u32,
+    pub wait_ms: u64,
+}
+impl<'a> Default for HealingStatusArgs {
+  #[inline]
+  fn default() -> Self {
+    HealingStatusArgs {
+      state: 0,
+      replicas_lost: 0,
+      wait_ms: 0,
+    }
+  }
+}
+
+pub struct HealingStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealingStatusBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_state(&mut self, state: u8) {
+    self.fbb_.push_slot::<u8>(HealingStatus::VT_STATE, state, 0);
+  }
+  #[inline]
+  pub fn add_replicas_lost(&mut self, replicas_lost: u32) {
+    self.fbb_.push_slot::<u32>(HealingStatus::VT_REPLICAS_LOST, replicas_lost, 0);
+  }
+  #[inline]
+  pub fn add_wait_ms(&mut self, wait_ms: u64) {
+    self.fbb_.push_slot::<u64>(HealingStatus::VT_WAIT_MS, wait_ms, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealingStatusBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    HealingStatusBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<HealingStatus<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for HealingStatus<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("HealingStatus");
+      ds.field("state", &self.state());
+      ds.field("replicas_lost", &self.replicas_lost());
+      ds.field("wait_ms", &self.wait_ms());
+      ds.finish()
+  }
+}
 pub enum ClusterStatusReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -1133,6 +1263,7 @@ impl<'a> ClusterStatusReply<'a> {
   pub const VT_REPLICAS_WANTED: ::flatbuffers::VOffsetT = 20;
   pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 22;
   pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 24;
+  pub const VT_HEALING: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1146,6 +1277,7 @@ impl<'a> ClusterStatusReply<'a> {
     let mut builder = ClusterStatusReplyBuilder::new(_fbb);
     builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
     builder.add_version(args.version);
+    if let Some(x) = args.healing { builder.add_healing(x); }
     if let Some(x) = args.learners { builder.add_learners(x); }
     if let Some(x) = args.voters { builder.add_voters(x); }
     if let Some(x) = args.lanes { builder.add_lanes(x); }
@@ -1236,6 +1368,13 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn healing(&self) -> Option<HealingStatus<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
@@ -1255,6 +1394,7 @@ impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
      .visit_field::<u8>("replicas_wanted", Self::VT_REPLICAS_WANTED, false)?
      .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
      .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<HealingStatus>>("healing", Self::VT_HEALING, false)?
      .finish();
     Ok(())
   }
@@ -1271,6 +1411,7 @@ pub struct ClusterStatusReplyArgs<'a> {
     pub replicas_wanted: u8,
     pub copy_bytes_per_second: u64,
     pub cluster_version: u16,
+    pub healing: Option<::flatbuffers::WIPOffset<HealingStatus<'a>>>,
 }
 impl<'a> Default for ClusterStatusReplyArgs<'a> {
   #[inline]
@@ -1287,6 +1428,7 @@ impl<'a> Default for ClusterStatusReplyArgs<'a> {
       replicas_wanted: 0,
       copy_bytes_per_second: 0,
       cluster_version: 0,
+      healing: None,
     }
   }
 }
@@ -1341,6 +1483,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusReplyBuilder<'a,
     self.fbb_.push_slot::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, cluster_version, 0);
   }
   #[inline]
+  pub fn add_healing(&mut self, healing: ::flatbuffers::WIPOffset<HealingStatus<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, healing);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterStatusReplyBuilder {
@@ -1369,6 +1515,7 @@ impl ::core::fmt::Debug for ClusterStatusReply<'_> {
       ds.field("replicas_wanted", &self.replicas_wanted());
       ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
       ds.field("cluster_version", &self.cluster_version());
+      ds.field("healing", &self.healing());
       ds.finish()
   }
 }

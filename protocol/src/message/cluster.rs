@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
-use super::{BROKERS_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed, text};
+use super::{
+    BROKERS_MAX, HealingStatus, TABLES_MAX, check, message, read_root, read_root_within, sealed,
+    text,
+};
 use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, Epoch, Incarnation, LaneId};
 use crate::malformed::MalformedError;
@@ -194,6 +197,8 @@ pub struct ClusterStatusReply {
     pub copy_bytes_per_second: u64,
     /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
     pub cluster_version: u16,
+    /// `None`: the broker has no cluster, the cluster version is below 3, or the controller could not be asked.
+    pub healing: Option<HealingStatus>,
 }
 
 impl ClusterStatusReply {
@@ -225,7 +230,7 @@ impl ClusterStatusReply {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         const TABLES: usize =
-            1 + BROKERS_MAX * (1 + DISKS_MAX) + LANES_MAX * (2 + 2 * LANE_REPLICAS_MAX);
+            2 + BROKERS_MAX * (1 + DISKS_MAX) + LANES_MAX * (2 + 2 * LANE_REPLICAS_MAX);
         let table = read_root::<wire::ClusterStatusReply>(control, TABLES)?;
         let brokers = table.brokers().unwrap_or_default();
         let lanes = table.lanes().unwrap_or_default();
@@ -252,6 +257,7 @@ impl ClusterStatusReply {
             replicas_wanted: table.replicas_wanted(),
             copy_bytes_per_second: table.copy_bytes_per_second(),
             cluster_version: table.cluster_version(),
+            healing: Field::read(table.healing())?,
         })
     }
 }
@@ -366,6 +372,7 @@ impl sealed::Table for ClusterStatusReply {
             replicas_wanted: self.replicas_wanted,
             copy_bytes_per_second: self.copy_bytes_per_second,
             cluster_version: self.cluster_version,
+            healing: self.healing.write(builder),
         };
         wire::ClusterStatusReply::create(builder, &args).as_union_value()
     }

@@ -18,6 +18,7 @@ mod data;
 mod derive;
 mod fields;
 mod groups;
+mod healing;
 mod health;
 pub(crate) mod kinds;
 mod login;
@@ -52,6 +53,7 @@ pub use data::{
 };
 use flatbuffers::{FlatBufferBuilder, Follow, Verifiable, VerifierOptions};
 pub use groups::*;
+pub use healing::{HealingState, HealingStatus};
 pub use health::*;
 pub use kinds::{
     AdminAnswer, AdminCall, DataReply, DataRequest, GroupReply, GroupRequest, QueueReply,

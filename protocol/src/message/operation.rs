@@ -78,6 +78,11 @@ pub enum Operation {
         /// The new version. One that the cluster has reached changes nothing.
         version: u16,
     },
+    /// Pauses healing, or resumes it. Copies that are running go on. Needs cluster version 3.
+    PauseHealing {
+        /// False resumes it.
+        is_paused: bool,
+    },
 }
 
 /// Request to start an operation, or to check whether it is possible.
@@ -120,6 +125,10 @@ impl Operate {
             }
             10 => Operation::SetCopyRate { bytes_per_second: table.value() },
             11 => Operation::Upgrade { version: table.value().try_into().map_err(too_large)? },
+            12 => {
+                check(table.value() <= 1, "operate: value too large")?;
+                Operation::PauseHealing { is_paused: table.value() == 1 }
+            }
             _ => return Err(MalformedError::new("operate: no such operation")),
         };
         Ok(Self { operation, check_only: table.check_only(), timeout_ms: table.timeout_ms() })
@@ -151,6 +160,7 @@ impl sealed::Table for Operate {
             }
             Operation::SetCopyRate { bytes_per_second } => (10, 0, 0, *bytes_per_second),
             Operation::Upgrade { version } => (11, 0, 0, u64::from(*version)),
+            Operation::PauseHealing { is_paused } => (12, 0, 0, u64::from(*is_paused)),
         };
         wire::Operate::create(builder, &args).as_union_value()
     }

@@ -1,17 +1,22 @@
 //! Plans: sequences of cluster operations that change the number of replicas, remove a broker or a disk, or balance the
 //! lanes. Pure functions of a cluster status.
 //!
-//! A plan is computed anew from each status, and only its first step is executed. So an interrupted plan continues from
-//! the current state, and adapts to changes in the meantime. `Admin::carry_out_plan` does that.
+//! A plan is computed anew from each status, and only its first steps are executed. So an interrupted plan continues from
+//! the current state, and adapts to changes in the meantime. The client's `Admin::carry_out_plan` does that, and so does
+//! the controller when it heals the cluster.
 
+mod concurrency;
 mod disks;
+mod healing;
 mod load;
 mod resize;
 mod standing;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use concurrency::{STEPS_AT_ONCE_MAX, steps_to_begin};
 pub use disks::plan_disk_drain;
+pub use healing::{Repair, is_on_dead_disk, is_share_due, plan_repair, plan_share};
 pub use resize::{plan_move_of_only_copy, plan_replicas};
 pub use standing::{PlannedTransfer, Standing, bytes_left, planned_transfers, standing};
 
@@ -58,6 +63,12 @@ pub enum NoPlan {
         lane: LaneId,
         /// Broker that holds the replica.
         broker: BrokerId,
+    },
+    /// Too few of the lane's other replicas are caught up to replace one.
+    #[error("lane {lane} has no quorum of replicas that are caught up")]
+    NoQuorum {
+        /// The lane.
+        lane: LaneId,
     },
     /// Too few brokers are alive and not draining.
     #[error(
@@ -175,8 +186,8 @@ pub fn plan_removal(
 
 /// Steps that balance the cluster:
 ///
-///  1. Replicas: moved until no further move would level the replicas per core, as far as racks permit. Among equal
-///     brokers, the counts then differ by one at most.
+///  1. Replicas: spread over all racks, and then moved until no further move would level the replicas per core. Among
+///     equal brokers, the counts then differ by one at most, as far as racks permit.
 ///  2. Leadership: lanes are transferred until no transfer lowers the highest load per core by a tenth. Load is
 ///     measured by the lanes' leaders. In an idle cluster, the preferred leaders are spread evenly instead.
 ///  3. New lanes: if there are fewer lanes than cores, each broker with a core that leads no lane gets one new lane per
@@ -195,11 +206,26 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
         return Err(NoPlan::ControllerUnreachable);
     }
 
-    let mut model = Model::of(status)?;
+    // Replicas that move to other brokers change the picture, so the disks are planned when those are done.
+    let steps = plan_brokers(Model::of(status)?, status, usize::MAX)?;
+    if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
+}
+
+/// The first three kinds of steps of [`plan_balance`]. Plans no further move once it has `steps_max` steps.
+fn plan_brokers(
+    mut model: Model,
+    status: &ClusterStatusReply,
+    steps_max: usize,
+) -> Result<Vec<Operation>, NoPlan> {
     let mut steps: Vec<Operation> =
         status.lanes.iter().filter_map(unfinished_reassignment).collect();
     steps.extend(model.finish_moves_of_only_copies());
-    while let Some((lane, from, to)) = model.next_replica_move() {
+    while let Some((lane, from, to)) =
+        model.next_rack_move().or_else(|| model.next_leveling_move(|_| true))
+    {
+        if steps.len() >= steps_max {
+            return Ok(steps);
+        }
         if model.lanes[&lane].replicas.len() == 1 {
             model.add(lane, to)?;
             steps.push(model.replace(lane));
@@ -219,7 +245,9 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
         steps.push(model.replace(lane));
     }
     if !model.is_loaded() {
-        while let Some(moves) = model.next_leadership_chain() {
+        while steps.len() < steps_max
+            && let Some(moves) = model.next_leadership_chain()
+        {
             for (lane, to) in moves {
                 steps.push(model.transfer(lane, to));
             }
@@ -227,15 +255,16 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
     } else if let Some(lane) = model.lane_without_load() {
         return if steps.is_empty() { Err(NoPlan::LoadNotKnown { lane }) } else { Ok(steps) };
     } else {
-        while let Some((lane, to)) = model.next_load_transfer() {
+        while steps.len() < steps_max
+            && let Some((lane, to)) = model.next_load_transfer()
+        {
             steps.push(model.transfer(lane, to));
         }
     }
     while let Some(broker) = model.next_broker_for_lanes() {
         steps.push(model.grow(broker));
     }
-    // Replicas that move to other brokers change the picture, so the disks are planned when those are done.
-    if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
+    Ok(steps)
 }
 
 /// A step that waits for the lane's current reassignment, if there is one.
@@ -309,6 +338,17 @@ impl Model {
         self.shards.get(&broker).map_or(1, |shards| *shards as u64).max(1)
     }
 
+    /// Number of each broker's replicas in the chosen lanes. One pass serves all brokers.
+    fn count_replicas(&self, is_chosen: impl Fn(&Lane) -> bool) -> BTreeMap<BrokerId, usize> {
+        let mut counts = BTreeMap::new();
+        for lane in self.lanes.values().filter(|lane| is_chosen(lane)) {
+            for broker in &lane.replicas {
+                *counts.entry(*broker).or_default() += 1;
+            }
+        }
+        counts
+    }
+
     fn copies(&self, broker: BrokerId) -> usize {
         self.lanes.values().filter(|lane| lane.replicas.contains(&broker)).count()
     }
@@ -318,25 +358,31 @@ impl Model {
         self.lanes.values().filter(|lane| lane.replicas.first() == Some(&broker)).count()
     }
 
-    /// Whether moving a replica from `leaves` to `comes` would put two replicas of the lane into one rack.
-    fn shares_rack(&self, lane: &Lane, source: Option<BrokerId>, target: BrokerId) -> bool {
-        let rack = |id| self.racks.get(&id).filter(|rack| !rack.is_empty());
+    fn rack(&self, broker: BrokerId) -> Option<&String> {
+        self.racks.get(&broker).filter(|rack| !rack.is_empty())
+    }
+
+    /// Number of the lane's replicas in the rack of `target`, without the one on `source`. 0 if `target` has no rack.
+    fn in_rack(&self, lane: &Lane, source: Option<BrokerId>, target: BrokerId) -> usize {
+        let Some(rack) = self.rack(target) else { return 0 };
         let others = lane.replicas.iter().filter(|id| Some(**id) != source);
-        rack(target).is_some_and(|new| others.into_iter().any(|id| rack(*id) == Some(new)))
+        others.filter(|id| self.rack(**id) == Some(rack)).count()
     }
 
     /// The best broker for a further replica of the lane, or for one that replaces the replica on `source`.
     fn best_target(&self, id: LaneId, source: Option<BrokerId>) -> Option<BrokerId> {
         let lane = self.lanes.get(&id)?;
+        let copies = self.count_replicas(|_| true);
+        let follows = self.count_replicas(|other| other.replicas.first() == lane.replicas.first());
         let free = self.candidates.iter().filter(|place| !lane.replicas.contains(place));
         free.copied().min_by_key(|place| {
-            let with_new = self.per_core(self.copies(*place) + 1, *place);
+            let with_new = self.per_core(copies.get(place).unwrap_or(&0) + 1, *place);
             let is_full = !self.has_room(lane, *place);
             (
                 is_full,
-                self.shares_rack(lane, source, *place),
+                self.in_rack(lane, source, *place),
                 with_new,
-                self.follows(lane, *place),
+                follows.get(place).copied(),
                 *place,
             )
         })
@@ -433,21 +479,47 @@ impl Model {
         may_lead.copied().min_by_key(|it| (self.per_core(self.leads(*it) + 1, *it), *it))
     }
 
+    /// Next replica to move out of a crowded rack: lane, source and target. Lanes get so while a rack is down.
+    fn next_rack_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
+        let one_per_rack: BTreeMap<&String, BrokerId> =
+            self.candidates.iter().filter_map(|id| Some((self.rack(*id)?, *id))).collect();
+        self.lanes.iter().find_map(|(id, lane)| {
+            let crowd = |broker: BrokerId| self.in_rack(lane, Some(broker), broker);
+            let may_leave = |broker: &BrokerId| {
+                self.candidates.contains(broker) && lane.leader != Some(*broker)
+            };
+            let sources = lane.replicas.iter().copied().filter(may_leave);
+            let from = sources.max_by_key(|broker| crowd(*broker))?;
+
+            let is_better = |to: &BrokerId| self.in_rack(lane, Some(from), *to) < crowd(from);
+            if !one_per_rack.values().any(is_better) {
+                return None;
+            }
+            let to = self.best_target(*id, Some(from)).filter(is_better)?;
+            self.has_room(lane, to).then_some((*id, from, to))
+        })
+    }
+
     /// Next replica to move: lane, source and target. The target has fewer replicas per core than the source, even with
     /// the new one. Prefers the fullest source, the emptiest target, and replicas that do not lead.
-    fn next_replica_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
-        let now = |id: &BrokerId| self.per_core(self.copies(*id), *id);
-        let with_new = |id: &BrokerId| self.per_core(self.copies(*id) + 1, *id);
+    fn next_leveling_move(
+        &self,
+        is_target: impl Fn(BrokerId) -> bool,
+    ) -> Option<(LaneId, BrokerId, BrokerId)> {
+        let counts = self.count_replicas(|_| true);
+        let copies = |id: &BrokerId| counts.get(id).copied().unwrap_or(0);
+        let now = |id: &BrokerId| self.per_core(copies(id), *id);
+        let with_new = |id: &BrokerId| self.per_core(copies(id) + 1, *id);
         let (mut fullest, mut emptiest) = (self.candidates.clone(), self.candidates.clone());
-        fullest.sort_by_key(|id| std::cmp::Reverse((now(id), *id)));
-        emptiest.sort_by_key(|id| (with_new(id), *id));
+        fullest.sort_by_cached_key(|id| std::cmp::Reverse((now(id), *id)));
+        emptiest.retain(|id| is_target(*id));
+        emptiest.sort_by_cached_key(|id| (with_new(id), *id));
         for from in fullest {
             for &to in emptiest.iter().take_while(|to| with_new(to) < now(&from)) {
                 let could = self.lanes.iter().filter(|(_, lane)| {
-                    let is_there = lane.replicas.contains(&from) && self.has_room(lane, to);
-                    let is_worse = self.shares_rack(lane, Some(from), to)
-                        && !self.shares_rack(lane, Some(from), from);
-                    is_there && !lane.replicas.contains(&to) && !is_worse
+                    let in_rack = |broker| self.in_rack(lane, Some(from), broker);
+                    let is_movable = lane.replicas.contains(&from) && !lane.replicas.contains(&to);
+                    is_movable && self.has_room(lane, to) && in_rack(to) <= in_rack(from)
                 });
                 let has_successor = |id: &LaneId, lane: &Lane| {
                     lane.replicas.len() == 1

@@ -124,10 +124,9 @@ impl Model {
         let leader = lane.leader.or(lane.replicas.first().copied());
         let followers = lane.replicas.iter().copied().filter(|it| Some(*it) != leader);
         followers.min_by_key(|it| {
-            let is_apart = !self.shares_rack(lane, Some(*it), *it);
             (
                 self.candidates.contains(it),
-                is_apart,
+                Reverse(self.in_rack(lane, Some(*it), *it)),
                 Reverse((self.per_core(self.copies(*it), *it), *it)),
             )
         })

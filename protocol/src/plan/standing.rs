@@ -44,6 +44,7 @@ pub fn planned_transfers(
         | Operation::MoveReplica { .. }
         | Operation::Erase { .. }
         | Operation::SetCopyRate { .. }
+        | Operation::PauseHealing { .. }
         | Operation::Upgrade { .. } => Vec::new(),
         Operation::Transfer { lane, to } => {
             let lane = status.lane(lane).filter(|lane| lane.leader != Some(to));
@@ -148,7 +149,7 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             }
         }
         Operation::SetReplicas { count } => done_if(status.replicas_wanted == count),
-        Operation::SetCopyRate { .. } => Standing::Done,
+        Operation::SetCopyRate { .. } | Operation::PauseHealing { .. } => Standing::Done,
         Operation::Upgrade { version } => done_if(status.cluster_version >= version),
         Operation::MoveReplica { lane, broker, disk } => {
             disk_move_standing(status, lane, broker, disk)

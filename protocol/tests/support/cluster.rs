@@ -119,6 +119,15 @@ pub fn operate_upgrade() -> Operate {
     Operate { operation: Operation::Upgrade { version: 2 }, ..operate() }
 }
 
+pub fn operate_pause_healing() -> Operate {
+    Operate { operation: Operation::PauseHealing { is_paused: true }, ..operate() }
+}
+
+pub fn cluster_status_reply_healing() -> ClusterStatusReply {
+    let healing = HealingStatus { state: HealingState::Waiting, replicas_lost: 4, wait_ms: 90_000 };
+    ClusterStatusReply { healing: Some(healing), ..cluster_status_reply() }
+}
+
 pub fn operate() -> Operate {
     let operation = Operation::Transfer { lane: LaneId(7), to: BrokerId(3) };
     Operate { operation, check_only: true, timeout_ms: 5_000 }

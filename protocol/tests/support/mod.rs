@@ -676,8 +676,8 @@ macro_rules! for_each_message {
         $call!(TransactionProducers: transaction_producers);
         $call!(TransactionProducersReply: transaction_producers_reply);
         $call!(ClusterStatus: cluster_status, cluster_status_page);
-        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files);
-        $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes, operate_set_replicas, operate_move_replica, operate_erase, operate_set_copy_rate, operate_upgrade);
+        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files, cluster_status_reply_healing);
+        $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes, operate_set_replicas, operate_move_replica, operate_erase, operate_set_copy_rate, operate_upgrade, operate_pause_healing);
         $call!(OperateReply: operate_reply, operate_reply_obstacle);
     };
 }

@@ -105,6 +105,8 @@ pub const OWN_TOPIC_CONFIGS_VERSION: u16 = 3;
 pub const BROKER_OPTIONS_VERSION: u16 = 3;
 /// The first cluster version in which a broker passes a request about a group on to its coordinator.
 pub const RELAYED_GROUPS_VERSION: u16 = 3;
+/// The first cluster version in which the controller heals the cluster, and an operator can pause that.
+pub const HEALING_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;
@@ -115,6 +117,8 @@ pub use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 
 /// A broker without contact for this long counts as failed.
 pub const DETECT_MS_DEFAULT: u64 = 500;
+/// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. A reboot is shorter.
+pub const REPLACE_AFTER_MS_DEFAULT: u64 = 15 * 60_000;
 
 /// Bytes that may be queued on one connection to another broker. Further messages are rejected, because the other
 /// broker does not keep up.

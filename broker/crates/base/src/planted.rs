@@ -230,6 +230,16 @@ pub enum Bug {
     SourceFreedBeforeSwitch,
     /// An erasure skips the files that were reused, and so keep old bytes behind their commits.
     ErasureSkipsReusedFiles,
+    /// Healing replaces a broker as soon as it is absent.
+    HealsWithoutWaiting,
+    /// Healing never rebuilds the replicas of one lane.
+    HealingForgetsLane,
+    /// Healing removes a lost replica without a successor.
+    HealingDropsCopyFirst,
+    /// Healing goes on although many brokers have vanished at once.
+    HealsMassFailure,
+    /// Healing replaces a drained broker.
+    HealsDrainedBroker,
     /// A leader is elected by the entries that replicas can read, not by the upper bound of what they have
     /// acknowledged.
     ElectedByReadableEnd,
@@ -492,6 +502,9 @@ impl Bug {
         Bug::SourceFreedBeforeSwitch,
         Bug::ErasureSkipsReusedFiles,
     ];
+    /// Bugs of healing, caught by `simulate --healing`.
+    pub const HEALING: &[Bug] =
+        &[Bug::HealsWithoutWaiting, Bug::HealingForgetsLane, Bug::HealingDropsCopyFirst];
     /// Bugs of transactions. Each is caught by a named scenario in `scenarios/tests/it/shard/transactions/`.
     pub const TRANSACTIONS: &[Bug] = &[
         Bug::LateJoinAnswerAccepted,

@@ -75,13 +75,15 @@ pub(crate) fn new_replica_sets(
                 let free = numbered
                     .filter(|(_, candidate)| set.iter().all(|member| member.id != candidate.id));
                 let (_, next) = free.min_by_key(|(at, candidate)| {
-                    let shares_rack = !candidate.rack.is_empty()
-                        && set.iter().any(|member| member.rack == candidate.rack);
+                    let is_beside = |member: &&&BrokerRecord| {
+                        !candidate.rack.is_empty() && member.rack == candidate.rack
+                    };
+                    let in_rack = set.iter().filter(is_beside).count();
                     // Ties rotate from lane to lane.
                     let turn = (at + lane as usize) % others.len();
                     let with_it = copies.get(&candidate.id).copied().unwrap_or_default() + 1;
                     // Replicas per core, as a fixed-point number.
-                    (shares_rack, (with_it << 40) / u64::from(candidate.shards.max(1)), turn)
+                    (in_rack, (with_it << 40) / u64::from(candidate.shards.max(1)), turn)
                 })?;
                 set.push(*next);
             }

@@ -26,6 +26,7 @@
 //! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20, 21 or 41), the fields of that tag; from cluster version 3 on
 //! tag 41 InLanes:       count u32, count x lane u32, tag u8 (1, 3 or 15), the fields of that tag; from cluster version 3 on
 //! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
+//! tag 60 PauseHealing:  check_only u8, is_paused u8; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected

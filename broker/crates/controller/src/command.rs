@@ -34,6 +34,7 @@
 //! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
 //! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64    from cluster version 3 on
 //! tag 50 SetCertificateNaming: naming                          from cluster version 3 on
+//! tag 60 PauseHealing:      is_paused u8                        from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -224,6 +225,9 @@ pub enum Command {
     SetCopyRate {
         bytes_per_second: u64,
     },
+    PauseHealing {
+        is_paused: bool,
+    },
     /// Raises the cluster version. Refused while a registered broker does not support it.
     Upgrade {
         version: u16,
@@ -319,6 +323,7 @@ variants!(Command {
     40 => Charged { account, command(read_charged, write_charged) },
     45 => TopicMarkQueues { topic, digest, marks(read_marks) },
     50 => SetCertificateNaming { naming },
+    60 => PauseHealing { is_paused },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
@@ -417,6 +422,7 @@ mod tests {
             Command::LaneErased { lane, number: 77 },
             Command::SetReplicas { count: 3 },
             Command::SetCopyRate { bytes_per_second: 1 << 20 },
+            Command::PauseHealing { is_paused: true },
             Command::Upgrade { version: 2 },
             Command::SetCertificateNaming { naming: "RULE:(.*)/$1/L,DEFAULT".parse().unwrap() },
             Command::LaneFence { lane, epoch },

@@ -3,7 +3,7 @@
 //! A Raft group over the brokers (`raft`) agrees on the order of commands. Each broker applies every committed
 //! [`Command`] with [`State::apply`], in the same order, and so reaches the same state. The leader of this group is
 //! the *controller leader*, the active controller in Kafka's terms. It also supervises the cluster: `failover.rs`,
-//! `balance.rs` and `membership.rs` decide which commands it proposes by itself.
+//! `balance.rs`, `membership.rs` and `healing/` decide which commands it proposes by itself.
 //!
 //! Invariants: `apply` depends only on the state and the command; nothing here knows a log, a shard or a session.
 //!
@@ -23,6 +23,7 @@ mod config;
 pub mod failover;
 pub mod fence;
 mod group_configs;
+pub mod healing;
 mod health;
 mod lag;
 mod lane;

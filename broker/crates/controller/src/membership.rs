@@ -9,8 +9,8 @@
 //! Three or four brokers have three voters, and more have five. An even number of voters survives no more failures
 //! than the odd number below it. Two voters stay two, but a sole voter waits for a third broker.
 //!
-//! An unreachable voter stays a voter until its broker is removed, because it may come back. A removed voter and its
-//! successor change in one step, through a joint majority.
+//! A removed voter and its successor change in one step, through a joint majority. An unreachable voter keeps its vote
+//! here: `healing/votes.rs` takes it after a while.
 
 use corelog_protocol::ids::BrokerId;
 

@@ -108,6 +108,9 @@ pub(super) fn command(
         Operation::SetCopyRate { bytes_per_second } => Ok(Command::SetCopyRate {
             bytes_per_second: bytes_per_second.max(COPY_BYTES_PER_SECOND_MIN),
         }),
+        Operation::PauseHealing { is_paused } => {
+            cluster.map(|_| Command::PauseHealing { is_paused })
+        }
         Operation::Upgrade { version } => {
             observed.own.check_supports(version)?;
             state.check_upgrade(version).map(|()| Command::Upgrade { version })

@@ -81,6 +81,7 @@ pub struct State {
     /// Number of the lanes with which the cluster began. Their files existed before the first topic.
     first_lanes: u32,
     settings: ClusterSettings,
+    is_healing_paused: bool,
     /// Registered brokers that should not lead any lane, sorted.
     draining: Vec<BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
@@ -118,6 +119,9 @@ impl State {
     }
     pub fn settings(&self) -> &ClusterSettings {
         &self.settings
+    }
+    pub fn is_healing_paused(&self) -> bool {
+        self.is_healing_paused
     }
     /// True if the cluster began with this lane.
     pub fn is_first_lane(&self, id: LaneId) -> bool {
@@ -417,6 +421,10 @@ impl State {
             }
             &Command::SetCopyRate { bytes_per_second: copy_bytes_per_second } => {
                 self.set_settings(ClusterSettings { copy_bytes_per_second, ..self.settings })
+            }
+            &Command::PauseHealing { is_paused } => {
+                self.is_healing_paused = is_paused;
+                Outcome::Applied
             }
             Command::Upgrade { version } => self.upgrade(*version),
             Command::FirstAdmin { name, verifiers } => {

@@ -2,12 +2,13 @@
 //! leader.
 //!
 //! Only the controller leader has these facts. It sends them to any broker that asks. They are a snapshot for display
-//! and planning; no decision of the cluster depends on them.
+//! and planning; no invariant depends on them.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 request
 //! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load | use of the disks, see `usage.rs`
+//!              | from cluster version 3 on, healing: state u8, replicas lost u32, wait ms u64
 //! tag 4 query for the applied version, tag 5 its report: version u64          see `AppliedMessage`; the token is 0
 //! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
 //! load: lane u32, epoch u64; per second: bytes received u64, records received u64, bytes served u64, requests u64
@@ -15,6 +16,7 @@
 
 use corelog_base::codec::{self, DecodeError, Reader, Writer, variants};
 use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::HealingStatus;
 use corelog_replica::{LaneLoad, LaneProgress, Rates};
 
 use crate::usage::Usage;
@@ -30,6 +32,8 @@ pub struct ReplicationStatus {
     /// Loads of these lanes as far as measured, sorted by lane.
     pub loads: Vec<LaneLoad>,
     pub usage: Usage,
+    /// `None` before cluster version 3.
+    pub healing: Option<HealingStatus>,
 }
 
 impl ReplicationStatus {
@@ -51,6 +55,7 @@ impl ReplicationStatus {
         writer.put(&self.lanes);
         writer.put(&self.loads);
         writer.put(&self.usage);
+        writer.items(self.healing.as_slice());
         writer.finish()
     }
 
@@ -66,8 +71,9 @@ impl ReplicationStatus {
         let token = reader.u64()?;
         let (reachable, lanes) = reader.get()?;
         let (loads, usage) = reader.get()?;
+        let healing = if reader.is_at_end() { None } else { Some(reader.get()?) };
         reader.finish()?;
-        let status = Self { reachable, lanes, loads, usage };
+        let status = Self { reachable, lanes, loads, usage, healing };
         let are_sorted = status.lanes.is_sorted_by(|one, next| one.lane < next.lane)
             && status.loads.is_sorted_by(|one, next| one.lane < next.lane);
         if are_sorted { Ok((token, status)) } else { Err(DecodeError) }
@@ -145,6 +151,7 @@ mod tests {
             lanes: vec![lane(1), lane(4)],
             loads: vec![load(4), load(5)],
             usage: Usage::default(),
+            healing: Some(HealingStatus { replicas_lost: 3, ..HealingStatus::default() }),
         };
         let directory = corelog_base::io::disk::DirectoryId(1);
         status.usage.on_disks(BrokerId(1), vec![DiskUsage { directory, free_bytes: Some(0) }]);

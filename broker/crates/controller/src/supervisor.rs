@@ -1,4 +1,4 @@
-//! Work that the controller leader does by itself: it supervises lane leaders and balances them by load.
+//! Work that the controller leader does by itself: it supervises lane leaders, balances them by load, and heals the cluster.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::BrokerId;
@@ -6,6 +6,7 @@ use corelog_protocol::ids::BrokerId;
 use super::balance::{BalanceConfig, Balancer};
 use super::command::Command;
 use super::failover::Failover;
+use super::healing::Healer;
 use super::state::State;
 
 #[derive(Debug)]
@@ -13,15 +14,23 @@ pub struct Supervisor {
     pub failover: Failover,
     /// `None` if balancing is disabled.
     balancer: Option<Balancer>,
+    /// `None` if healing is turned off.
+    pub healer: Option<Healer>,
     /// Version of the state that was checked last.
     checked_version: u64,
 }
 
 impl Supervisor {
-    /// `detect`: see [`Failover::new`].
-    pub fn new(me: BrokerId, detect: Nanos, balance: Option<BalanceConfig>) -> Self {
+    /// `detect`: see [`Failover::new`]. `replace_after`: see [`super::healing`].
+    pub fn new(
+        me: BrokerId,
+        detect: Nanos,
+        balance: Option<BalanceConfig>,
+        replace_after: Option<Nanos>,
+    ) -> Self {
+        let healer = replace_after.map(|after| Healer::new(after, Monotonic(0)));
         let balancer = balance.map(Balancer::new);
-        Self { failover: Failover::new(me, detect), balancer, checked_version: 0 }
+        Self { failover: Failover::new(me, detect), balancer, healer, checked_version: 0 }
     }
 
     /// This broker has become the controller leader. `before` is the previous one.
@@ -29,6 +38,9 @@ impl Supervisor {
         self.failover.reset(now, before);
         if let Some(balancer) = &mut self.balancer {
             balancer.reset(now);
+        }
+        if let Some(healer) = &mut self.healer {
+            *healer = Healer::new(healer.replace_after(), now);
         }
     }
 

@@ -544,6 +544,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         replicas_default: config.cluster.replicas as u8,
         detect: Nanos::from_millis(config.cluster.detect_ms),
         balance: config.cluster.balance_leaders.then(BalanceConfig::default),
+        replace_after: config.cluster.replace_after(),
         groups: config.groups,
         security: keyring.as_ref().map(|keyring| security::shard_settings(config, keyring)),
         records_requests: config.runtime.record_requests,

@@ -35,6 +35,7 @@ conditions! {
     BrokerUnreachable: "broker_unreachable", Degraded;
     QuorumAtRisk: "quorum_at_risk", Degraded;
     ReplicaMissing: "replica_missing", Degraded;
+    HealingStopped: "healing_stopped", Degraded;
     TooFewReplicas: "too_few_replicas", Degraded;
     ReplicaBehind: "replica_behind", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{BROKERS_MAX, FINDINGS_MAX, Finding, HealthReply, Peer};
+use corelog_protocol::message::{
+    BROKERS_MAX, FINDINGS_MAX, Finding, HealingStatus, HealthReply, Peer,
+};
 
 use super::access_rules::AccessFindings;
 use super::disk_quotas::{self, DiskQuotas};
@@ -15,7 +17,7 @@ use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault, Membership, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
-use super::{Condition, broker_rules, cluster_rules, listener_rules, share_rules};
+use super::{Condition, broker_rules, cluster_rules, healing_rules, listener_rules, share_rules};
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
@@ -101,6 +103,7 @@ impl Evaluator {
         self.disk_quotas = Arc::new(disk_quotas::apply(&mut round));
         cluster_rules::apply(&mut round);
         broker_rules::apply(&mut round);
+        healing_rules::apply(&mut round);
         listener_rules::apply(&mut round);
         share_rules::apply(&mut round);
         self.access.apply(&mut round);
@@ -180,6 +183,11 @@ impl Evaluator {
     fn is_in_sync(&self, facts: &ClusterFacts) -> bool {
         let is_behind = self.out_of_sync(facts).iter().any(|(_, broker)| *broker == self.me);
         facts.membership == Membership::Member && !is_behind
+    }
+
+    /// The state of healing, as the controller leader has reported it.
+    pub fn healing(&self) -> Option<HealingStatus> {
+        self.brokers.values().find_map(|broker| broker.current_report()?.healing)
     }
 
     /// Number of findings with this condition.

@@ -21,6 +21,7 @@ mod condition;
 pub mod disk_quotas;
 mod evaluator;
 mod follower_lags;
+mod healing_rules;
 mod holds;
 mod listener_rules;
 pub mod observation;

@@ -7,7 +7,9 @@ use corelog_base::io::time::{Now, Wall};
 use corelog_controller::BrokerRecord;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
-use corelog_protocol::message::{AccountUse, DirectorySpace, GroupSummary, SlowRequest};
+use corelog_protocol::message::{
+    AccountUse, DirectorySpace, GroupSummary, HealingStatus, SlowRequest,
+};
 use corelog_replica::Traffic;
 
 use super::activity::ShardTotals;
@@ -65,6 +67,8 @@ pub struct ClusterFacts {
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     pub voters: Vec<BrokerId>,
     pub knows_controller: bool,
+    /// Only on the controller leader.
+    pub healing: Option<HealingStatus>,
     /// Paths of the data directories by their numbers. Empty for one that the broker no longer has.
     pub directories: Vec<String>,
     /// Replicas that each lane should have, if there are enough brokers.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants};
+use corelog_base::codec::{self, DecodeError, Reader, Writer, fields, values, variants};
 use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, ProducerId, TopicId};
+use corelog_protocol::message::HealingStatus;
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;
@@ -48,6 +49,8 @@ pub struct BrokerReport {
     pub led_bytes: LedBytes,
     /// The followers of the sender's lanes that are far behind, or have not caught up since an absence.
     pub out_of_sync: Vec<(LaneId, BrokerId)>,
+    /// Only from the controller leader.
+    pub healing: Option<HealingStatus>,
 }
 
 /// The replicas of the whole cluster that are not in sync.
@@ -309,6 +312,11 @@ fn read_out_of_sync(reader: &mut Reader<'_>) -> Result<Vec<(LaneId, BrokerId)>, 
     if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
 }
 
+/// The report of release 0.3.0 ends before this field.
+fn read_healing(reader: &mut Reader<'_>) -> Result<Option<HealingStatus>, DecodeError> {
+    if reader.is_at_end() { Ok(None) } else { codec::read_optional(reader) }
+}
+
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -327,7 +335,8 @@ fields!(BrokerReport {
     io_backend(read_io_backend, Writer::put),
     shortages(read_shortages, Writer::put),
     led_bytes(read_led_bytes, Writer::put),
-    out_of_sync(read_out_of_sync, Writer::put)
+    out_of_sync(read_out_of_sync, Writer::put),
+    healing(read_healing, codec::write_optional)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)

@@ -67,6 +67,7 @@ impl Reporter {
         let mut report = BrokerReport {
             wall_ms: facts.now.wall.0 as u64,
             membership: facts.membership,
+            healing: facts.healing,
             disks: self.disks.clone(),
             led_bytes,
             queue_topics: self.queue_topics.iter().copied().take(TOPICS_MAX).collect(),

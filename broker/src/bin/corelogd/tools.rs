@@ -189,7 +189,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
     let copies = if plan.broker_count >= 3 && plan.broker_count - plan.new_brokers.len() < 3 {
         "Copy all data to three brokers, then spread the load:\n   corelog cluster replicas 3"
     } else {
-        "Give the new brokers their share:"
+        "Healing gives new brokers their share within minutes. To do that now:"
     };
     let replace = match &plan.new_brokers[..] {
         [new] => format!(

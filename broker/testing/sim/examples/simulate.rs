@@ -90,6 +90,10 @@ struct Options {
     /// step. With --planted: plants the bugs of these operations.
     #[arg(long)]
     growth: bool,
+    /// The cluster heals itself, with one broker more: after a death, beside a flapping broker, or under any faults. With
+    /// --planted: plants the bugs of healing.
+    #[arg(long)]
+    healing: bool,
     /// Adds consumer groups to the workload. With --planted: plants the bugs of groups.
     #[arg(long)]
     groups: bool,
@@ -131,6 +135,7 @@ impl Options {
             Self { silence: true, .. } => (" --silence", Plan::silence),
             Self { lost_files: true, .. } => (" --lost-files", Plan::lost_files),
             Self { growth: true, .. } => (" --growth", Plan::growth),
+            Self { healing: true, .. } => (" --healing", Plan::healing),
             Self { decay: true, .. } => (" --decay", Plan::decay),
             Self { month: true, .. } => (" --month", Plan::month),
             _ => ("", Plan::draw),
@@ -155,6 +160,7 @@ impl Options {
     fn minimum(&self) -> Vec<&'static str> {
         match self.silence || self.lost_files || self.calm || self.blackout || self.month {
             true => Vec::new(),
+            false if self.healing => coverage::HEALING.to_vec(),
             false if self.growth && self.brokers == 1 => coverage::GROWTH.to_vec(),
             false if self.growth => [coverage::GROWTH, coverage::GROWING_CLUSTER].concat(),
             false => {
@@ -252,6 +258,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::SHARE_GROUPS,
         Bug::ACCESS,
         Bug::GROWTH,
+        Bug::HEALING,
         Bug::TRANSACTIONS,
         Bug::CLIENT,
         KAFKA_BUGS,
@@ -443,6 +450,7 @@ fn planted(options: &Options) -> ExitCode {
     let bugs = match options.brokers {
         _ if options.transactions => TRANSACTION_BUGS,
         _ if options.growth => Bug::GROWTH,
+        _ if options.healing => Bug::HEALING,
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,
         _ if options.kafka => KAFKA_BUGS,

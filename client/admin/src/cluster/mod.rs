@@ -1,5 +1,6 @@
 //! The status of the cluster: its health, its brokers and its lanes.
 
+mod healing;
 pub mod previews;
 mod survey;
 
@@ -10,6 +11,7 @@ use corelog::cluster::{
     self, BrokerStatus, ClusterStatusReply, DiskStatus, HealthReply, LaneLoad, LaneStatus,
     ReplicaStatus,
 };
+pub use healing::{Healing, HealingPause, PauseHealing, ResumeHealing, RunningCopy, ShowHealing};
 pub use survey::{EVALUATION, Survey, survey};
 
 use crate::{Operation, Result, Session, input, results};
@@ -82,6 +84,8 @@ results! {
         me: u32 = status.me.0,
         cluster_version: u16 = status.cluster_version,
         replicas_wanted: u8 = status.replicas_wanted,
+        /// Absent without a cluster, before cluster version 3, or if the controller could not be asked.
+        healing: Option<Healing> = status.healing.map(|healing| Healing::of(healing, status)),
         metadata_leader: Option<u32> = status.metadata_leader.map(|id| id.0),
         voters: Vec<u32> = numbers(&status.voters),
         learners: Vec<u32> = numbers(&status.learners),

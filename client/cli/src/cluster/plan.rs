@@ -224,9 +224,10 @@ fn step_text(step: &Operation, status: &ClusterStatusReply) -> String {
             format!("lane {lane}: move the replica on broker {broker} to disk {disk}")
         }
         Operation::SetReplicas { count } => format!("set the number of copies to {count}"),
-        Operation::Erase { .. } | Operation::SetCopyRate { .. } | Operation::Upgrade { .. } => {
-            effect(step)
-        }
+        Operation::Erase { .. }
+        | Operation::SetCopyRate { .. }
+        | Operation::Upgrade { .. }
+        | Operation::PauseHealing { .. } => effect(step),
         Operation::Drain { broker } => format!("drain broker {broker}"),
         Operation::Undrain { broker } => format!("undrain broker {broker}"),
         Operation::Remove { broker } => format!("remove broker {broker}"),
@@ -251,7 +252,10 @@ fn steps_json(steps: &[Operation]) -> Vec<Value> {
         }
         Operation::SetReplicas { count } => json!({ "operation": "set-replicas", "count": count }),
         // No plan has these.
-        Operation::Erase { .. } | Operation::SetCopyRate { .. } | Operation::Upgrade { .. } => {
+        Operation::Erase { .. }
+        | Operation::SetCopyRate { .. }
+        | Operation::Upgrade { .. }
+        | Operation::PauseHealing { .. } => {
             json!({ "operation": effect(step) })
         }
         Operation::Drain { broker } => json!({ "operation": "drain", "broker": broker.0 }),

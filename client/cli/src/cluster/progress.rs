@@ -138,6 +138,7 @@ fn describe(operation: &Operation, standing: &Standing, status: &ClusterStatusRe
         }
         Operation::SetReplicas { .. }
         | Operation::SetCopyRate { .. }
+        | Operation::PauseHealing { .. }
         | Operation::Upgrade { .. } => "changing the setting".into(),
     }
 }

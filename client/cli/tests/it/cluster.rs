@@ -24,9 +24,17 @@ impl Host {
     fn start_detecting_within(detect_ms: u64) -> Option<Self> {
         let (directory, mut config) = small_broker()?;
         config.cluster.detect_ms = detect_ms;
-        let cluster = LocalCluster::start(directory.path(), 3, &config).expect("it starts");
+        Some(Self::of(directory, &config, 3))
+    }
+
+    fn of(
+        directory: tempfile::TempDir,
+        config: &corelog_broker::config::Config,
+        brokers: usize,
+    ) -> Self {
+        let cluster = LocalCluster::start(directory.path(), brokers, config).expect("it starts");
         let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
-        Some(Self { cluster, addresses: addresses.join(","), _directory: directory })
+        Self { cluster, addresses: addresses.join(","), _directory: directory }
     }
 
     fn run(&self, arguments: &[&str]) -> Ran {
@@ -194,6 +202,35 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     host.ok(&["cluster", "safe-to-stop", "3"]);
     host.refused(&restart("3"), 1, "broker 3 failed: exit status: 7");
     assert_eq!(host.status()["brokers"][2]["draining"], false);
+}
+
+#[test]
+fn dead_broker_is_replaced_without_a_command_once_healing_is_resumed() {
+    let Some((directory, mut config)) = small_broker() else { return };
+    config.cluster.detect_ms = 3_000;
+    config.cluster.replace_after_ms = 2_000;
+    let mut host = Host::of(directory, &config, 4);
+    host.wait_until_settled();
+    assert!(host.ok(&["cluster", "healing", "pause"]).contains("paused"));
+
+    host.cluster.kill(3);
+    let is_stopped = |finding: &Value| finding["condition"] == "healing_stopped";
+    let status = host.wait_for(|status| {
+        status["health"]["findings"].as_array().is_some_and(|all| all.iter().any(is_stopped))
+    });
+    assert!(status.to_string().contains("corelog cluster healing resume"), "{status}");
+    assert!(host.ok(&["cluster", "healing", "status"]).contains("paused, with"));
+
+    host.ok(&["cluster", "healing", "resume"]);
+    let is_healed = |lane: &Value| {
+        lane["replicas"].as_array().is_some_and(|replicas| replicas.len() == 3)
+            && all(&lane["replicas"], |replica| {
+                replica["broker"] != 4 && replica["caught_up"] == true
+            })
+    };
+    host.wait_for(|status| {
+        status["healing"]["state"] == "idle" && all(&status["lanes"], is_healed)
+    });
 }
 
 #[test]

@@ -141,6 +141,8 @@ fn describe_operation(operation: &Operation) -> ChangeDescription {
             change("set copy rate").with("bytes_per_second", bytes_per_second)
         }
         Operation::Upgrade { version } => change("upgrade cluster").with("version", version),
+        Operation::PauseHealing { is_paused: true } => change("pause healing"),
+        Operation::PauseHealing { is_paused: false } => change("resume healing"),
     }
 }
 

@@ -7,8 +7,8 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, ProducerId};
 use corelog_protocol::message::{
-    Cleanup, CleanupChanges, CleanupPolicy, Operation, QueueSettings, SlowOutcome, SlowRequest,
-    TopicChanges,
+    Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus, Operation, QueueSettings,
+    SlowOutcome, SlowRequest, TopicChanges,
 };
 
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
@@ -48,7 +48,9 @@ variants!(Operation {
     32 => Erase { lanes },
     33 => SetCopyRate { bytes_per_second },
     34 => Upgrade { version },
+    60 => PauseHealing { is_paused },
 });
+fields!(HealingStatus { state, replicas_lost, wait_ms });
 
 values! {
     CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
@@ -56,6 +58,8 @@ values! {
     TransactionOutcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
         Ok(if reader.get()? { Self::Commit } else { Self::Abort })
     };
+    HealingState: |writer, state| writer.u8(*state as u8),
+        |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     SlowOutcome: |writer, outcome| writer.u8(*outcome as u8),
         |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);

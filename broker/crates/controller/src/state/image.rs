@@ -1,7 +1,7 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -42,6 +42,8 @@ const WITH_ACCESS: u8 = 1;
 const WITH_GROUPS: u8 = 2;
 /// Added to the tag if a topic or a group counts for an account. That needs cluster version 3.
 const WITH_HOLDERS: u8 = 4;
+/// Added to the tag while healing is paused. That needs cluster version 3.
+const HEALING_PAUSED: u8 = 8;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -55,7 +57,8 @@ impl State {
         let tag = IMAGE_TAG
             + u8::from(has_access) * WITH_ACCESS
             + u8::from(has_groups) * WITH_GROUPS
-            + u8::from(has_holders) * WITH_HOLDERS;
+            + u8::from(has_holders) * WITH_HOLDERS
+            + u8::from(self.is_healing_paused) * HEALING_PAUSED;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
 
         writer.u64(self.version);
@@ -110,7 +113,7 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS {
+        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS + HEALING_PAUSED {
             return Err(DecodeError);
         }
 
@@ -125,6 +128,7 @@ impl State {
         state.draining = reader.get()?;
         state.first_lanes = reader.u32()?;
         state.settings = reader.get()?;
+        state.is_healing_paused = parts & HEALING_PAUSED != 0;
         let mut ids = (1..).map(LaneId);
         state.lanes = Arc::new(reader.list(|reader| {
             let id = ids.next().ok_or(DecodeError)?;

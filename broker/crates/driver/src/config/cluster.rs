@@ -1,11 +1,19 @@
 //! The settings of `[cluster]`: the members of the cluster, and this broker's role in it.
 
-use corelog_base::limits::{BROKERS_MAX, DETECT_MS_DEFAULT, REPLICAS_DEFAULT, REPLICAS_MAX};
+use std::ops::RangeInclusive;
+
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{
+    BROKERS_MAX, DETECT_MS_DEFAULT, REPLACE_AFTER_MS_DEFAULT, REPLICAS_DEFAULT, REPLICAS_MAX,
+};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::RACK_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
+
+/// Valid values of `replace_after_ms`: a second to 30 days.
+const REPLACE_AFTER_MS: RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 
 /// Settings of a broker that is part of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,6 +40,8 @@ pub struct ClusterSettings {
     pub detect_ms: u64,
     /// Move leaderships automatically to balance the load.
     pub balance_leaders: bool,
+    /// Time after which the replicas of an absent broker or a dead disk are rebuilt elsewhere. 0: no healing.
+    pub replace_after_ms: u64,
 }
 
 /// An entry of `brokers`: number, and `host:port`.
@@ -53,6 +63,7 @@ impl Default for ClusterSettings {
             replicas: u32::from(REPLICAS_DEFAULT),
             detect_ms: DETECT_MS_DEFAULT,
             balance_leaders: true,
+            replace_after_ms: REPLACE_AFTER_MS_DEFAULT,
         }
     }
 }
@@ -61,6 +72,11 @@ impl ClusterSettings {
     /// Id of this broker. A broker without a cluster is broker 1.
     pub fn broker_id(&self) -> BrokerId {
         BrokerId(self.broker.max(1))
+    }
+
+    /// `None` if healing is turned off.
+    pub fn replace_after(&self) -> Option<Nanos> {
+        (self.replace_after_ms > 0).then(|| Nanos::from_millis(self.replace_after_ms))
     }
 
     /// Returns `id` as a number, if it is set.
@@ -177,6 +193,14 @@ impl ClusterSettings {
             return fail(format!(
                 "`cluster.detect_ms` is {}: choose a value from 100 to 60000.",
                 self.detect_ms
+            ));
+        }
+        if self.replace_after_ms != 0 && !REPLACE_AFTER_MS.contains(&self.replace_after_ms) {
+            return fail(format!(
+                "`cluster.replace_after_ms` is {}: choose a value from {} to {}, or 0 to turn healing off.",
+                self.replace_after_ms,
+                REPLACE_AFTER_MS.start(),
+                REPLACE_AFTER_MS.end()
             ));
         }
         Ok(())

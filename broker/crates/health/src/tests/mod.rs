@@ -9,6 +9,7 @@ use corelog_controller::boot::boot_command;
 use corelog_controller::view::View;
 use corelog_controller::{BrokerRecord, Command, State, TopicSettings};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
+use corelog_protocol::message::{HealingState, HealingStatus};
 
 use super::observation::{ClusterFacts, Follower, Observation};
 use super::report::{BrokerReport, Disk, Fault, Membership};
@@ -50,6 +51,7 @@ impl Rig {
             down: Vec::new(),
             voters: ids,
             knows_controller: true,
+            healing: None,
             directories: vec!["/data".into()],
             replicas_wanted: replicas as u8,
             reports: Vec::new(),
@@ -92,6 +94,26 @@ fn lost_link_is_found_in_the_next_round_and_its_replicas_after_ten_seconds() {
     rig.facts.linked.push(BrokerId(3));
     assert_eq!(rig.after(1), "");
     assert_eq!(rig.changes, 6);
+}
+
+#[test]
+fn healing_is_a_finding_only_if_it_needs_an_operator() {
+    let mut rig = Rig::new(4, 3);
+    let mut after = |state, replicas_lost| {
+        rig.reports[1].healing = Some(HealingStatus { state, replicas_lost, wait_ms: 0 });
+        rig.after(1)
+    };
+    assert_eq!(after(HealingState::Paused, 0), "");
+    assert_eq!(after(HealingState::Paused, 2), "healing_stopped");
+    assert_eq!(after(HealingState::Rebuilding, 2), "");
+    assert_eq!(after(HealingState::TooManyAbsent, 0), "healing_stopped");
+    assert_eq!(after(HealingState::NoRoom, 2), "healing_stopped");
+
+    after(HealingState::Rebuilding, 2);
+    rig.facts.linked.pop();
+    rig.after(1);
+    let advice = &rig.evaluator.reply().findings[0].advice;
+    assert!(advice.contains("healing rebuilds the lost replicas now"), "{advice}");
 }
 
 #[test]
@@ -357,6 +379,7 @@ fn reports_of_earlier_releases_decode_without_their_missing_fields() {
     missing.put(&report.shortages);
     missing.put(&report.led_bytes);
     missing.put(&report.out_of_sync);
+    corelog_base::codec::write_optional(&mut missing, &report.healing);
     let missing_in_0_3 = missing.written_bytes() - header_bytes;
     missing.put(&Activity::default());
     let missing_in_0_2 = missing.written_bytes() - header_bytes;

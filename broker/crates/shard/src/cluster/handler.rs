@@ -3,6 +3,7 @@
 
 use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING};
 use corelog_api::{Caller, Refusal, Reply};
+use corelog_base::limits::HEALING_VERSION;
 use corelog_controller::raft::{ProposeError, RaftNode, Record};
 use corelog_controller::state::Outcome;
 use corelog_controller::status::{ReplicationStatus, decode_request, encode_request};
@@ -11,6 +12,7 @@ use corelog_log::AppendError;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
+use corelog_protocol::message::Operation;
 
 use super::requests::{Decision, ForwardedRequest, LocalRequest, RequestKind, Requester, Subject};
 use super::state::{Controller, GroupWork, Proposer};
@@ -28,6 +30,11 @@ const MEMBER_CHANGE_BYTES_MAX: usize = 256;
 const NOT_DESCRIBED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "the change was made, but this broker is out of date and cannot describe the topic: ask another broker",
+);
+
+const HEALING_NEEDS_UPGRADE: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "this cluster does not heal yet: that needs cluster version 3, see `corelog cluster upgrade`",
 );
 
 pub(crate) struct ControllerHandler<'a> {
@@ -86,10 +93,14 @@ impl ControllerHandler<'_> {
         // Brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
+        let is_too_new = metadata.state().settings().version < HEALING_VERSION
+            && cx.config.is_clustered()
+            && matches!(change, Change::Operate { operation: Operation::PauseHealing { .. }, .. });
         match () {
             () if self.lifecycle.is_stopping() => Some(STOPPING),
             () if metadata.is_failed() => Some(METADATA_LOST),
             () if is_early && !is_registration => Some(RECOVERING),
+            () if is_too_new => Some(HEALING_NEEDS_UPGRADE),
             () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
             () if requests.is_queue_full(metadata.state().brokers().count()) => Some(OVERLOADED),
             () => None,
@@ -363,6 +374,7 @@ impl ControllerHandler<'_> {
             Ok(command) => match self.propose(cx, Proposer::Requester(requester), &command) {
                 Ok(()) => {
                     cx.counters.metadata_commands += 1;
+                    self.controller.on_change_proposed(&change);
                     self.controller.requests.queue.pop_front();
                     return Progress::Proposed;
                 }

@@ -80,7 +80,8 @@ pub(super) struct GroupWork {
 
 impl Controller {
     pub fn new(config: &ShardConfig) -> Self {
-        let supervisor = || Supervisor::new(config.broker, config.detect, config.balance);
+        let supervisor =
+            || Supervisor::new(config.broker, config.detect, config.balance, config.replace_after);
         Self {
             me: config.broker,
             metadata: Metadata::new(config.broker),
@@ -369,7 +370,11 @@ impl Controller {
             }
             None => ReplicationStatus::default(),
         };
-        Some(ReplicationStatus { usage: self.usage.clone(), ..status })
+        Some(ReplicationStatus {
+            usage: self.usage.clone(),
+            healing: self.healing_status(),
+            ..status
+        })
     }
 
     /// The process of a broker has exited.
@@ -475,17 +480,18 @@ impl Controller {
             return None;
         };
         let now = self.time();
-        let step = next_step(&Facts {
+        let facts = Facts {
             leader: self.me,
             members: node.members(),
             state: self.metadata.state(),
             is_alive: &|id| supervisor.failover.brokers.is_reachable(id, now),
             is_caught_up: &|id| node.is_caught_up(member_id(id)),
-        });
-        match step? {
-            MembershipStep::Change(changes) => Some(changes),
+        };
+        match next_step(&facts) {
+            None => self.next_healing_of_votes(&facts),
+            Some(MembershipStep::Change(changes)) => Some(changes),
             // A removed leader transfers its leadership as a draining one does, see `successor`.
-            MembershipStep::TransferLeadership => None,
+            Some(MembershipStep::TransferLeadership) => None,
         }
     }
 

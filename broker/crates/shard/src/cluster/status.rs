@@ -108,6 +108,7 @@ pub(crate) fn cluster_status(
         replicas_wanted: cx.config.replicas_wanted(state),
         copy_bytes_per_second: state.settings().copy_bytes_per_second,
         cluster_version: state.settings().version,
+        healing: replication.and_then(|replication| replication.healing),
         voters,
         learners: ids(|members| &members.learners),
         version: cx.view.version(),
@@ -116,6 +117,19 @@ pub(crate) fn cluster_status(
         brokers,
         lanes,
     }
+}
+
+/// The controller leader's own status, with all lanes.
+pub(super) fn whole_status(
+    cx: &Cx<'_>,
+    members: &Members,
+    replication: &ReplicationStatus,
+) -> ClusterStatusReply {
+    let (me, lanes) = (Some(cx.config.broker), cx.view.state().lanes());
+    let mut status = cluster_status(cx, Some(members), me, Some(replication), LaneId(0));
+    let rest = lanes.iter().skip(status.lanes.len());
+    status.lanes.extend(rest.map(|lane| lane_status(lane, Some(replication))));
+    ClusterStatusReply { has_more_lanes: false, ..status }
 }
 
 fn disks(record: &BrokerRecord, reported: Option<&[DiskUsage]>) -> Vec<DiskStatus> {

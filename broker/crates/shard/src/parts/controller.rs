@@ -82,6 +82,7 @@ impl Parts {
         }
         self.supervise_lanes(cx);
         self.balance_leaders(cx);
+        self.heal(cx);
         while let Some(mut handler) = self.controller() {
             match handler.run_next_request(cx) {
                 Progress::Wait => break,
@@ -229,6 +230,20 @@ impl Parts {
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
+        }
+    }
+
+    /// Begins the next steps of healing, if any are due.
+    fn heal(&mut self, cx: &mut Cx<'_>) {
+        let Some(controller) = &mut self.controller else { return };
+        if self.lifecycle.is_transferring() || self.lifecycle.is_stopping() {
+            return;
+        }
+        for command in controller.due_healing_commands(cx) {
+            // If this fails, a later check proposes it again.
+            if self.propose(cx, Proposer::Unattended, &command).is_ok() {
+                cx.counters.healing_steps += 1;
+            }
         }
     }
 

@@ -125,6 +125,7 @@ impl Parts {
             },
             brokers: brokers.into_iter().collect(),
             voters: voters.copied().filter_map(broker_of).collect(),
+            healing: controller.healing_status(),
             knows_controller: controller.knows_leader(),
             linked: self.connections.links().brokers_up(),
             directories: cx.config.volumes.iter().map(|volume| volume.path.clone()).collect(),

@@ -95,6 +95,8 @@ pub struct ShardConfig {
     pub detect: Nanos,
     /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
     pub balance: Option<BalanceConfig>,
+    /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None`: no healing at all.
+    pub replace_after: Option<Nanos>,
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
@@ -168,6 +170,7 @@ impl ShardConfig {
             replicas_default: limits::REPLICAS_DEFAULT,
             detect: Nanos::from_millis(limits::DETECT_MS_DEFAULT),
             balance: None,
+            replace_after: None,
             groups: GroupSettings::default(),
             transactions: TransactionSettings::default(),
             kafka: KafkaSettings::default(),

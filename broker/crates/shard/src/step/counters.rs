@@ -183,6 +183,8 @@ counters! {
     metadata_commands,
     /// Leadership transfers started to balance the load.
     leaders_balanced,
+    /// Copies, transfers and additions of lanes that healing has begun.
+    healing_steps,
     /// Age of the data directories as the metadata knows it. Only on shard 0 in a cluster.
     age_registered,
     views_applied,

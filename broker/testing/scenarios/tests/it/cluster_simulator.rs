@@ -95,6 +95,16 @@ fn planted_bugs_of_growth_are_caught() {
     assert_eq!(Bug::GROWTH.iter().filter(is_missed).collect::<Vec<_>>(), [&Bug::None; 0]);
 }
 
+#[test]
+fn planted_bugs_of_healing_are_caught() {
+    for &bug in Bug::HEALING {
+        // Seed 4 loses a broker, and in seed 5 one flaps.
+        let first = if bug == Bug::HealsWithoutWaiting { 5 } else { 4 };
+        let (_, violation) = seeds_until_caught(bug, 3, first, 16).expect("it is caught");
+        assert!(violation.to_string().contains("I26"), "{bug:?}: {violation}");
+    }
+}
+
 /// In this run, a client knows the first broker from the time when it was alone, and then a lane moves.
 #[test]
 fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {

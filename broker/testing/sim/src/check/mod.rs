@@ -18,6 +18,7 @@ pub mod entries;
 pub mod epochs;
 pub mod expired;
 pub mod groups;
+pub mod healing;
 pub mod history;
 pub mod kafka_groups;
 pub mod logs;

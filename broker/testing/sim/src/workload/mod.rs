@@ -133,10 +133,14 @@ impl Workloads {
         if plan.hostile > 0 {
             cx.add_client(Role::Hostile, |_| {});
         }
-        if plan.brokers > 1 && plan.theme != Theme::Silence && cx.chance(3, 4) {
+        if plan.brokers > 1
+            && plan.theme != Theme::Silence
+            && plan.allows_operator()
+            && cx.chance(3, 4)
+        {
             cx.add_client(Role::Operator, |_| {});
         }
-        if plan.grows {
+        if plan.grows && plan.healing.is_none() {
             cx.add_client(Role::GrowthOperator, |_| {});
         }
         if plan.groups > 0 {

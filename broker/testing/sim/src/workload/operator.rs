@@ -146,6 +146,7 @@ pub(super) fn begun_name(operation: &Operation) -> &'static str {
         Operation::Erase { .. } => "erasures begun",
         Operation::SetCopyRate { .. } => "changes of the copy rate begun",
         Operation::Upgrade { .. } => "upgrades begun",
+        Operation::PauseHealing { .. } => "pauses of healing begun",
     }
 }
 
@@ -162,5 +163,6 @@ pub(super) fn done_name(operation: &Operation) -> &'static str {
         Operation::Erase { .. } => "erasures done",
         Operation::SetCopyRate { .. } => "changes of the copy rate done",
         Operation::Upgrade { .. } => "upgrades done",
+        Operation::PauseHealing { .. } => "pauses of healing done",
     }
 }

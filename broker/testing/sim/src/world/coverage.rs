@@ -280,6 +280,15 @@ pub const GROWING_CLUSTER: &[&str] = &[
     "checked I14 new replicas",
 ];
 
+/// Counters for runs that heal.
+pub const HEALING: &[&str] = &[
+    "healing_steps",
+    "replicas_freed",
+    "checked I26 dead brokers replaced",
+    "checked I26 flapping brokers left alone",
+    "checked I14 new replicas",
+];
+
 /// Returns the counters that must be above zero.
 pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     match brokers {

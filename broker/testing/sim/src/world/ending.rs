@@ -121,6 +121,7 @@ impl World {
     pub(super) fn end(&mut self) {
         let checked = self.checks.deliveries.end_pauses(self.now);
         self.check(checked);
+        self.check_healed();
         self.ending.began = self.now;
         self.heal();
         self.leave_broken();

@@ -259,6 +259,7 @@ impl World {
             config.rack = self.plan.racks[broker].map(rack_name).unwrap_or_default().into();
             config.replicas_default = self.plan.replicas as u8;
             config.balance = self.plan.balances.then_some(BALANCE);
+            config.replace_after = self.plan.healing.map(|healing| Nanos(healing.replace_after));
         }
         let seed = seed.wrapping_add(u64::from(shard));
         let mut memory = SimMemory::new(seed);

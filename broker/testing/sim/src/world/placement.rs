@@ -6,8 +6,9 @@ use corelog_controller::State;
 use corelog_shard::event::{DirectoryMeasure, Event};
 
 use super::machine::number;
-use super::plan::Moment;
+use super::plan::{Moment, Trial};
 use super::{BrokerAction, World};
+use crate::check::healing::{check_at_rest, check_copies, check_replaced};
 use crate::check::placement::{check_freed, lane_of};
 use crate::trace::{Checked, Violation};
 
@@ -62,6 +63,25 @@ impl World {
         let files = |broker: usize| self.machines[broker].disk.files();
         let checked = self.checks.erasure.on_view(&state, files);
         self.check(checked);
+
+        if let Some(healing) = self.plan.healing {
+            self.check(check_copies(&state, self.plan.replicas));
+            if healing.trial == Trial::Flapping && !self.ending.has_begun() {
+                self.check(check_at_rest(&state));
+            }
+        }
+    }
+
+    /// When the faults end: a broker that has died for good is replaced.
+    pub(super) fn check_healed(&mut self) {
+        match self.plan.healing.map(|healing| healing.trial) {
+            Some(Trial::Loss(dead)) => {
+                self.check(check_replaced(self.checks.commits.expired.state(), number(dead)));
+                self.counts.one("checked I26 dead brokers replaced");
+            }
+            Some(Trial::Flapping) => self.counts.one("checked I26 flapping brokers left alone"),
+            Some(Trial::Faults) | None => {}
+        }
     }
 
     /// At the end: every move and erasure is over, and no broker has files of a replica that has left.

@@ -3,6 +3,7 @@
 
 mod faults;
 mod growth;
+mod healing;
 mod lost_files;
 mod silence;
 mod workload;
@@ -14,6 +15,7 @@ use corelog_base::limits;
 use corelog_base::limits::PRODUCER_IMAGE_BYTES;
 use corelog_controller::nodes::NodeLayout;
 use faults::Faults;
+pub use healing::{Healing, Trial};
 
 use crate::check::history::Kept;
 use crate::check::reserve::reserve_bytes;
@@ -373,6 +375,8 @@ pub struct Plan {
     pub retention_every: u64,
     /// An operator changes the number of replicas, moves replicas between disks, and erases deleted topics.
     pub grows: bool,
+    /// The cluster moves replicas by itself, in place of that operator.
+    pub healing: Option<Healing>,
     /// The run measures its disk space: see [`super::month`].
     pub is_month: bool,
     pub gather_bytes: usize,
@@ -590,6 +594,7 @@ impl Plan {
             segment_bytes,
             retention_every: SECOND >> (seed % 3 * 2),
             grows: false,
+            healing: None,
             is_month: false,
             gather_bytes: pick(random, &[1, 1, 4 << 10, 128 << 10]),
             memory_bytes: match theme {
@@ -683,6 +688,7 @@ impl Plan {
             segment_bytes,
             retention_every: SECOND >> (seed % 3 * 2),
             grows: false,
+            healing: None,
             is_month: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             memory_bytes: 16 << 20,

@@ -18,6 +18,7 @@ mod founding;
 mod full_disks;
 mod groups;
 mod growth;
+mod healing;
 mod held_replies;
 mod idempotence;
 mod inventory;

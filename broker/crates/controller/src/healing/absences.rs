@@ -1,0 +1,150 @@
+//! The brokers and disks that are absent, and since when.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::{BrokerStatus, ClusterStatusReply};
+use corelog_protocol::plan::is_on_dead_disk;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Absences {
+    brokers: BTreeMap<BrokerId, Presence>,
+    /// Failed and missing disks that have replicas.
+    disks: BTreeMap<(BrokerId, u16), Monotonic>,
+    /// An operator wants the brokers replaced that were absent at this time, however many they are.
+    accepted_at: Option<Monotonic>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Presence {
+    /// `absence`: the start of the absence that ended at `since`. It goes on if the broker soon vanishes again.
+    Present {
+        since: Monotonic,
+        absence: Option<Monotonic>,
+    },
+    AbsentSince(Monotonic),
+    /// An operator works on the broker. Its time runs only from the end of the drain.
+    Drained,
+}
+
+/// The differences between two looks at the brokers.
+pub(super) struct Changes {
+    pub is_any: bool,
+    /// Length of the longest absence from which a broker has returned. 0: none has.
+    pub longest_ended: Nanos,
+}
+
+impl Absences {
+    /// `proof`: a broker that is back for less than this is in a crash loop, and its absence goes on.
+    pub fn update(&mut self, now: Monotonic, status: &ClusterStatusReply, proof: Nanos) -> Changes {
+        let before = std::mem::take(&mut self.brokers);
+        let mut longest_ended = Nanos(0);
+        for broker in &status.brokers {
+            let was = before.get(&broker.id).copied();
+            let presence = match (was, broker.is_alive == Some(true)) {
+                _ if broker.is_draining && !is_planted(Bug::HealsDrainedBroker) => {
+                    Presence::Drained
+                }
+                (Some(same @ Presence::Present { .. }), true)
+                | (Some(same @ Presence::AbsentSince(_)), false) => same,
+                (_, true) => {
+                    let absence = was.and_then(Presence::absent_since);
+                    longest_ended =
+                        longest_ended.max(absence.map_or(Nanos(0), |start| now - start));
+                    Presence::Present { since: now, absence }
+                }
+                (Some(Presence::Present { since, absence: Some(start) }), false)
+                    if now < since + proof =>
+                {
+                    Presence::AbsentSince(start)
+                }
+                (_, false) => Presence::AbsentSince(now),
+            };
+            self.brokers.insert(broker.id, presence);
+        }
+
+        self.update_disks(now, status);
+        Changes { is_any: before != self.brokers, longest_ended }
+    }
+
+    fn update_disks(&mut self, now: Monotonic, status: &ClusterStatusReply) {
+        let before = std::mem::take(&mut self.disks);
+        for replica in status.lanes.iter().flat_map(|lane| &lane.replicas) {
+            let key = (replica.broker, replica.files.disk);
+            let since = before.get(&key).copied();
+
+            // A broker's report is missing for some seconds after each move, which says nothing about its disks.
+            let mut disks = status.broker(replica.broker).into_iter().flat_map(|it| &it.disks);
+            let is_working =
+                disks.any(|it| it.disk == replica.files.disk && it.free_bytes.is_some());
+            let is_dead = is_on_dead_disk(status, replica) || since.is_some() && !is_working;
+            if is_dead && self.brokers.get(&replica.broker) != Some(&Presence::Drained) {
+                self.disks.insert(key, since.unwrap_or(now));
+            }
+        }
+    }
+
+    /// The start of the broker's absence. `None` if it is present or drained.
+    pub fn of_broker(&self, broker: BrokerId) -> Option<Monotonic> {
+        self.brokers.get(&broker)?.absent_since()
+    }
+
+    /// The time from which the broker has been present without a break.
+    pub fn present_since(&self, broker: BrokerId) -> Option<Monotonic> {
+        match self.brokers.get(&broker)? {
+            Presence::Present { since, .. } => Some(*since),
+            Presence::AbsentSince(_) | Presence::Drained => None,
+        }
+    }
+
+    /// The brokers that are absent now no longer count as too many.
+    pub fn accept(&mut self, now: Monotonic) {
+        self.accepted_at = Some(now);
+    }
+
+    /// The replicas on absent brokers and disks, each with the start of its absence.
+    pub fn replicas(&self, status: &ClusterStatusReply) -> BTreeMap<(LaneId, BrokerId), Monotonic> {
+        let mut absent = BTreeMap::new();
+        for lane in &status.lanes {
+            for replica in &lane.replicas {
+                let of_disk = self.disks.get(&(replica.broker, replica.files.disk)).copied();
+                if let Some(since) = self.of_broker(replica.broker).into_iter().chain(of_disk).min()
+                {
+                    absent.insert((lane.lane, replica.broker), since);
+                }
+            }
+        }
+        absent
+    }
+
+    /// Whether a third of the brokers, and at least two, have vanished within `window`.
+    ///
+    /// An absent broker without replicas has been healed already, and counts on neither side.
+    pub fn are_too_many(&self, status: &ClusterStatusReply, window: Nanos) -> bool {
+        let counts = |broker: &&BrokerStatus| {
+            self.of_broker(broker.id).is_none()
+                || status.lanes.iter().any(|lane| lane.replica(broker.id).is_some())
+        };
+        let brokers: Vec<&BrokerStatus> = status.brokers.iter().filter(counts).collect();
+        let mut starts: Vec<Monotonic> =
+            brokers.iter().filter_map(|it| self.of_broker(it.id)).collect();
+        starts.retain(|start| self.accepted_at.is_none_or(|accepted| *start > accepted));
+
+        starts.iter().any(|first| {
+            let together =
+                starts.iter().filter(|at| (*first..*first + window).contains(at)).count();
+            together >= 2 && 3 * together >= brokers.len()
+        })
+    }
+}
+
+impl Presence {
+    fn absent_since(self) -> Option<Monotonic> {
+        match self {
+            Self::AbsentSince(since) => Some(since),
+            Self::Present { .. } | Self::Drained => None,
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! Healing: the controller leader rebuilds the replicas of dead brokers and disks, and gives a new broker its share.
+//! Pure: a status in, operations out. They pass the same preconditions as an operator's.
+//!
+//! ```text
+//! broker or disk absent ──30 s──► its vote moves (`votes.rs`) ──`replace_after`──► its replicas are lost, and rebuilt
+//! broker new or back ──the cluster is steady for a fifth of `replace_after`──► replicas and leaders are spread
+//! ```
+//! This file decides when to act, and `corelog_protocol::plan` where each replica goes. Healing never removes a broker,
+//! and never touches a drained one. All its clocks are in memory, so a new controller leader waits the whole time again.
+
+mod absences;
+mod votes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::message::{
+    ClusterStatusReply, HealingState, HealingStatus, LaneStatus, Operation, ReplicaStatus,
+};
+use corelog_protocol::plan::{
+    NoPlan, is_on_dead_disk, is_share_due, plan_repair, plan_share, steps_to_begin,
+};
+
+use self::absences::Absences;
+use crate::membership::Facts;
+use crate::raft::MemberChange;
+
+const CHECK_EVERY: Nanos = Nanos::from_secs(1);
+/// An absent voter keeps its vote for so long, since a restart is shorter. A broker that is back for so long has recovered.
+const VOTE_PATIENCE: Nanos = Nanos::from_secs(30);
+/// A step that was canceled or dropped is repeated after this time. Each attempt may pause its lane.
+const RETRY_AFTER: Nanos = Nanos::from_secs(30);
+/// An operator's command that has begun no step for so long has ended.
+const OPERATOR_PATIENCE: Nanos = Nanos::from_secs(30);
+
+/// Heals the cluster, see the top of this file. Used only while this broker is the controller leader.
+#[derive(Clone, Debug)]
+pub struct Healer {
+    replace_after: Nanos,
+    next_check: Monotonic,
+    absences: Absences,
+    /// No replica moves for the sake of balance before this time. Each disturbance puts it off.
+    steady_at: Monotonic,
+    /// Set when a share is due, and kept until the cluster is level.
+    is_sharing: bool,
+    /// The lane in which an operator has last replaced an absent broker, and when that was last seen at work.
+    operator: Option<(LaneId, Monotonic)>,
+    /// The steps that are running, or were begun or running within `RETRY_AFTER`.
+    begun: Vec<(Operation, Monotonic)>,
+    status: HealingStatus,
+}
+
+/// The steps that a check finds, and the state to report.
+struct Verdict {
+    state: HealingState,
+    steps: Vec<Operation>,
+    /// When the work begins, if it waits for a time.
+    begins_at: Option<Monotonic>,
+}
+
+impl Verdict {
+    fn of(state: HealingState) -> Self {
+        Self { state, steps: Vec::new(), begins_at: None }
+    }
+}
+
+impl Healer {
+    /// A healer for a broker that has become the controller leader now.
+    pub fn new(replace_after: Nanos, now: Monotonic) -> Self {
+        let mut healer = Self {
+            replace_after,
+            next_check: now,
+            absences: Absences::default(),
+            steady_at: now,
+            is_sharing: false,
+            operator: None,
+            begun: Vec::new(),
+            status: HealingStatus { state: HealingState::Idle, ..HealingStatus::default() },
+        };
+        healer.on_disturbance(now);
+        healer
+    }
+
+    pub fn replace_after(&self) -> Nanos {
+        self.replace_after
+    }
+
+    pub fn is_check_due(&self, now: Monotonic) -> bool {
+        now >= self.next_check
+    }
+
+    /// The result of the last check. It knows nothing of a pause.
+    pub fn status(&self) -> HealingStatus {
+        self.status
+    }
+
+    /// An operator's operation is about to be proposed. `present`: the replicas of the lane that it reassigns.
+    pub fn on_operation(&mut self, now: Monotonic, operation: &Operation, present: &[BrokerId]) {
+        match operation {
+            Operation::PauseHealing { is_paused: false } => return self.absences.accept(now),
+            Operation::PauseHealing { is_paused: true }
+            | Operation::SetCopyRate { .. }
+            | Operation::Erase { .. }
+            | Operation::Upgrade { .. } => return,
+            Operation::Replace { lane, replicas } => {
+                // The operator has taken over, and may want another layout.
+                self.is_sharing = false;
+                let mut leaving = present.iter().filter(|broker| !replicas.contains(broker));
+                if leaving.any(|broker| self.absences.of_broker(*broker).is_some()) {
+                    self.operator = Some((*lane, now));
+                }
+            }
+            _ => {}
+        }
+        self.on_disturbance(now);
+    }
+
+    /// Looks at the cluster, and returns the operations to begin. `is_possible` checks the preconditions of one.
+    ///
+    /// While healing is paused its clocks go on, so that it acts at once when it is resumed.
+    pub fn check(
+        &mut self,
+        now: Monotonic,
+        status: &ClusterStatusReply,
+        is_possible: impl Fn(&Operation) -> bool,
+    ) -> Vec<Operation> {
+        self.next_check = now + self.scaled(CHECK_EVERY, 8);
+        self.observe(now, status);
+
+        let absent = self.absences.replicas(status);
+        let patience =
+            if is_planted(Bug::HealsWithoutWaiting) { Nanos(0) } else { self.replace_after };
+        let overdue = absent.iter().filter(|(_, since)| now >= **since + patience);
+        let lost: BTreeSet<(LaneId, BrokerId)> = overdue.map(|(replica, _)| *replica).collect();
+
+        let Verdict { state, mut steps, begins_at } = self.decide(now, status, &absent, &lost);
+        let wait_ms = begins_at.map_or(0, |at| (at.max(now) - now).as_millis());
+        self.status = HealingStatus { state, replicas_lost: lost.len() as u32, wait_ms };
+
+        let mut cancellations = self.cancellations(now, status);
+        cancellations.retain(&is_possible);
+        if !cancellations.is_empty() {
+            return cancellations;
+        }
+
+        // The steps of a repair are independent. Those of a share build on each other, and wait for the first one.
+        let is_ready = |step: &Operation| {
+            self.begun.iter().all(|(begun, _)| begun != step) && is_possible(step)
+        };
+        if state == HealingState::Sharing && !steps.first().is_some_and(is_ready) {
+            return Vec::new();
+        }
+        if state == HealingState::Rebuilding {
+            steps.retain(is_ready);
+        }
+        let chosen = steps_to_begin(&steps, status).into_iter().filter(|step| is_ready(step));
+        let chosen: Vec<Operation> = chosen.cloned().collect();
+        self.begun.extend(chosen.iter().map(|step| (step.clone(), now)));
+        chosen
+    }
+
+    /// The change that takes the vote from a dead broker, or spreads the votes over the racks again.
+    pub fn next_vote_change(&self, now: Monotonic, facts: &Facts<'_>) -> Option<Vec<MemberChange>> {
+        let patience = self.scaled(VOTE_PATIENCE, 2);
+        let is_dead = |id| self.absences.of_broker(id).is_some_and(|since| now >= since + patience);
+        let has_lasted =
+            |id| self.absences.present_since(id).is_some_and(|since| now >= since + patience);
+        votes::next_change(facts, &is_dead, &has_lasted)
+    }
+
+    /// The steps that cancel the copies which cannot end: their target is full, has failed, or hangs.
+    fn cancellations(&self, now: Monotonic, status: &ClusterStatusReply) -> Vec<Operation> {
+        let patience = self.scaled(VOTE_PATIENCE, 1);
+        let is_stuck = |new: &ReplicaStatus| {
+            let mut disks = status.broker(new.broker).into_iter().flat_map(|it| &it.disks);
+            let is_full = disks.any(|it| it.disk == new.files.disk && it.free_bytes == Some(0));
+            let absence = self.absences.of_broker(new.broker);
+            is_full
+                || is_on_dead_disk(status, new)
+                || absence.is_some_and(|at| now >= at + patience)
+        };
+        let cancellation = |lane: &LaneStatus| Operation::Replace {
+            lane: lane.lane,
+            replicas: lane.replicas.iter().map(|replica| replica.broker).collect(),
+        };
+        status
+            .lanes
+            .iter()
+            .filter(|lane| lane.adding.iter().any(is_stuck))
+            .map(cancellation)
+            .collect()
+    }
+
+    /// A delay, but at most this part of `replace_after`. So a short `replace_after` keeps the order of all delays.
+    fn scaled(&self, delay: Nanos, parts: u64) -> Nanos {
+        delay.min(Nanos(self.replace_after.0 / parts))
+    }
+
+    fn on_disturbance(&mut self, now: Monotonic) {
+        self.steady_at = self.steady_at.max(now + Nanos(self.replace_after.0 / 5));
+    }
+
+    /// Updates the clocks.
+    fn observe(&mut self, now: Monotonic, status: &ClusterStatusReply) {
+        let changes = self.absences.update(now, status, self.scaled(VOTE_PATIENCE, 30));
+        if changes.is_any {
+            self.on_disturbance(now);
+        }
+        // A broker that was given up must last as long as it was waited for. Otherwise each relapse would cost two copies.
+        if changes.longest_ended >= self.replace_after {
+            self.steady_at = now + self.replace_after;
+        }
+        // Such a copy belongs to an operator's command or to a repair, which may have further steps.
+        if !self.is_sharing && status.lanes.iter().any(is_being_copied) {
+            self.on_disturbance(now);
+        }
+
+        // The delay counts from the end of a step, so that a cancellation is not undone at once.
+        for (step, at) in &mut self.begun {
+            if let Operation::Replace { lane, replicas } = step
+                && let Some(known) = status.lane(*lane)
+                && known.adding.iter().any(|new| replicas.contains(&new.broker))
+            {
+                *at = now;
+            }
+        }
+        let retry_after = self.scaled(RETRY_AFTER, 1);
+        self.begun.retain(|(_, at)| now < *at + retry_after);
+
+        if let Some((lane, seen_at)) = &mut self.operator
+            && status.lane(*lane).is_some_and(LaneStatus::is_reassigning)
+        {
+            *seen_at = now;
+        }
+        let patience = self.scaled(OPERATOR_PATIENCE, 1);
+        self.operator.take_if(|(_, seen_at)| now >= *seen_at + patience);
+    }
+
+    /// `absent`: the replicas on absent brokers and disks, and since when. `lost`: those that are overdue.
+    fn decide(
+        &mut self,
+        now: Monotonic,
+        status: &ClusterStatusReply,
+        absent: &BTreeMap<(LaneId, BrokerId), Monotonic>,
+        lost: &BTreeSet<(LaneId, BrokerId)>,
+    ) -> Verdict {
+        let Some(first_absence) = absent.values().min() else { return self.share(now, status) };
+
+        if self.absences.are_too_many(status, self.replace_after)
+            && !is_planted(Bug::HealsMassFailure)
+        {
+            return Verdict::of(HealingState::TooManyAbsent);
+        }
+        if lost.is_empty() {
+            let begins_at = Some(*first_absence + self.replace_after);
+            return Verdict { begins_at, ..Verdict::of(HealingState::Waiting) };
+        }
+        if self.operator.is_some() {
+            return Verdict::of(HealingState::LeftToOperator);
+        }
+        repair(status, lost)
+    }
+
+    fn share(&mut self, now: Monotonic, status: &ClusterStatusReply) -> Verdict {
+        if !self.is_sharing && !is_share_due(status) {
+            return Verdict::of(HealingState::Idle);
+        }
+        if now < self.steady_at {
+            let begins_at = Some(self.steady_at);
+            return Verdict { begins_at, ..Verdict::of(HealingState::Settling) };
+        }
+        self.is_sharing = true;
+
+        // A plan counts neither the copies that are running nor the transfers, so each round waits for the one before.
+        let is_at_rest = |lane: &LaneStatus| {
+            lane.is_serving && lane.moving_to.is_none() && !is_being_copied(lane)
+        };
+        if !status.lanes.iter().all(is_at_rest) {
+            return Verdict::of(HealingState::Sharing);
+        }
+        match plan_share(status) {
+            Ok(steps) if !steps.is_empty() => {
+                Verdict { steps, ..Verdict::of(HealingState::Sharing) }
+            }
+            Err(reason) if reason.is_temporary() => Verdict::of(HealingState::Sharing),
+            _ => {
+                self.is_sharing = false;
+                Verdict::of(HealingState::Idle)
+            }
+        }
+    }
+}
+
+fn repair(status: &ClusterStatusReply, lost: &BTreeSet<(LaneId, BrokerId)>) -> Verdict {
+    let Ok(mut repair) = plan_repair(status, lost) else {
+        return Verdict::of(HealingState::NoQuorum);
+    };
+    if is_planted(Bug::HealingForgetsLane) {
+        repair.steps.retain(|step| !matches!(step, Operation::Replace { lane: LaneId(2), .. }));
+    }
+    if is_planted(Bug::HealingDropsCopyFirst) {
+        for step in &mut repair.steps {
+            if let Operation::Replace { lane, replicas } = step {
+                replicas
+                    .retain(|id| status.lane(*lane).is_some_and(|it| it.replica(*id).is_some()));
+            }
+        }
+    }
+
+    let is_at_work = !repair.steps.is_empty() || status.lanes.iter().any(is_being_copied);
+    let state = match repair.obstacle.filter(|_| !is_at_work) {
+        None => HealingState::Rebuilding,
+        Some(NoPlan::NoPlace { .. }) => HealingState::NoBroker,
+        Some(NoPlan::NoRoom { .. }) => HealingState::NoRoom,
+        Some(_) => HealingState::NoQuorum,
+    };
+    Verdict { steps: repair.steps, ..Verdict::of(state) }
+}
+
+fn is_being_copied(lane: &LaneStatus) -> bool {
+    lane.is_reassigning() || lane.replicas.iter().any(|it| it.files.moving_to_disk.is_some())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Takes the vote on the metadata from a dead broker, which stays a learner.
+//!
+//! ```text
+//! voters 1 2 (3), learner 4    ──► voters 1 2 4, learner (3)       (n): dead
+//! voters 1 2 3 4 (5)           ──► voters 1 2 3, learners 4 (5)
+//! ```
+//! Five voters with a dead one survive one more failure, and so do three. But three voters and a learner can heal
+//! again afterwards. When the dead broker returns, `membership.rs` makes five voters again.
+
+use std::cmp::Reverse;
+
+use corelog_protocol::ids::BrokerId;
+
+use crate::membership::{Facts, broker_of, member_id};
+use crate::raft::{MemberChange, ReplicaId};
+
+/// `has_lasted`: the broker has been present for a while, so that a vote may move there for the sake of the racks.
+pub(super) fn next_change(
+    facts: &Facts<'_>,
+    is_dead: &dyn Fn(BrokerId) -> bool,
+    has_lasted: &dyn Fn(BrokerId) -> bool,
+) -> Option<Vec<MemberChange>> {
+    let brokers = |ids: &[ReplicaId]| ids.iter().copied().filter_map(broker_of).collect::<Vec<_>>();
+    let voters = brokers(&facts.members.voters);
+    // Members that are not registered are coming or leaving, and `membership.rs` handles them first.
+    if facts.members.is_joint() || voters.iter().any(|id| facts.state.broker(*id).is_none()) {
+        return None;
+    }
+
+    let works = |id: BrokerId| (facts.is_alive)(id) && (facts.is_caught_up)(id);
+    let mut learners = brokers(&facts.members.learners);
+    learners.retain(|id| {
+        works(*id) && facts.state.broker(*id).is_some() && !facts.state.is_draining(*id)
+    });
+    let group = Group { facts, voters, learners };
+
+    let is_gone = |id: &BrokerId| *id != facts.leader && is_dead(*id) && !works(*id);
+    let (promoted, demoted) = match group.voters.iter().copied().find(is_gone) {
+        Some(dead) => match group.successor(dead) {
+            Some(successor) => (Some(successor), vec![dead]),
+            None => (None, group.shrink(dead)?),
+        },
+        None => {
+            let (from, to) = group.spread().filter(|(_, to)| has_lasted(*to))?;
+            (Some(to), vec![from])
+        }
+    };
+
+    // Both the old and the new voters must commit the change.
+    let staying = group.voters.iter().copied().filter(|id| !demoted.contains(id));
+    let next: Vec<BrokerId> = staying.chain(promoted).collect();
+    let has_quorum = |voters: &[BrokerId]| {
+        2 * voters.iter().filter(|id| **id == facts.leader || works(**id)).count() > voters.len()
+    };
+    if !has_quorum(&group.voters) || !has_quorum(&next) {
+        return None;
+    }
+
+    let promotion = promoted.map(|id| MemberChange::AddVoter(member_id(id)));
+    let demotions = demoted.into_iter().map(|id| MemberChange::AddLearner(member_id(id)));
+    Some(promotion.into_iter().chain(demotions).collect())
+}
+
+struct Group<'a> {
+    facts: &'a Facts<'a>,
+    voters: Vec<BrokerId>,
+    /// The learners that could vote now.
+    learners: Vec<BrokerId>,
+}
+
+impl Group<'_> {
+    fn rack(&self, id: BrokerId) -> &str {
+        self.facts.state.broker(id).map_or("", |record| &record.rack)
+    }
+
+    /// Number of voters in the broker's rack, other than `except`. 0 for a broker without a rack.
+    fn in_rack(&self, of: BrokerId, except: BrokerId) -> usize {
+        let rack = self.rack(of);
+        let others = self.voters.iter().filter(|id| **id != except);
+        others.filter(|id| !rack.is_empty() && self.rack(**id) == rack).count()
+    }
+
+    fn successor(&self, of: BrokerId) -> Option<BrokerId> {
+        self.learners.iter().copied().min_by_key(|id| (self.in_rack(*id, of), *id))
+    }
+
+    /// The voters to demote, so that an odd number of at least three is left without the dead one.
+    fn shrink(&self, dead: BrokerId) -> Option<Vec<BrokerId>> {
+        if self.voters.len() <= 3 {
+            return None;
+        }
+        if self.voters.len().is_multiple_of(2) {
+            return Some(vec![dead]);
+        }
+        let others =
+            self.voters.iter().copied().filter(|id| ![dead, self.facts.leader].contains(id));
+        let second = others.min_by_key(|id| {
+            (
+                (self.facts.is_alive)(*id),
+                !self.facts.state.is_draining(*id),
+                Reverse(self.in_rack(*id, dead)),
+                Reverse(*id),
+            )
+        })?;
+        Some(vec![dead, second])
+    }
+
+    /// A voter in a crowded rack, and a learner in an emptier one. A rack that has returned gets its votes back so.
+    fn spread(&self) -> Option<(BrokerId, BrokerId)> {
+        let may_move =
+            |id: &BrokerId| *id != self.facts.leader && !self.facts.state.is_draining(*id);
+        let others = self.voters.iter().copied().filter(may_move);
+        let from = others.max_by_key(|id| self.in_rack(*id, *id))?;
+        let to = self.successor(from)?;
+        (self.in_rack(to, from) < self.in_rack(from, from)).then_some((from, to))
+    }
+}

@@ -1,0 +1,54 @@
+//! Rules about healing: whether it will cure an absent broker, or needs an operator.
+
+use corelog_protocol::message::{HealingState, HealingStatus};
+
+use super::Condition;
+use super::round::Round;
+use super::wording::duration;
+
+/// Runs after the rules that report unreachable brokers.
+pub fn apply(round: &mut Round<'_>) {
+    let Some(healing) = round.reports().find_map(|(_, report)| report.healing) else { return };
+    let lost = healing.replicas_lost;
+
+    // A lack of brokers or of a quorum has a finding of its own.
+    let (summary, advice) = match healing.state {
+        HealingState::TooManyAbsent => (
+            "healing has stopped, because many brokers have vanished at once".into(),
+            "check their network and power; if they are lost for good, run `corelog cluster healing resume`",
+        ),
+        HealingState::Paused if lost > 0 => (
+            format!("healing is paused; lost replicas that wait for it: {lost}"),
+            "run `corelog cluster healing resume`",
+        ),
+        HealingState::NoRoom => (
+            format!("healing has stopped, because no disk has room; lost replicas: {lost}"),
+            "add a disk or a broker, or free space: healing leaves a tenth of each disk free",
+        ),
+        _ => return add_outlook(round, healing),
+    };
+    round.add(Condition::HealingStopped, "", summary, advice);
+}
+
+/// Tells the operator of an unreachable broker that no command may be needed.
+fn add_outlook(round: &mut Round<'_>, healing: HealingStatus) {
+    let state = round.facts.view.state();
+    let working = round.reports().filter(|(id, _)| !state.is_draining(*id)).count();
+    let replicas = usize::from(state.new_topic_replicas());
+    let outlook = match healing.state {
+        HealingState::Waiting if replicas >= 3 && working >= replicas => {
+            let wait = duration(healing.wait_ms.div_ceil(1_000));
+            format!("; without a command, healing begins to rebuild absent replicas in {wait}")
+        }
+        HealingState::Rebuilding => {
+            "; healing rebuilds the lost replicas now: see `corelog cluster healing status`".into()
+        }
+        _ => return,
+    };
+
+    for ((condition, _), finding) in &mut round.findings {
+        if *condition == Condition::BrokerUnreachable {
+            finding.advice += &outlook;
+        }
+    }
+}

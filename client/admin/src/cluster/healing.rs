@@ -1,0 +1,146 @@
+//! Shows, pauses and resumes healing.
+
+use corelog::cluster::{self, ClusterStatusReply, HealingState, HealingStatus};
+
+use crate::units::{counted, rough_duration};
+use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, results};
+
+input! {
+    /// Show what the cluster does by itself about dead brokers, dead disks and new brokers.
+    pub struct ShowHealing {}
+}
+
+impl Operation for ShowHealing {
+    type Output = Healing;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let status = session.admin.cluster()?;
+        match status.healing {
+            Some(healing) => Ok(Healing::of(healing, &status)),
+            None if status.brokers.len() == 1 => {
+                let off = HealingStatus { state: HealingState::Off, ..HealingStatus::default() };
+                let summary = "a single broker has no other copy to heal from".into();
+                Ok(Healing { summary, ..Healing::of(off, &status) })
+            }
+            None if status.brokers.iter().any(|broker| broker.is_alive.is_none()) => {
+                let message =
+                    "the controller cannot be reached, so the state of healing is unknown";
+                Err(ErrorKind::Unreachable.error(message, "see `corelog cluster status`"))
+            }
+            None => {
+                let message = "this cluster does not heal yet: that needs cluster version 3";
+                Err(ErrorKind::Refused.error(message, "run `corelog cluster upgrade`"))
+            }
+        }
+    }
+}
+
+input! {
+    /// Let the cluster begin no copy and move no vote by itself, until it is resumed. Copies that are running go on.
+    pub struct PauseHealing {}
+}
+
+impl Operation for PauseHealing {
+    type Output = HealingPause;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        session.admin.operate(&cluster::Operation::PauseHealing { is_paused: true })?;
+        Ok(HealingPause::of(true))
+    }
+}
+
+impl Change for PauseHealing {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        session.admin.check(&cluster::Operation::PauseHealing { is_paused: true })?;
+        Ok(Preview::default())
+    }
+}
+
+input! {
+    /// End a pause of healing. Replicas that have been absent for long enough are rebuilt at once,
+    /// also if many brokers have vanished together.
+    pub struct ResumeHealing {}
+}
+
+impl Operation for ResumeHealing {
+    type Output = HealingPause;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        session.admin.operate(&cluster::Operation::PauseHealing { is_paused: false })?;
+        Ok(HealingPause::of(false))
+    }
+}
+
+impl Change for ResumeHealing {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        session.admin.check(&cluster::Operation::PauseHealing { is_paused: false })?;
+        Ok(Preview::default())
+    }
+}
+
+results! {
+    struct HealingPause(paused: bool) {
+        paused: bool,
+    }
+
+    struct Healing(healing: HealingStatus, status: &ClusterStatusReply) {
+        /// `off`, `paused`, `idle`, `waiting`, `rebuilding`, `settling`, `sharing`, `left_to_operator`,
+        /// `too_many_absent`, `no_broker`, `no_room` or `no_quorum`.
+        state: &'static str = healing.state.name(),
+        summary: String = summary(healing),
+        /// Replicas that have been absent for too long, and have no complete successor yet.
+        replicas_lost: u32 = healing.replicas_lost,
+        /// Time until the work begins, while it is `waiting` or `settling`.
+        wait_ms: u64 = healing.wait_ms,
+        /// The copies to other brokers that are running, also those of an operator.
+        copies: Vec<RunningCopy> = running_copies(status),
+    }
+
+    struct RunningCopy(lane: &cluster::LaneStatus, new: &cluster::ReplicaStatus) {
+        lane: u32 = lane.lane.0,
+        to_broker: u32 = new.broker.0,
+        copied_bytes: Option<u64> = new.files.bytes,
+        total_bytes: Option<u64> = lane.bytes(),
+    }
+}
+
+fn running_copies(status: &ClusterStatusReply) -> Vec<RunningCopy> {
+    let mut copies = Vec::new();
+    for lane in &status.lanes {
+        copies.extend(lane.adding.iter().map(|new| RunningCopy::of(lane, new)));
+    }
+    copies
+}
+
+fn summary(healing: HealingStatus) -> String {
+    let lost = counted(healing.replicas_lost.into(), "lost replica");
+    let wait = rough_duration(healing.wait_ms.div_ceil(1_000));
+    match healing.state {
+        HealingState::Off => "healing is off, by `cluster.replace_after_ms = 0`".into(),
+        HealingState::Paused => {
+            format!("healing is paused, with {lost}: `corelog cluster healing resume` ends that")
+        }
+        HealingState::Idle => "healing has nothing to do".into(),
+        HealingState::Waiting => {
+            format!("a broker or a disk is absent: healing gives its replicas up in {wait}")
+        }
+        HealingState::Rebuilding => format!("healing rebuilds {lost}"),
+        HealingState::Settling => {
+            format!("healing spreads the replicas in {wait}, if the cluster stays steady")
+        }
+        HealingState::Sharing => "healing spreads replicas and leaders".into(),
+        HealingState::LeftToOperator => format!("healing leaves {lost} to an operator's command"),
+        HealingState::TooManyAbsent => {
+            "healing has stopped, because many brokers have vanished at once: \
+            bring them back, or let it go on with `corelog cluster healing resume`"
+                .into()
+        }
+        HealingState::NoBroker => {
+            format!("healing finds no broker for {lost}: add one with `corelogd add-brokers`")
+        }
+        HealingState::NoRoom => format!("healing finds no room for {lost}: add a disk or a broker"),
+        HealingState::NoQuorum => {
+            format!("healing has no quorum to copy {lost} from: see `corelog cluster status`")
+        }
+    }
+}
