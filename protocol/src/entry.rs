@@ -76,10 +76,6 @@ pub enum EntryKind {
     ProducerState = 5,
     /// New log starts of partitions.
     LogStart = 6,
-    /// The partition ends in this lane and continues in another.
-    Seal = 7,
-    /// The partition starts in this lane.
-    Open = 8,
     /// Snapshot of the lane's state before this entry. Local if its partition is [`LOCAL_PARTITION`].
     Checkpoint = 9,
     /// Has no content. Written when a lane becomes idle, to record its durable LSN. Local.
@@ -98,15 +94,13 @@ pub enum EntryKind {
 
 impl EntryKind {
     /// All kinds, ordered by number.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 13] = [
         Self::Batch,
         Self::EpochStart,
         Self::GroupOffsets,
         Self::QueueState,
         Self::ProducerState,
         Self::LogStart,
-        Self::Seal,
-        Self::Open,
         Self::Checkpoint,
         Self::Padding,
         Self::Metadata,
@@ -125,8 +119,6 @@ impl EntryKind {
             4 => Some(Self::QueueState),
             5 => Some(Self::ProducerState),
             6 => Some(Self::LogStart),
-            7 => Some(Self::Seal),
-            8 => Some(Self::Open),
             9 => Some(Self::Checkpoint),
             10 => Some(Self::Padding),
             11 => Some(Self::Metadata),
@@ -518,7 +510,7 @@ mod tests {
         assert_eq!(decode_with(59, 0x80), Err(EntryError::Reserved));
         assert_eq!(decode_with(63, 1), Err(EntryError::Magic));
         // Offsets in an entry that is not a batch, and a batch without offsets.
-        assert_eq!(decode_with(3, EntryKind::Seal.to_wire()), Err(EntryError::Counts));
+        assert_eq!(decode_with(3, EntryKind::LogStart.to_wire()), Err(EntryError::Counts));
         assert_eq!(decode_with(8, 0), Err(EntryError::Counts));
         let mut header = header_of(&body_of(b"some"), 9);
         header.base_offset = Offset(u64::MAX - 1);

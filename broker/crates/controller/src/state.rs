@@ -15,7 +15,7 @@ mod shares;
 use std::sync::Arc;
 
 use corelog_base::limits::{CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
-use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
@@ -607,8 +607,7 @@ impl State {
         for lane in lanes {
             self.partition_counts[lane.0 as usize - 1] += 1;
         }
-        let links =
-            lanes.iter().map(|&lane| LaneAssignment { lane, first_offset: Offset(0) }).collect();
+        let links = lanes.iter().map(|&lane| LaneAssignment { lane }).collect();
         (range, links)
     }
 

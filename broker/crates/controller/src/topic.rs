@@ -2,7 +2,7 @@
 
 use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_protocol::compression::UNPACKED_BYTES_MAX;
-use corelog_protocol::ids::{LaneId, Offset, PartitionId, TopicId};
+use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
@@ -116,11 +116,10 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// The lane that stores a partition from `first_offset` on.
+/// The lane that stores a partition, for its whole life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneAssignment {
     pub lane: LaneId,
-    pub first_offset: Offset,
 }
 
 /// Consecutive partition ids: `first..first + count`.

@@ -15,14 +15,14 @@
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
-//!        | count u32, count x (lane u32, first_offset u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
+//!        | count u32, count x (lane u32, 0 u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
 //!          4 their marks follow: count u32, count x u64
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::codec::{DecodeError, Field, Reader, Writer, fields};
 use corelog_base::limits::CONFIG_BYTES_MAX;
 use corelog_protocol::ids::{LaneId, TopicId};
 
@@ -234,7 +234,20 @@ impl State {
 }
 
 fields!(PartitionRange { first, count });
-fields!(LaneAssignment { lane, first_offset });
+
+/// The 0 was meant for partitions that change their lanes. It stays, since every release has written it.
+impl Field for LaneAssignment {
+    fn write(&self, writer: &mut Writer) {
+        writer.put(&(self.lane, 0u64));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.get()? {
+            (lane, 0u64) => Ok(Self { lane }),
+            _ => Err(DecodeError),
+        }
+    }
+}
 
 fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);

@@ -308,7 +308,7 @@ fn image_with_invalid_deleted_ranges_is_refused() {
 #[test]
 fn image_of_the_largest_state_fits_into_one_entry() {
     let mut state = booted(LANES_MAX as u32);
-    let link = LaneAssignment { lane: LaneId(1), first_offset: Offset(u64::MAX) };
+    let link = LaneAssignment { lane: LaneId(1) };
     let range = |number: u32| PartitionRange { first: PartitionId(number), count: 1 };
     let each = PARTITIONS_MAX / TOPICS_MAX as u32;
     let replicas: Vec<String> = (100..125).map(|partition| format!("{partition}:1")).collect();
