@@ -1,27 +1,40 @@
-//! Chooses leadership transfers by the load that lanes put on the cores of their leaders.
+//! Chooses leadership transfers that level the cores: by the load of their lanes, or in an idle cluster by their number.
+//!
+//! A lane's number decides its shard on each broker. So two busy lanes can share a core while the next one idles.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{Lane, Model};
-use crate::ids::{BrokerId, LaneId};
+use crate::ids::{BrokerId, LaneId, ShardId};
 
 /// Load differences per core below this are ignored: 64 KiB per second, or 16 requests per second.
 const LOAD_NOISE: u64 = 64 << 10;
 
+/// A shard of a broker.
+type Core = (BrokerId, ShardId);
+
+/// The transfers away from each core: each lane that prefers it, with each core that could lead that lane.
+type Transfers = BTreeMap<Core, Vec<(LaneId, Core)>>;
+
 impl Model {
+    /// The core on which the broker would lead the lane.
+    pub(super) fn core(&self, lane: LaneId, broker: BrokerId) -> Core {
+        (broker, lane.shard(self.cores(broker) as u16))
+    }
+
     /// Broker that a lane's load counts for: its preferred leader, or the current one while that broker cannot lead.
     fn load_bearer(&self, lane: &Lane) -> Option<BrokerId> {
         lane.replicas.first().copied().filter(|id| self.candidates.contains(id)).or(lane.leader)
     }
 
-    /// Total load of each broker that may get more.
-    fn loads(&self) -> BTreeMap<BrokerId, u64> {
-        let mut loads: BTreeMap<BrokerId, u64> =
-            self.candidates.iter().map(|id| (*id, 0)).collect();
-        for lane in self.lanes.values() {
-            let total = self.load_bearer(lane).and_then(|id| loads.get_mut(&id));
-            if let (Some(total), Some(load)) = (total, lane.load) {
-                *total = total.saturating_add(load);
+    /// Total load of each core that leads a lane, on the brokers that may get more.
+    fn loads(&self) -> BTreeMap<Core, u64> {
+        let mut loads: BTreeMap<Core, u64> = BTreeMap::new();
+        for (id, lane) in &self.lanes {
+            if let Some(broker) = self.load_bearer(lane).filter(|id| self.candidates.contains(id)) {
+                let total = loads.entry(self.core(*id, broker)).or_default();
+                *total = total.saturating_add(lane.load.unwrap_or(0));
             }
         }
         loads
@@ -40,40 +53,105 @@ impl Model {
         self.lanes.iter().find(|(_, lane)| !is_measured(lane)).map(|(id, _)| *id)
     }
 
-    /// Next transfer that relieves one of the most loaded brokers. The higher load per core of the two brokers must
-    /// fall by at least a tenth of the maximum. So no transfer is undone by the next, and the sequence ends.
+    fn transfers(&self) -> Transfers {
+        let mut transfers = Transfers::new();
+        for (id, lane) in &self.lanes {
+            let Some((from, others)) = lane.replicas.split_first() else { continue };
+            let targets = others.iter().filter(|to| self.candidates.contains(to));
+            let known = transfers.entry(self.core(*id, *from)).or_default();
+            known.extend(targets.map(|to| (*id, self.core(*id, *to))));
+        }
+        transfers
+    }
+
+    /// Next transfer that relieves one of the most loaded cores. The higher load of the two cores must fall by at
+    /// least a tenth of the maximum. So no transfer is undone by the next, and the sequence ends.
     pub(super) fn next_load_transfer(&self) -> Option<(LaneId, BrokerId)> {
         let loads = self.loads();
-        let by_core = loads.iter().map(|(id, load)| (load / self.cores(*id), *id));
-        let mut by_load: Vec<(u64, BrokerId)> = by_core.collect();
-        by_load.sort_by_key(|(load, id)| (std::cmp::Reverse(*load), *id));
-        let most = by_load.first()?.0;
+        let transfers = self.transfers();
+        let mut by_load: Vec<(Core, u64)> = loads.clone().into_iter().collect();
+        by_load.sort_by_key(|(_, load)| Reverse(*load));
+        let most = by_load.first()?.1;
         let tenth = most.div_ceil(10).max(LOAD_NOISE);
-        // Includes brokers with nearly the maximum load: if two share the maximum, each gives away a lane.
-        let most_loaded = by_load.into_iter().filter(|(load, _)| most - load < tenth);
-        most_loaded.into_iter().find_map(|(load_now, from)| {
-            let (after, lane, to) = self.best_transfer_from(from, &loads)?;
+        // Keeps cores with nearly the maximum load: if two share the maximum, each gives away a lane.
+        by_load.retain(|(_, load)| most - load < tenth);
+
+        by_load.into_iter().find_map(|(from, load_now)| {
+            let outcomes = transfers.get(&from)?.iter().map(|&(lane, to)| {
+                let load = self.lanes[&lane].load.unwrap_or(0);
+                let target_load = loads.get(&to).copied().unwrap_or(0).saturating_add(load);
+                (target_load.max(load_now.saturating_sub(load)), lane, to.0)
+            });
+            let (after, lane, to) = outcomes.min()?;
             (load_now.saturating_sub(after) >= tenth).then_some((lane, to))
         })
     }
 
-    /// Best transfer away from `from`: the one with the lowest resulting load per core on the more loaded of the two
-    /// brokers. Returns that load, the lane and the target.
-    fn best_transfer_from(
-        &self,
-        from: BrokerId,
-        loads: &BTreeMap<BrokerId, u64>,
-    ) -> Option<(u64, LaneId, BrokerId)> {
-        let load_now = *loads.get(&from)?;
-        let led = self.lanes.iter().filter(|(_, lane)| lane.replicas.first() == Some(&from));
-        let transfers = led.flat_map(|(id, lane)| {
-            let load = lane.load.unwrap_or(0);
-            let others = lane.replicas.iter().skip(1);
-            others.filter_map(move |to| {
-                let target_load = loads.get(to)?.saturating_add(load) / self.cores(*to);
-                Some((target_load.max(load_now.saturating_sub(load) / self.cores(from)), *id, *to))
-            })
+    /// Next chain of transfers. Its first core, one of those that lead the most lanes, leads one lane less afterwards.
+    /// Its last core leads one more, and still fewer than the first did. Cores in between pass one on before they get
+    /// one, so a plan that is computed anew after each step continues the chain.
+    pub(super) fn next_leadership_chain(&self) -> Option<Vec<(LaneId, BrokerId)>> {
+        let mut counts: BTreeMap<Core, usize> = BTreeMap::new();
+        let mut leads: BTreeMap<BrokerId, usize> = BTreeMap::new();
+        for (id, lane) in &self.lanes {
+            if let Some(broker) = lane.replicas.first().filter(|id| self.candidates.contains(id)) {
+                *counts.entry(self.core(*id, *broker)).or_default() += 1;
+                *leads.entry(*broker).or_default() += 1;
+            }
+        }
+
+        // A lane that has a core of its own stays there.
+        let mut crowded: Vec<(Core, usize)> = counts.clone().into_iter().collect();
+        crowded.retain(|(_, count)| *count > 1);
+        crowded.sort_by_key(|(_, count)| Reverse(*count));
+        let count_of = |core: Core| counts.get(&core).copied().unwrap_or(0);
+        let leads_of = |broker: BrokerId| leads.get(&broker).copied().unwrap_or(0);
+        let transfers = self.transfers();
+
+        // No chain can end below the emptiest core. That spares a level cluster all searches.
+        let fewest = transfers.values().flatten().map(|(_, to)| count_of(*to)).min()?;
+        let mut too_crowded = crowded.iter().take_while(|(_, count)| fewest + 1 < *count);
+        let chain = too_crowded.find_map(|&(from, count)| {
+            chain_from(&transfers, from, |core| count_of(core) + 1 < count)
         });
-        transfers.min()
+
+        // The cores are level. The lanes that are left over should not all be on one broker.
+        chain.or_else(|| {
+            crowded.iter().find_map(|&(from, count)| {
+                let most = self.per_core(leads_of(from.0), from.0);
+                let (lane, to) = transfers.get(&from)?.iter().copied().find(|&(_, to)| {
+                    count_of(to) < count && self.per_core(leads_of(to.0) + 1, to.0) < most
+                })?;
+                Some(vec![(lane, to.0)])
+            })
+        })
     }
+}
+
+fn chain_from(
+    transfers: &Transfers,
+    from: Core,
+    is_end: impl Fn(Core) -> bool,
+) -> Option<Vec<(LaneId, BrokerId)>> {
+    // Breadth-first search: for each core reached, the lane that it gets and the core that gives it.
+    let mut reached: BTreeMap<Core, Option<(LaneId, Core)>> = BTreeMap::from([(from, None)]);
+    let mut queue = VecDeque::from([from]);
+    while let Some(gives) = queue.pop_front() {
+        if is_end(gives) {
+            let mut chain = Vec::new();
+            let mut at = gives;
+            while let Some(Some((lane, before))) = reached.get(&at) {
+                chain.push((*lane, at.0));
+                at = *before;
+            }
+            return Some(chain);
+        }
+        for &(lane, gets) in transfers.get(&gives).into_iter().flatten() {
+            reached.entry(gets).or_insert_with(|| {
+                queue.push_back(gets);
+                Some((lane, gives))
+            });
+        }
+    }
+    None
 }

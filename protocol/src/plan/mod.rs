@@ -12,7 +12,7 @@ mod load;
 mod resize;
 mod standing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 pub use concurrency::{STEPS_AT_ONCE_MAX, steps_to_begin};
 pub use disks::plan_disk_drain;
@@ -188,7 +188,7 @@ pub fn plan_removal(
 ///
 ///  1. Replicas: spread over all racks, and then moved until no further move would level the replicas per core. Among
 ///     equal brokers, the counts then differ by one at most, as far as racks permit.
-///  2. Leadership: lanes are transferred until no transfer lowers the highest load per core by a tenth. Load is
+///  2. Leadership: lanes are transferred until no transfer relieves one of the busiest cores by a tenth. Load is
 ///     measured by the lanes' leaders. In an idle cluster, the preferred leaders are spread evenly instead.
 ///  3. New lanes: if there are fewer lanes than cores, each broker with a core that leads no lane gets one new lane per
 ///     shard.
@@ -351,6 +351,12 @@ impl Model {
 
     fn copies(&self, broker: BrokerId) -> usize {
         self.lanes.values().filter(|lane| lane.replicas.contains(&broker)).count()
+    }
+
+    /// Number of the broker's replicas on the core that this lane has there, or would have.
+    fn copies_beside(&self, id: LaneId, broker: BrokerId) -> usize {
+        let held = self.lanes.iter().filter(|(_, lane)| lane.replicas.contains(&broker));
+        held.filter(|(other, _)| self.core(**other, broker) == self.core(id, broker)).count()
     }
 
     /// Number of lanes whose preferred leader is this broker. Includes lanes with a single replica.
@@ -532,55 +538,13 @@ impl Model {
                             lane.leader == Some(from),
                             lane.replicas.first() == Some(&from),
                             self.follows(lane, to),
+                            self.copies_beside(**id, to),
+                            std::cmp::Reverse(self.copies_beside(**id, from)),
                             **id,
                         )
                     });
                 if let Some((lane, _)) = best {
                     return Some((*lane, from, to));
-                }
-            }
-        }
-        None
-    }
-
-    /// Next chain of transfers. Its first broker, one of those that lead the most lanes per core, leads one lane less
-    /// afterwards. Its last broker leads one more, and still fewer than the first did. Brokers in between pass one on
-    /// before they get one, so a plan that is computed anew after each step continues the chain.
-    fn next_leadership_chain(&self) -> Option<Vec<(LaneId, BrokerId)>> {
-        let mut by_count = self.candidates.clone();
-        by_count.sort_by_key(|id| (std::cmp::Reverse(self.per_core(self.leads(*id), *id)), *id));
-        by_count.iter().find_map(|from| self.chain_from(*from))
-    }
-
-    fn chain_from(&self, from: BrokerId) -> Option<Vec<(LaneId, BrokerId)>> {
-        if self.leads(from) as u64 <= self.cores(from) {
-            // Every lane has a core of its own already.
-            return None;
-        }
-        let most = self.per_core(self.leads(from), from);
-        // Breadth-first search: for each broker reached, the lane that it gets and the broker that gives it.
-        let mut reached: BTreeMap<BrokerId, Option<(LaneId, BrokerId)>> = BTreeMap::new();
-        reached.insert(from, None);
-        let mut queue = VecDeque::from([from]);
-        while let Some(gives) = queue.pop_front() {
-            if self.per_core(self.leads(gives) + 1, gives) < most {
-                let mut chain = Vec::new();
-                let mut at = gives;
-                while let Some(Some((lane, before))) = reached.get(&at) {
-                    chain.push((*lane, at));
-                    at = *before;
-                }
-                return Some(chain);
-            }
-            for (id, lane) in &self.lanes {
-                if lane.replicas.first() != Some(&gives) {
-                    continue;
-                }
-                for gets in lane.replicas.iter().skip(1).filter(|it| self.candidates.contains(it)) {
-                    if !reached.contains_key(gets) {
-                        reached.insert(*gets, Some((*id, gives)));
-                        queue.push_back(*gets);
-                    }
                 }
             }
         }

@@ -190,6 +190,41 @@ fn broker_with_more_cores_gets_more_replicas_and_lanes() {
 }
 
 #[test]
+fn lanes_that_share_a_core_are_parted_although_the_brokers_are_level() {
+    // Each broker leads two lanes, both on the same one of its two shards.
+    let lanes = "123 231 123 231 312 213 312 132";
+    let led_by_cores = |status: &ClusterStatusReply| {
+        let cores = status.lanes.iter().map(|lane| (lane.preferred(), lane.lane.shard(2)));
+        cores.collect::<std::collections::BTreeSet<_>>().len()
+    };
+    let mut idle = status(lanes, "---");
+    idle.brokers.iter_mut().for_each(|broker| broker.shards = 2);
+    assert_eq!(led_by_cores(&idle), 4);
+    balance(&mut idle);
+    assert_eq!(led_by_cores(&idle), 6);
+
+    let mut busy = loaded(lanes, &[9, 9, 9, 9, 0, 0, 0, 0]);
+    busy.brokers.iter_mut().for_each(|broker| broker.shards = 2);
+    balance(&mut busy);
+    busy.lanes.truncate(4);
+    assert_eq!(led_by_cores(&busy), 4);
+}
+
+#[test]
+fn sixteen_lanes_of_two_cores_are_spread_over_eight() {
+    for copies in ["1", "123"] {
+        let mut status = status(&[copies; 16].join(" "), "----");
+        status.brokers.iter_mut().for_each(|broker| broker.shards = 2);
+        balance(&mut status);
+        let mut led = BTreeMap::new();
+        for lane in &status.lanes {
+            *led.entry((lane.preferred(), lane.lane.shard(2))).or_insert(0) += 1;
+        }
+        assert!(led.len() == 8 && led.values().all(|count| *count <= 3), "{led:?}");
+    }
+}
+
+#[test]
 fn idle_cores_get_new_lanes_when_lanes_are_fewer_than_cores() {
     let mut status = status("123 231 312", "----");
     status.brokers[3].shards = 2;

@@ -1,24 +1,25 @@
 //! Automatic balancing of lane leaders by load. At each check, the controller leader transfers at most one lane from
-//! the most loaded broker to another one. Pure: facts in, at most one command out.
+//! an overloaded core to another broker. Pure: facts in, at most one command out.
 //!
-//! All loads are per core: on a broker with two cores, each has half of the broker's load.
+//! It compares cores, not brokers. A lane's number decides its shard, so two busy lanes can share one while the next idles.
 //!
 //! ```text
-//! broker 1: 60 + 40    broker 2: 10    broker 3: 10    mean 40. Broker 1 has 90 more than broker 3: above a quarter of the mean
-//!        same at the next check: the 40 go to 2        broker 1 then has 60, 40 less than before: above a tenth
-//! broker 1: 60         broker 2: 50    broker 3: 10    no transfer lowers the higher load of the two brokers by a tenth,
-//!                                                      so nothing changes
+//! core A: 60 + 40    core B: 10    core C: 10    mean 40. A has 90 more than C: above a quarter of the mean
+//!      same at the next check: the 40 go to B    A then has 60, 40 less than before: above a tenth
+//! core A: 60         core B: 50    core C: 10    no transfer lowers the higher load of two cores by a tenth,
+//!                                                so nothing changes
 //! ```
 //! Balancing is slow on purpose. It pauses while any lane is in transfer or any load is unknown. An imbalance has to
 //! persist for two checks, also after each transfer. A transfer works as if an operator had ordered it: nothing is
 //! lost, and its target becomes the preferred leader. The same figures can never undo it, because the higher load of
-//! the two brokers has decreased.
+//! the two cores has decreased.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{BALANCE_INTERVAL_NS, LOAD_NOISE};
-use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
 
 use super::command::Command;
 use super::failover::Failover;
@@ -45,19 +46,19 @@ impl Default for BalanceConfig {
 pub struct Balancer {
     config: BalanceConfig,
     next_check: Monotonic,
-    /// The overloaded broker of the last check.
-    overloaded: Option<BrokerId>,
+    /// The overloaded cores of the last check.
+    overloaded: Vec<Core>,
 }
 
 impl Balancer {
     pub fn new(config: BalanceConfig) -> Self {
-        Self { config, next_check: Monotonic(0) + config.every, overloaded: None }
+        Self { config, next_check: Monotonic(0) + config.every, overloaded: Vec::new() }
     }
 
     /// Forgets earlier checks, when this broker becomes the controller leader.
     pub fn reset(&mut self, now: Monotonic) {
         self.next_check = now + self.config.every;
-        self.overloaded = None;
+        self.overloaded.clear();
     }
 
     /// Time of the next check.
@@ -68,36 +69,29 @@ impl Balancer {
     /// Checks the loads. Returns a command to propose. If it is not proposed, the next check returns it again.
     pub fn check(&mut self, now: Monotonic, state: &State, failover: &Failover) -> Option<Command> {
         self.next_check = now + self.config.every;
-        let before = self.overloaded.take();
+        let before = std::mem::take(&mut self.overloaded);
         let spread = LoadDistribution::of(state, failover, now)?;
-        let burdened = spread.overloaded(self.config.noise)?;
-        let best = spread.best_transfer(burdened, self.config.noise);
-        let Some((lane, to)) = best.filter(|_| before == Some(burdened)) else {
-            self.overloaded = Some(burdened);
+        let overloaded = spread.overloaded(self.config.noise);
+        let mut lasting = overloaded.iter().filter(|core| before.contains(core));
+        let Some((lane, to)) =
+            lasting.find_map(|core| spread.best_transfer(*core, self.config.noise))
+        else {
+            self.overloaded = overloaded;
             return None;
         };
         transfer(state, lane, to, failover, now).ok()
     }
 }
 
-/// Loads of all brokers and lanes.
+/// A shard of a broker.
+type Core = (BrokerId, ShardId);
+
+/// Loads of all cores and lanes.
 struct LoadDistribution<'a> {
-    /// All brokers that could lead.
-    brokers: BTreeMap<BrokerId, BrokerLoad>,
+    state: &'a State,
+    /// All cores of the brokers that could lead.
+    cores: BTreeMap<Core, u64>,
     lanes: Vec<LaneCost<'a>>,
-}
-
-#[derive(Clone, Copy)]
-struct BrokerLoad {
-    total: u64,
-    cores: u64,
-}
-
-impl BrokerLoad {
-    /// Load per core if the broker has this total load.
-    fn by_core(self, total: u64) -> u64 {
-        total / self.cores
-    }
 }
 
 struct LaneCost<'a> {
@@ -115,10 +109,10 @@ impl<'a> LoadDistribution<'a> {
         }
 
         let could_lead = |id: BrokerId| failover.brokers.could_lead(id, now);
-        let able = state.brokers().filter(|broker| could_lead(broker.id));
-        let bearer = |cores: u16| BrokerLoad { total: 0, cores: u64::from(cores.max(1)) };
-        let mut bearers: BTreeMap<BrokerId, BrokerLoad> =
-            able.map(|broker| (broker.id, bearer(broker.shards))).collect();
+        let mut cores: BTreeMap<Core, u64> = BTreeMap::new();
+        for broker in state.brokers().filter(|broker| could_lead(broker.id)) {
+            cores.extend((0..broker.shards).map(|shard| ((broker.id, ShardId(shard)), 0)));
+        }
 
         let mut lanes = Vec::new();
         for lane in state.lanes().iter().filter(|lane| lane.is_replicated()) {
@@ -134,46 +128,53 @@ impl<'a> LoadDistribution<'a> {
             let progress = failover.progress(lane, now)?;
             let load = failover.load(lane.id).filter(|load| load.epoch == lane.epoch)?;
             let load = load.rates.load(lane.replicas.len() - 1);
-            let total = &mut bearers.get_mut(&leader)?.total;
+            let total = cores.get_mut(&core_of(state, lane.id, leader)?)?;
             *total = total.saturating_add(load);
             let keep_up = progress.followers.iter().all(|follower| follower.is_caught_up);
             let is_free = keep_up && lane.target_replicas.is_none();
             lanes.push(LaneCost { lane, load, is_movable: is_free });
         }
-        Some(Self { brokers: bearers, lanes })
+        Some(Self { state, cores, lanes })
     }
 
-    /// The broker with the highest load per core, if it exceeds the lowest one by more than a quarter of the mean.
-    /// `None` if the whole cluster is nearly idle: then an operator may have distributed the lanes by number.
-    fn overloaded(&self, noise: u64) -> Option<BrokerId> {
-        let total = self.brokers.values().fold(0, |sum: u64, load| sum.saturating_add(load.total));
-        if total <= noise.saturating_mul(self.brokers.len() as u64) {
-            return None;
+    /// The cores within a tenth of the highest load that exceed the lowest by more than a quarter of the mean, the busiest first.
+    /// None if the whole cluster is nearly idle: then an operator may have distributed the lanes by number.
+    fn overloaded(&self, noise: u64) -> Vec<Core> {
+        let sum: u128 = self.cores.values().map(|load| u128::from(*load)).sum();
+        let brokers = self.cores.keys().filter(|(_, shard)| *shard == ShardId(0)).count();
+        if sum <= u128::from(noise) * brokers as u128 {
+            return Vec::new();
         }
-        let by_core = || self.brokers.iter().map(|(id, load)| (load.by_core(load.total), *id));
-        let least = by_core().map(|(load, _)| load).min()?;
-        let (most, burdened) = by_core().max_by_key(|(load, _)| *load)?;
-        let sum: u128 = by_core().map(|(load, _)| u128::from(load)).sum();
-        let difference = most - least;
-        // 4 x difference > mean
-        let is_skewed = 4 * u128::from(difference) * self.brokers.len() as u128 > sum;
-        (is_skewed && difference > noise).then_some(burdened)
+
+        let count = self.cores.len() as u128;
+        let least = self.cores.values().copied().min().unwrap_or(0);
+        let most = self.cores.values().copied().max().unwrap_or(0);
+        let is_overloaded = |load: u64| {
+            let difference = load - least;
+            // 4 x difference > mean
+            let is_skewed = 4 * u128::from(difference) * count > sum;
+            is_skewed && difference > noise && most - load <= most / 10
+        };
+        let mut cores: Vec<(&Core, &u64)> = self.cores.iter().collect();
+        cores.retain(|(_, load)| is_overloaded(**load));
+        cores.sort_by_key(|(_, load)| Reverse(**load));
+        cores.into_iter().map(|(core, _)| *core).collect()
     }
 
-    /// The transfer from this broker that leaves the lowest load on the more loaded of the two brokers. `None` if
-    /// that is not at least a tenth below the current load of this broker.
-    fn best_transfer(&self, from: BrokerId, noise: u64) -> Option<(LaneId, BrokerId)> {
-        let gives = *self.brokers.get(&from)?;
-        let most = gives.by_core(gives.total);
-        let of_it =
-            self.lanes.iter().filter(|cost| cost.is_movable && cost.lane.leader_id() == Some(from));
+    /// The transfer from this core that leaves the lowest load on the more loaded of the two cores. `None` if that is
+    /// not at least a tenth below the current load of this core.
+    fn best_transfer(&self, from: Core, noise: u64) -> Option<(LaneId, BrokerId)> {
+        let most = *self.cores.get(&from)?;
+        let is_led_there = |lane: &LaneRecord| {
+            lane.leader_id().and_then(|leader| core_of(self.state, lane.id, leader)) == Some(from)
+        };
+        let of_it = self.lanes.iter().filter(|cost| cost.is_movable && is_led_there(cost.lane));
         let transfers = of_it.flat_map(|cost| {
             let targets = cost.lane.replicas.iter().map(|replica| replica.broker);
-            targets.filter(|to| *to != from).filter_map(|to| {
-                let gets = *self.brokers.get(&to)?;
-                let comes_to = gets.by_core(gets.total.saturating_add(cost.load));
-                let stays = gives.by_core(gives.total.saturating_sub(cost.load));
-                Some((comes_to.max(stays), cost.lane.id, to))
+            targets.filter(|to| *to != from.0).filter_map(|to| {
+                let gets = self.cores.get(&core_of(self.state, cost.lane.id, to)?)?;
+                let after = gets.saturating_add(cost.load).max(most.saturating_sub(cost.load));
+                Some((after, cost.lane.id, to))
             })
         });
         let (after, lane, to) = transfers.min()?;
@@ -181,6 +182,11 @@ impl<'a> LoadDistribution<'a> {
         let is_worth_it = gain > noise && u128::from(gain) * 10 >= u128::from(most);
         is_worth_it.then_some((lane, to))
     }
+}
+
+/// The core on which the broker would lead the lane.
+fn core_of(state: &State, lane: LaneId, broker: BrokerId) -> Option<Core> {
+    Some((broker, lane.shard(state.broker(broker)?.shards)))
 }
 
 #[cfg(test)]

@@ -195,9 +195,21 @@ fn broker_with_more_cores_gets_more_load() {
     town.assert_quiet(10);
     let lanes = [("123", 30_000), ("123", 30_000), ("231", 60_000), ("312", 60_000)];
     let mut town = TestCluster::with_cores(&[1, 4, 1], &lanes);
-    assert_eq!((town.look(), town.look()), (None, Some((4, 2))));
+    assert_eq!((town.look(), town.look()), (None, Some((1, 2))));
     let mut town = TestCluster::new(3, &lanes);
     assert_eq!((town.look(), town.look()), (None, None));
+}
+
+#[test]
+fn busy_lanes_on_one_core_are_parted_although_the_brokers_are_level() {
+    // Lanes 1 and 3 share shard 0 of broker 1, and lanes 2 and 4 share shard 1 of broker 2.
+    let lanes = [("12", 50_000), ("21", 50_000), ("12", 50_000), ("21", 50_000)];
+    let mut town = TestCluster::with_cores(&[2, 2], &lanes);
+    for expected in [(1, 2), (2, 1)] {
+        assert_eq!((town.look(), town.look()), (None, Some(expected)));
+        town.transfer(expected);
+    }
+    town.assert_quiet(10);
 }
 
 /// A disturbance of the cluster.
