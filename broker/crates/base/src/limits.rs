@@ -64,6 +64,8 @@ pub const SHARDS_MAX: u16 = 1024;
 
 /// Lanes led per shard.
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
+/// Lanes are added for many partitions until a shard leads so many.
+pub const LANES_PER_SHARD_GROWN_DEFAULT: u16 = 8;
 pub const LANES_PER_SHARD_MAX: u16 = 64;
 
 /// Memory budget of a shard, unless the driver has chosen one by the memory of the host.

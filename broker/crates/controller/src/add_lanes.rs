@@ -1,4 +1,4 @@
-//! Replicas of the lanes that are added to a cluster that has grown.
+//! The lanes that are added to a cluster: for new cores, and for many partitions.
 //!
 //! As for the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
 //! They go to racks without a replica first, then to brokers with the fewest replicas per core.
@@ -11,9 +11,16 @@ use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::Operation;
 
 use super::broker::BrokerRecord;
-use super::lane::LaneReplica;
+use super::command::Command;
+use super::lane::{LaneRecord, LaneReplica};
+use super::operation::Observed;
 use super::state::State;
 use super::usage::Usage;
+
+/// Lanes are added when each one has so many partitions.
+const FULL_LANE_PARTITIONS: u32 = 256;
+/// Lanes are added for partitions only up to this number. Each one costs flushes.
+const LANES_FOR_PARTITIONS_MAX: usize = 48;
 
 /// Replicas of a new lane: the wanted number, but no more than the largest replica set has now.
 pub(crate) fn replication_factor(state: &State) -> usize {
@@ -48,6 +55,49 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
         idle[shard_of(up_to)] = false;
     }
     Some(Operation::AddLanes { broker: broker.id, up_to })
+}
+
+/// The command that gives every shard one more lane to lead, if all lanes are full of partitions.
+///
+/// A partition never leaves its lane. So only lanes that exist while partitions are created can carry them to the cores
+/// and brokers that come later. `per_shard_max` bounds the mean number of lanes that a shard leads.
+pub fn for_many_partitions(
+    state: &State,
+    observed: Observed<'_>,
+    per_shard_max: u16,
+) -> Option<Command> {
+    let is_full = |lane: &LaneRecord| state.partition_count_of(lane.id) >= FULL_LANE_PARTITIONS;
+    if state.lanes().is_empty() || !state.lanes().iter().all(is_full) {
+        return None;
+    }
+
+    // A broker without replicas is new or about to be removed.
+    let has_replicas =
+        |broker: &&BrokerRecord| state.lanes().iter().any(|lane| lane.replica(broker.id).is_some());
+    let leaders: Vec<&BrokerRecord> = match observed.cluster {
+        Some(_) => observed.candidates(state).filter(has_replicas).collect(),
+        None => vec![observed.own],
+    };
+    let shards: usize = leaders.iter().map(|broker| usize::from(broker.shards)).sum();
+    let lanes_max = LANES_FOR_PARTITIONS_MAX.min(shards * usize::from(per_shard_max));
+    if state.lanes().len() + shards > lanes_max {
+        return None;
+    }
+
+    // All brokers get their lanes in one command. Otherwise the next partitions would all go to the first of them.
+    let first = LaneId(state.lanes().len() as u32 + 1);
+    let mut grown = state.clone();
+    let mut lanes = Vec::new();
+    for leader in &leaders {
+        let others: Vec<&BrokerRecord> =
+            leaders.iter().copied().filter(|other| other.id != leader.id).collect();
+        let count = grown.lanes().len() as u32;
+        let up_to = LaneId(count + u32::from(leader.shards));
+        let sets = new_replica_sets(&grown, observed.usage, leader, &others, up_to)?;
+        lanes.extend(sets.iter().cloned());
+        grown.apply(&Command::LanesAdd { first: LaneId(count + 1), lanes: sets });
+    }
+    Some(Command::LanesAdd { first, lanes })
 }
 
 /// Chooses replicas for all missing lanes through `up_to`, the leader first. `None` if there are too few other
@@ -106,7 +156,6 @@ pub(crate) fn new_replica_sets(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Command;
     use crate::boot::boot_command;
 
     /// Brokers with these racks (`-`: none). The first `first` brokers began the cluster, with one lane each.

@@ -49,7 +49,10 @@ impl Observed<'_> {
     }
 
     /// The brokers that may get replicas: reachable, and not draining.
-    fn candidates<'s>(&self, state: &'s State) -> impl Iterator<Item = &'s BrokerRecord> {
+    pub(crate) fn candidates<'s>(
+        &self,
+        state: &'s State,
+    ) -> impl Iterator<Item = &'s BrokerRecord> {
         state.brokers().filter(|broker| {
             self.reachable(state, broker.id).is_ok() && !state.is_draining(broker.id)
         })

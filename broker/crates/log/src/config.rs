@@ -110,6 +110,25 @@ pub struct LogConfig {
     pub fill_commit_bytes_max: usize,
 }
 
+impl crate::Log {
+    /// Takes over the limits that are shares of a shard's memory and disk.
+    ///
+    /// Memory above a lower share is not taken back, but is not used again once it is free. The bound of the producers
+    /// holds from the next epoch on.
+    pub fn take_shares_of(&mut self, other: &LogConfig) {
+        let config = &mut self.common.config;
+        config.commits_in_flight_max = other.commits_in_flight_max;
+        config.producers_max = other.producers_max;
+        config.uncommitted_max = other.uncommitted_max;
+        config.transaction_items_max = other.transaction_items_max;
+        config.tail_cache_bytes = other.tail_cache_bytes;
+        config.read_bytes_max = other.read_bytes_max;
+        config.scrub_bytes_per_second = other.scrub_bytes_per_second;
+        config.key_table_bytes = other.key_table_bytes;
+        config.check();
+    }
+}
+
 impl LogConfig {
     pub fn new(
         lane: LaneId,

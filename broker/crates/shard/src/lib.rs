@@ -127,6 +127,11 @@ impl Shard {
         self.parts.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
     }
 
+    /// Settings of the log of each lane that has a replica here.
+    pub fn log_configs(&self) -> impl Iterator<Item = &corelog_log::LogConfig> {
+        self.parts.lanes().iter().map(|lane| lane.log().config())
+    }
+
     /// Number of established links to shards of other brokers.
     pub fn peer_links_up(&self) -> u64 {
         self.parts.connections().links().links_up()

@@ -25,9 +25,10 @@ pub use admin::AdminSettings;
 pub use cluster::{ClusterSettings, NamedBroker};
 use corelog_base::limits::{
     COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
-    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_MAX,
-    PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
-    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_GROWN_DEFAULT,
+    LANES_PER_SHARD_MAX, PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT,
+    SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN,
+    SHARDS_MAX,
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
@@ -105,8 +106,10 @@ pub struct LogSettings {
     pub segment_bytes: u64,
     /// Rate at which each shard verifies the checksums of its older segments. 0: never.
     pub scrub_bytes_per_second: u64,
-    /// Lanes led per shard. Fixed at the first start of a data directory.
+    /// Lanes led per shard at the first start of a data directory.
     pub lanes_per_shard: u32,
+    /// Lanes are added for many partitions until a shard leads so many.
+    pub lanes_per_shard_max: u32,
     /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
     pub commits_in_flight: u32,
     /// How a commit becomes durable.
@@ -223,6 +226,7 @@ impl Default for LogSettings {
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
             lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
+            lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
             commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
             flush: FlushMethod::Fdatasync,
         }
@@ -402,6 +406,7 @@ impl Config {
         within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
         within!(log.scrub_bytes_per_second, 0, 1 << 30);
         within!(log.lanes_per_shard, 1, u64::from(LANES_PER_SHARD_MAX));
+        within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
         within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);
         within!(memory.io_bytes, 64 << 10, 1 << 30);
         if self.memory.shard_bytes != 0 {

@@ -17,7 +17,7 @@ use corelog_controller::state::Outcome;
 use corelog_controller::status::ReplicationStatus;
 use corelog_controller::supervisor::Supervisor;
 use corelog_controller::usage::Usage;
-use corelog_controller::{Change, Command, LiveCluster, Observed, State, add_lanes};
+use corelog_controller::{BrokerRecord, Change, Command, LiveCluster, Observed, State, add_lanes};
 use corelog_log::RecoveryReport;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
@@ -59,6 +59,10 @@ pub(crate) struct Controller {
     view_check: ViewCheck,
     /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
     with_proposed_topics: Option<State>,
+    /// The version of the state that was last checked for full lanes.
+    lanes_checked_version: u64,
+    /// The number of lanes to which a command in flight adds more.
+    lanes_growing_from: Option<usize>,
     /// Ticks of the group since the start.
     ticks: u64,
     /// The last controller leader other than this broker.
@@ -93,6 +97,8 @@ impl Controller {
             usage: Usage::default(),
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
+            lanes_checked_version: 0,
+            lanes_growing_from: None,
             ticks: 0,
             last_leader: None,
             members_changed: false,
@@ -328,6 +334,12 @@ impl Controller {
         config: &ShardConfig,
         change: &Change,
     ) -> Result<Command, Outcome> {
+        let own = own_record(config);
+        let command = change.command(self.metadata.state(), Some(self.observed(&own)))?;
+        Ok(self.place_behind_proposals(change).unwrap_or(command))
+    }
+
+    fn observed<'a>(&'a self, own: &'a BrokerRecord) -> Observed<'a> {
         let cluster = match (&self.supervisor, self.group.members()) {
             (Some(supervisor), Some(members)) => {
                 let failover = &supervisor.failover;
@@ -335,15 +347,34 @@ impl Controller {
             }
             _ => None,
         };
-        let observed = Observed { usage: &self.usage, own: &own_record(config), cluster };
-        let command = change.command(self.metadata.state(), Some(observed))?;
-        Ok(self.place_behind_proposals(change).unwrap_or(command))
+        Observed { usage: &self.usage, own, cluster }
+    }
+
+    /// The command that adds lanes for many partitions, if it is due. It does not wait for other proposals: topics
+    /// are often created in one long run.
+    pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
+        let state = self.metadata.state();
+        let count = state.lanes().len();
+        let is_in_flight = self.group.has_proposals() && self.lanes_growing_from == Some(count);
+        if self.lanes_checked_version == state.version() || !self.is_leading() || is_in_flight {
+            return None;
+        }
+        self.lanes_checked_version = state.version();
+
+        let own = own_record(config);
+        let command =
+            add_lanes::for_many_partitions(state, self.observed(&own), config.lanes_per_shard_max)?;
+        self.lanes_growing_from = Some(count);
+        Some(command)
     }
 
     /// Builds the command for a new topic as if the creations in flight were committed. Otherwise all topics that are
     /// created at once would choose the same emptiest lane.
     fn place_behind_proposals(&mut self, change: &Change) -> Option<Command> {
-        if !self.group.has_proposals() {
+        let lanes = self.metadata.state().lanes().len();
+        let lacks_lanes =
+            self.with_proposed_topics.as_ref().is_some_and(|copy| copy.lanes().len() < lanes);
+        if !self.group.has_proposals() || lacks_lanes {
             self.with_proposed_topics = None;
         }
         if !matches!(change.innermost(), Change::TopicCreate { .. }) {
@@ -544,8 +575,8 @@ fn node_config(config: &ShardConfig) -> RaftNodeConfig {
 
 #[cfg(test)]
 mod tests {
+    use corelog_controller::TopicSettings;
     use corelog_controller::boot::boot_command;
-    use corelog_controller::{BrokerRecord, TopicSettings};
     use corelog_protocol::ids::{ClusterId, Incarnation, ShardId};
 
     use super::*;

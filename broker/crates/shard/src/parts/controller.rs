@@ -83,6 +83,7 @@ impl Parts {
         self.supervise_lanes(cx);
         self.balance_leaders(cx);
         self.heal(cx);
+        self.add_lanes_for_partitions(cx);
         while let Some(mut handler) = self.controller() {
             match handler.run_next_request(cx) {
                 Progress::Wait => break,
@@ -230,6 +231,18 @@ impl Parts {
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
+        }
+    }
+
+    fn add_lanes_for_partitions(&mut self, cx: &mut Cx<'_>) {
+        let controller = self.controller.as_mut().filter(|_| !self.lifecycle.is_stopping());
+        let Some(command) = controller.and_then(|controller| controller.due_lanes(cx.config))
+        else {
+            return;
+        };
+        // If this fails, the next change of the metadata makes it due again.
+        if self.propose(cx, Proposer::Unattended, &command).is_ok() {
+            tracing::info!("adding a lane for each shard, because all lanes have many partitions");
         }
     }
 

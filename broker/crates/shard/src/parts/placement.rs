@@ -21,7 +21,7 @@ use super::Parts;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leftovers::{Disposal, LaneFolder, Leftovers};
-use crate::step::log_config::{log_config, reserve_bytes};
+use crate::step::log_config::{LaneCounts, log_config, reserve_bytes};
 use crate::{Cx, LaneIndex};
 
 /// Ticks between two reports about a replica that is being copied or erased: a second.
@@ -33,6 +33,8 @@ pub(super) struct PlacementState {
     /// The replicas are as the metadata says, and none is being copied, erased or deleted. No ticks are needed then.
     is_settled: bool,
     ticks: u64,
+    /// The lanes by which the open logs have their shares of the memory.
+    counts: LaneCounts,
 }
 
 impl PlacementState {
@@ -97,6 +99,7 @@ impl Parts {
             }
         }
         self.lanes.close_votes_of_removed(cx);
+        self.divide_memory(cx);
         let mut is_settled = self.report_ended_moves(cx);
         for record in view.lanes_of(cx.config.shard, cx.config.shards) {
             if self.lanes.index_of(record.id).is_none() && self.open_lane(cx, record) {
@@ -111,6 +114,19 @@ impl Parts {
         }
         self.placement.is_settled =
             is_settled && (cx.is_view_caught_up() || view.is_self_removed());
+    }
+
+    /// Gives the open logs new shares of the memory, if lanes have come or gone.
+    fn divide_memory(&mut self, cx: &Cx<'_>) {
+        let counts = LaneCounts::of(cx.config, cx.view);
+        if std::mem::replace(&mut self.placement.counts, counts) == counts {
+            return;
+        }
+        for index in self.lanes.data_lanes() {
+            let log = self.lanes[index].log_mut();
+            let (id, directory) = (log.config().lane, log.config().directory);
+            log.take_shares_of(&log_config(cx.config, id, directory, index.0, counts));
+        }
     }
 
     /// Reports the moves to other disks that have ended. True if no copy runs, and all removed lanes are closed.
@@ -201,8 +217,8 @@ impl Parts {
         is_replicated: bool,
     ) {
         let (index, state) = (self.lanes.next_index(), cx.view.state());
-        let hosted_lanes = cx.view.lanes_of(cx.config.shard, cx.config.shards).count();
-        let mut config = log_config(cx.config, id, directory, index.0, hosted_lanes);
+        let counts = LaneCounts::of(cx.config, cx.view);
+        let mut config = log_config(cx.config, id, directory, index.0, counts);
         config.replicated = is_replicated;
         config.writes_paged_footers = allows_paged_footers(cx);
         // A single broker takes its first topic only when its first lanes have started.

@@ -38,6 +38,8 @@ pub struct ShardConfig {
     pub volumes: Vec<Volume>,
     /// Lanes led per shard. Recorded in the metadata at the first boot and ignored later.
     pub lanes_per_shard: u16,
+    /// Lanes are added for many partitions until a shard leads so many. 0: none is added.
+    pub lanes_per_shard_max: u16,
     /// Size of a full segment in bytes, a multiple of `BLOCK_BYTES`.
     pub segment_bytes: u64,
     /// For the simulator: metadata segments are no larger than data segments, so that a run fills many of them. They
@@ -144,6 +146,7 @@ impl ShardConfig {
             metadata_directory: DirectoryId(0),
             volumes: Vec::new(),
             lanes_per_shard: limits::LANES_PER_SHARD_DEFAULT,
+            lanes_per_shard_max: 0,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
             has_small_metadata: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,

@@ -6,19 +6,39 @@ use corelog_base::limits::{
     METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES, RESERVE_BYTES_MAX,
     SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES,
 };
+use corelog_controller::View;
 use corelog_log::LogConfig;
 use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
 use corelog_protocol::ids::LaneId;
 
 use super::config::ShardConfig;
 
-/// `hosted_lanes`: the data lanes with a replica on this shard now. They share its memory.
+/// The data lanes that share the memory of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LaneCounts {
+    /// Lanes with a replica on the shard.
+    hosted: usize,
+    /// Hosted lanes that prefer this broker as their leader.
+    led: usize,
+}
+
+impl LaneCounts {
+    pub fn of(shard: &ShardConfig, view: &View) -> Self {
+        let mut counts = Self::default();
+        for lane in view.lanes_of(shard.shard, shard.shards) {
+            counts.hosted += 1;
+            counts.led += usize::from(lane.preferred_leader() == shard.broker);
+        }
+        counts
+    }
+}
+
 pub(crate) fn log_config(
     shard: &ShardConfig,
     id: LaneId,
     directory: DirectoryId,
     owner: u16,
-    hosted_lanes: usize,
+    counts: LaneCounts,
 ) -> LogConfig {
     let mut config = LogConfig::new(id, directory, shard.files_cluster, shard.incarnation, owner);
     let is_metadata = id == LaneId::METADATA;
@@ -35,8 +55,8 @@ pub(crate) fn log_config(
     } as u32;
     config.segment_bytes_first = config.segment_bytes.min(SEGMENT_BYTES_FIRST as u64);
     config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
-    let led_lanes = usize::from(shard.lanes_per_shard).max(1);
-    let lanes = hosted_lanes.max(led_lanes) as u64;
+    let led_lanes = usize::from(shard.lanes_per_shard).max(counts.led).max(1);
+    let lanes = counts.hosted.max(led_lanes) as u64;
     config.tail_cache_bytes = match is_metadata {
         true => 0,
         false => (shard.working_bytes() / 32 / lanes as usize).max(4 * BLOCK_BYTES),

@@ -36,6 +36,7 @@ mod lifecycle;
 mod login;
 mod lost_files;
 mod lost_votes;
+mod many_lanes;
 mod many_producers;
 mod members;
 mod neighbours;

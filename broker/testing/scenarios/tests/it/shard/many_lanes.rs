@@ -1,0 +1,81 @@
+//! A cluster adds lanes while its partitions are created, so that later cores can share them.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::State;
+use corelog_protocol::frame::FrameKind;
+use corelog_sim::cluster::Cluster;
+use corelog_sim::scene::{World, topic_create};
+
+use super::leadership_transfer::Story;
+
+/// Creates topics of one partition, fifty at a time.
+fn create_topics(world: &mut World, count: u32) {
+    let client = world.client(0);
+    for first in (0..count).step_by(50) {
+        for number in first..first + 50 {
+            world.ask(client, number.into(), &topic_create(&format!("t{number}"), 1));
+        }
+        world.pass(Nanos::from_millis(10));
+        let replies = world.take(client);
+        assert_eq!(replies.len(), 50);
+        assert!(replies.iter().all(|frame| frame.kind == FrameKind::TopicCreateReply));
+    }
+}
+
+/// The number of partitions that each shard leads.
+fn partitions_by_shard(state: &State, shards: u16) -> Vec<u32> {
+    let mut led = BTreeMap::new();
+    for lane in state.lanes() {
+        let shard = (lane.preferred_leader(), lane.id.shard(shards));
+        *led.entry(shard).or_default() += state.partition_count_of(lane.id);
+    }
+    led.into_values().collect()
+}
+
+#[test]
+fn ten_thousand_topics_of_two_shards_are_spread_over_eight() {
+    let mut world = World::with(2, |config| {
+        config.lanes_per_shard_max = 8;
+        config.has_small_metadata = false;
+    });
+    create_topics(&mut world, 10_000);
+    assert_eq!(world.nodes[0].shard.view().state().lanes().len(), 16);
+
+    world.crash_and_restart(8);
+    let led = partitions_by_shard(world.nodes[0].shard.view().state(), 8);
+    assert_eq!(led.len(), 8);
+    assert!(led.iter().all(|count| *count <= 10_000 / 8 * 3 / 2), "{led:?}");
+}
+
+#[test]
+fn all_brokers_get_their_new_lanes_together_and_only_up_to_the_limit() {
+    let cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard_max = 3);
+    let mut story = Story::with(cluster, 6);
+    let lanes = |story: &Story| story.cluster.shard(0).view().state().lanes().len();
+    story.cluster.create_topic("nearly", 6 * 254, None, Nanos::from_millis(500));
+    assert_eq!(lanes(&story), 6);
+    story.cluster.create_topic("full", 6, None, Nanos::from_millis(500));
+    assert_eq!(lanes(&story), 9);
+
+    let places = story.create("new", 3);
+    assert!(places.iter().all(|(_, lane)| lane.0 > 6), "{places:?}");
+    story.check();
+    story.cluster.create_topic("more", 9 * 256, None, Nanos::from_millis(500));
+    assert_eq!(lanes(&story), 9);
+    let led = partitions_by_shard(story.cluster.shard(0).view().state(), 1);
+    assert_eq!(led, [led[0]; 3]);
+}
+
+#[test]
+fn open_logs_get_smaller_shares_when_lanes_are_added() {
+    let mut world = World::with(1, |config| config.lanes_per_shard_max = 4);
+    let read_bytes = |world: &World| {
+        let configs = world.nodes[0].shard.log_configs().filter(|config| config.lane.0 > 0);
+        configs.map(|config| config.read_bytes_max).collect::<Vec<_>>()
+    };
+    let before = read_bytes(&world);
+    create_topics(&mut world, 900);
+    assert_eq!(read_bytes(&world), [before[0] / 2; 4]);
+}
