@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use corelog::access::Operation::Describe;
 use corelog::cluster::LaneStatus;
 use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::{Health, Lane};
-use corelog_admin::results;
+use corelog_admin::{ErrorKind, results};
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_controller::view::lane_shard;
 use corelog_driver::monitor::Results;
@@ -62,6 +63,19 @@ results! {
         shard: Option<u16>,
         partitions: u64,
         bytes: Option<u64> = lane.bytes(),
+    }
+
+    struct BusyPartition(topic: &str, partition: usize, traffic: Traffic) {
+        topic: String = topic.into(),
+        partition: usize,
+        rates: Rates = Rates::of(traffic),
+    }
+
+    struct LaneView(traffic: Traffic, partitions: u32, busiest: Vec<BusyPartition>) {
+        rates: Rates = Rates::of(traffic),
+        partitions: u32,
+        /// The busiest partitions of the last seconds, without the topics that the user may not describe.
+        busiest: Vec<BusyPartition>,
     }
 
     struct LanesView(page: Page<LaneRow>, has_quorum: bool) {
@@ -149,6 +163,32 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
         }
     });
     Ok(brokers.collect())
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+pub struct LaneQuery {
+    /// Number of the lane.
+    lane: u32,
+}
+
+pub fn lane(site: &Arc<Site>, viewer: &Viewer, query: LaneQuery) -> Result<LaneView> {
+    viewer.require_cluster()?;
+    let id = LaneId(query.lane);
+    let view = site.view()?;
+    let state = view.state();
+    if state.lane(id).is_none() {
+        let message = format!("lane {id} does not exist");
+        return Err(ErrorKind::NotFound.error(message, "see the list of lanes").into());
+    }
+
+    let busy = site.monitor.results()?.evaluator.busy_lane(id);
+    let busiest = busy.partitions.iter().filter_map(|&(partition, traffic)| {
+        let topic = state.topic_of(partition)?;
+        let index = topic.partitions().position(|(id, _)| id == partition)?;
+        let is_visible = viewer.rights().on_topic(Describe, &topic.name);
+        is_visible.then(|| BusyPartition::of(&topic.name, index, traffic))
+    });
+    Ok(LaneView::of(busy.rates, state.partition_count_of(id), busiest.collect()))
 }
 
 pub fn lanes(

@@ -411,6 +411,7 @@ impl<'a> HealthReply<'a> {
   pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
   pub const VT_FINDINGS: ::flatbuffers::VOffsetT = 6;
   pub const VT_PEERS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_UNEVEN_LOAD: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -422,6 +423,7 @@ impl<'a> HealthReply<'a> {
     args: &'args HealthReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<HealthReply<'bldr>> {
     let mut builder = HealthReplyBuilder::new(_fbb);
+    if let Some(x) = args.uneven_load { builder.add_uneven_load(x); }
     if let Some(x) = args.peers { builder.add_peers(x); }
     if let Some(x) = args.findings { builder.add_findings(x); }
     builder.add_broker(args.broker);
@@ -450,6 +452,13 @@ impl<'a> HealthReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer>>>>(HealthReply::VT_PEERS, None)}
   }
+  #[inline]
+  pub fn uneven_load(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_UNEVEN_LOAD, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for HealthReply<'_> {
@@ -461,6 +470,7 @@ impl ::flatbuffers::Verifiable for HealthReply<'_> {
      .visit_field::<u32>("broker", Self::VT_BROKER, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Finding>>>>("findings", Self::VT_FINDINGS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Peer>>>>("peers", Self::VT_PEERS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("uneven_load", Self::VT_UNEVEN_LOAD, false)?
      .finish();
     Ok(())
   }
@@ -469,6 +479,7 @@ pub struct HealthReplyArgs<'a> {
     pub broker: u32,
     pub findings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding<'a>>>>>,
     pub peers: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer<'a>>>>>,
+    pub uneven_load: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for HealthReplyArgs<'a> {
   #[inline]
@@ -477,6 +488,7 @@ impl<'a> Default for HealthReplyArgs<'a> {
       broker: 0,
       findings: None,
       peers: None,
+      uneven_load: None,
     }
   }
 }
@@ -499,6 +511,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealthReplyBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_PEERS, peers);
   }
   #[inline]
+  pub fn add_uneven_load(&mut self, uneven_load: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_UNEVEN_LOAD, uneven_load);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HealthReplyBuilder {
@@ -519,6 +535,7 @@ impl ::core::fmt::Debug for HealthReply<'_> {
       ds.field("broker", &self.broker());
       ds.field("findings", &self.findings());
       ds.field("peers", &self.peers());
+      ds.field("uneven_load", &self.uneven_load());
       ds.finish()
   }
 }

@@ -87,6 +87,9 @@ tables! {
         findings: Vec<Finding>,
         /// All other brokers of the cluster, at most [`BROKERS_MAX`].
         peers: Vec<Peer>,
+        /// A sentence about hot partitions that share a lane, which no balance can part. Empty: there are none.
+        /// It is no finding, since nothing fails.
+        uneven_load: String,
     } where it {
         it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
         it.peers.len() <= BROKERS_MAX => "health reply: too many brokers",

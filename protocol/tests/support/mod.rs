@@ -491,7 +491,16 @@ pub fn health_reply() -> HealthReply {
         subject: "2/0".into(),
     };
     let peer = Peer { broker: BrokerId(1), address: "10.0.0.1:7420".into(), is_reachable: true };
-    HealthReply { broker: BrokerId(2), findings: vec![finding], peers: vec![peer] }
+    HealthReply {
+        broker: BrokerId(2),
+        findings: vec![finding],
+        peers: vec![peer],
+        uneven_load: String::new(),
+    }
+}
+
+pub fn health_reply_uneven() -> HealthReply {
+    HealthReply { uneven_load: "a/0 and b/0 share lane 1".into(), ..health_reply() }
 }
 
 pub fn client_list() -> ClientList {
@@ -633,7 +642,7 @@ macro_rules! for_each_message {
         $call!(Space: space);
         $call!(SpaceReply: space_reply, space_reply_files);
         $call!(Health: health);
-        $call!(HealthReply: health_reply);
+        $call!(HealthReply: health_reply, health_reply_uneven);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
         $call!(ClientList: client_list);

@@ -11,6 +11,7 @@ use corelog_protocol::message::{
 };
 
 use super::access_rules::AccessFindings;
+use super::busy_lanes::{self, BusyLane};
 use super::disk_quotas::{self, DiskQuotas};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
@@ -39,6 +40,7 @@ pub struct Evaluator {
     disk_quotas: Arc<DiskQuotas>,
     access: AccessFindings,
     unreachable: BTreeSet<BrokerId>,
+    uneven_load: String,
     catch_up: CatchUp,
 }
 
@@ -108,6 +110,8 @@ impl Evaluator {
         share_rules::apply(&mut round);
         self.access.apply(&mut round);
 
+        let reports: Vec<&BrokerReport> = round.reports().map(|(_, report)| report).collect();
+        self.uneven_load = busy_lanes::remark(facts.view.state(), &reports).unwrap_or_default();
         self.unreachable = round.unreachable;
         let mut before = std::mem::replace(&mut self.findings, round.findings);
         let mut changes = Vec::new();
@@ -154,7 +158,12 @@ impl Evaluator {
             address: known.address.map(|address| address.to_string()).unwrap_or_default(),
             is_reachable: !self.unreachable.contains(id),
         });
-        HealthReply { broker: self.me, findings, peers: peers.collect() }
+        HealthReply {
+            broker: self.me,
+            findings,
+            peers: peers.collect(),
+            uneven_load: self.uneven_load.clone(),
+        }
     }
 
     /// The use of the quotas on disk space, which the shards enforce.
@@ -188,6 +197,11 @@ impl Evaluator {
     /// The state of healing, as the controller leader has reported it.
     pub fn healing(&self) -> Option<HealingStatus> {
         self.brokers.values().find_map(|broker| broker.current_report()?.healing)
+    }
+
+    /// The traffic of a lane on all reachable brokers, and its busiest partitions.
+    pub fn busy_lane(&self, lane: LaneId) -> BusyLane {
+        busy_lanes::sum_of(lane, self.brokers.values().filter_map(KnownBroker::current_report))
     }
 
     /// Number of findings with this condition.

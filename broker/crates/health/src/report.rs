@@ -9,6 +9,7 @@ use corelog_protocol::message::HealingStatus;
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;
+use crate::busy_lanes::{self, BusyLane};
 use crate::disk_quotas::LedBytes;
 use crate::shares::{Resource, ResourceUse};
 
@@ -51,6 +52,8 @@ pub struct BrokerReport {
     pub out_of_sync: Vec<(LaneId, BrokerId)>,
     /// Only from the controller leader.
     pub healing: Option<HealingStatus>,
+    /// The busiest first.
+    pub busy_lanes: Vec<BusyLane>,
 }
 
 /// The replicas of the whole cluster that are not in sync.
@@ -282,6 +285,11 @@ impl BrokerReport {
             && report.topic_rates.len() <= TOPICS_MAX
             && report.queue_topics.len() <= TOPICS_MAX
             && report.shortages.len() <= Resource::ALL.len()
+            && report.busy_lanes.len() <= busy_lanes::LANES_MAX
+            && report
+                .busy_lanes
+                .iter()
+                .all(|lane| lane.partitions.len() <= busy_lanes::PARTITIONS_MAX)
             && report.activity.is_bounded();
         is_bounded.then_some(report).ok_or(DecodeError)
     }
@@ -317,6 +325,11 @@ fn read_healing(reader: &mut Reader<'_>) -> Result<Option<HealingStatus>, Decode
     if reader.is_at_end() { Ok(None) } else { codec::read_optional(reader) }
 }
 
+/// The report of release 0.3.0 ends before this field.
+fn read_busy_lanes(reader: &mut Reader<'_>) -> Result<Vec<BusyLane>, DecodeError> {
+    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
+}
+
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -336,7 +349,8 @@ fields!(BrokerReport {
     shortages(read_shortages, Writer::put),
     led_bytes(read_led_bytes, Writer::put),
     out_of_sync(read_out_of_sync, Writer::put),
-    healing(read_healing, codec::write_optional)
+    healing(read_healing, codec::write_optional),
+    busy_lanes(read_busy_lanes, Writer::put)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)

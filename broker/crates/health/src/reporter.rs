@@ -10,6 +10,7 @@ use corelog_protocol::message::DirectorySpace;
 use corelog_replica::Traffic;
 
 use super::activity::{Activity, Backlogs};
+use super::busy_lanes::LaneMeter;
 use super::disk_quotas::PartitionSizes;
 use super::follower_lags::FollowerLags;
 use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals};
@@ -45,6 +46,7 @@ pub struct Reporter {
     /// When each short event leaves the report.
     recent: BTreeMap<Fault, Monotonic>,
     follower_lags: FollowerLags,
+    lane_meter: LaneMeter,
 }
 
 impl Reporter {
@@ -159,8 +161,10 @@ impl Reporter {
                 *new.entry(topic.id).or_default() += traffic;
                 *self.partitions.entry(partition).or_default() += traffic;
                 *self.lanes.entry(assignment.lane).or_default() += traffic;
+                self.lane_meter.add(assignment.lane, partition, traffic);
             }
         }
+        report.busy_lanes = self.lane_meter.busiest(facts.now.monotonic);
         let mut sum = Traffic::default();
         for (id, traffic) in new {
             sum += traffic;

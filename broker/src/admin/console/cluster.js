@@ -2,7 +2,7 @@
 
 import { session } from "./api.js";
 import { badge, figures, h, link, prose, table } from "./dom.js";
-import { coreName, empty, filter, pager, quorumNotice } from "./lists.js";
+import { coreName, empty, filter, pager, quorumNotice, topicLink } from "./lists.js";
 import { bytes, count, duration, percent, rate, time } from "./units.js";
 
 const ROUNDS = 120;
@@ -38,6 +38,7 @@ export const health = {
     render: (data) => [
       h("section.card", figures({ "Brokers up": `${data.reachable} of ${data.brokers}`, Topics: count(data.topics), ...traffic(data.rates) })),
       h("section.card", data.findings.length ? data.findings.map(findingRow) : noFindings()),
+      data.uneven_load && h("p.muted", `The load is uneven: ${data.uneven_load}.`),
       changeList("Recent changes", data.changes),
     ],
   }],
@@ -94,7 +95,7 @@ export const lanes = {
     render: ({ rows, total, has_quorum }) => [
       quorumNotice(has_quorum, "the leaders"),
       table(rows, empty("The cluster has no lanes yet."), {
-        Lane: (lane) => `Lane ${lane.lane}`,
+        Lane: ({ lane }) => link(`Lane ${lane}`, "lane", { lane }),
         State: (lane) => badge(lane.state),
         Leader: ({ leader, shard }) => (leader ? coreLink(coreName({ broker: leader, shard }), { broker: leader, shard }) : "–"),
         Replicas: (lane) => [...lane.replicas, ...lane.adding]
@@ -107,6 +108,29 @@ export const lanes = {
       }),
       pager(total),
       h("p.muted", "A lane is a replicated log that many partitions share. One shard of one broker leads it."),
+    ],
+  }],
+};
+
+export const lane = {
+  title: ({ lane }) => `Lane ${lane}`,
+  section: "lanes",
+  right: "cluster",
+  panels: () => [{
+    api: "lane",
+    name: "the lane",
+    refreshMs: 3000,
+    render: ({ partitions, rates, busiest }, { lane }) => [
+      h("section.card", figures({ Partitions: count(partitions), ...traffic(rates) })),
+      h("h2", "Busiest partitions"),
+      table(busiest, "No partition has had traffic in the last seconds.", {
+        Topic: ({ topic }) => topicLink(topic),
+        "#Partition": ({ partition }) => String(partition),
+        "#Records/s": (row) => count(row.rates.records_in),
+        "#Produced": (row) => rate(row.rates.bytes_in),
+        "#Fetched": (row) => rate(row.rates.bytes_out),
+      }),
+      h("p", link("Leader and replicas", "lanes", { filter: lane })),
     ],
   }],
 };

@@ -11,13 +11,13 @@
 import { clients, transactions, users } from "./access.js";
 import { onActionDone } from "./actions.js";
 import { poll, post, session } from "./api.js";
-import { brokers, health, lanes } from "./cluster.js";
+import { brokers, health, lane, lanes } from "./cluster.js";
 import { group, groups, queue, queues } from "./consumers.js";
 import { h, notice, route, setValue, update } from "./dom.js";
 import { core, graphs, moment } from "./graphs.js";
 import { topic, topics } from "./topics.js";
 
-const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, clients, users };
+const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, lane, clients, users };
 const [banner, source, result, content, theme, logout, skip] =
   ["banner", "source", "result", "content", "theme", "logout", "skip"].map((id) => document.getElementById(id));
 const heading = document.querySelector("h1");

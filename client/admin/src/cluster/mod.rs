@@ -65,6 +65,8 @@ results! {
         /// The broker that sees it so.
         broker: u32 = health.broker.0,
         findings: Vec<Finding> = health.findings.iter().cloned().map(Finding::of).collect(),
+        /// Names hot partitions that share a lane. It changes no state, since nothing fails.
+        uneven_load: Option<String> = Some(health.uneven_load.clone()).filter(|text| !text.is_empty()),
         /// The brokers that have not answered.
         silent: Vec<u32> = numbers(silent),
     }

@@ -208,7 +208,15 @@ mod tests {
             is_reachable: !unreachable.contains(&id),
         };
         let peers = (1..=3).filter(|id| *id != broker).map(peer).collect();
-        Answer { health: HealthReply { broker: BrokerId(broker), findings, peers }, address: None }
+        Answer {
+            health: HealthReply {
+                uneven_load: String::new(),
+                broker: BrokerId(broker),
+                findings,
+                peers,
+            },
+            address: None,
+        }
     }
 
     #[test]

@@ -11,6 +11,14 @@ use crate::output::Output;
 
 /// `silent`: the brokers that have not answered.
 pub fn print(output: &mut Output, health: &HealthReply, silent: &[BrokerId]) -> Result<()> {
+    print_findings(output, health, silent)?;
+    if health.uneven_load.is_empty() {
+        return Ok(());
+    }
+    writeln!(output, "the load is uneven: {}", health.uneven_load)
+}
+
+fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]) -> Result<()> {
     let unasked = match silent {
         [] => String::new(),
         _ => format!("; no answer from {}", super::listed("broker", silent)),

@@ -47,7 +47,20 @@ impl Cluster<'_> {
     }
 
     pub fn balance(&mut self, how: &PlanOptions) -> Result<()> {
-        self.run_plan(plan_balance, "replicas and leaders are balanced", how, None)
+        let Some((steps, version)) = self.carry_out_plan(plan_balance, how, None)? else {
+            return Ok(());
+        };
+
+        // The health needs more rights than a balance. Without them, the command cannot name the partitions.
+        let health = self.admin.health().ok();
+        let uneven_load = health.map(|health| health.uneven_load).filter(|text| !text.is_empty());
+        let result = json!({ "done": true, "version": version, "steps": steps_json(&steps), "uneven_load": uneven_load });
+        self.output.result(&result, |_| match &uneven_load {
+            None => "replicas and leaders are balanced".into(),
+            Some(text) => {
+                format!("replicas and leaders are spread, but the load is uneven: {text}")
+            }
+        })
     }
 
     pub fn set_replicas(&mut self, count: u8, how: &PlanOptions, yes: Yes) -> Result<()> {
@@ -130,6 +143,18 @@ impl Cluster<'_> {
         how: &PlanOptions,
         guard: Option<Guard<'_>>,
     ) -> Result<()> {
+        let Some((steps, version)) = self.carry_out_plan(plan, how, guard)? else { return Ok(()) };
+        let result = json!({ "done": true, "version": version, "steps": steps_json(&steps) });
+        self.output.result(&result, |_| done.into())
+    }
+
+    /// Returns the steps that were planned at first, and the last version of the metadata. `None` after a dry run.
+    fn carry_out_plan(
+        &mut self,
+        plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
+        how: &PlanOptions,
+        guard: Option<Guard<'_>>,
+    ) -> Result<Option<(Vec<Operation>, u64)>> {
         let until = Instant::now() + REPORT_WAIT;
         let (before, steps) = loop {
             let status = self.admin.cluster()?;
@@ -147,23 +172,7 @@ impl Cluster<'_> {
 
         let preview = guard.as_ref().map(|guard| (guard.preview)(&before)).unwrap_or_default();
         if how.dry_run {
-            if self.output.json {
-                let mut object = json!(DryRun::of(preview));
-                object["steps"] = steps_json(&steps).into();
-                return self.output.json(&object);
-            }
-            if steps.is_empty() {
-                return self.output.line("nothing would change");
-            }
-            let copied = match steps.iter().map(|step| bytes_left(step, &before)).sum() {
-                0 => String::new(),
-                sum => format!(", copying {}", bytes(sum)),
-            };
-            writeln!(self.output, "planned, in {}{copied}:", counted(steps.len() as u64, "step"))?;
-            for step in &steps {
-                writeln!(self.output, "  {}", step_text(step, &before))?;
-            }
-            return self.output.result(&preview, Preview::to_string);
+            return self.print_dry_run(&steps, &before, preview).map(|()| None);
         }
         if let Some(guard) = guard {
             guard.yes.consent().check(|| Ok(preview))?;
@@ -187,8 +196,32 @@ impl Cluster<'_> {
             // A script may ask for the health next, which must not be that of the last step.
             std::thread::sleep(corelog_admin::cluster::EVALUATION);
         }
-        let result = json!({ "done": true, "version": after.version, "steps": steps_json(&steps) });
-        self.output.result(&result, |_| done.into())
+        Ok(Some((steps, after.version)))
+    }
+
+    fn print_dry_run(
+        &mut self,
+        steps: &[Operation],
+        before: &ClusterStatusReply,
+        preview: Preview,
+    ) -> Result<()> {
+        if self.output.json {
+            let mut object = json!(DryRun::of(preview));
+            object["steps"] = steps_json(steps).into();
+            return self.output.json(&object);
+        }
+        if steps.is_empty() {
+            return self.output.line("nothing would change");
+        }
+        let copied = match steps.iter().map(|step| bytes_left(step, before)).sum() {
+            0 => String::new(),
+            sum => format!(", copying {}", bytes(sum)),
+        };
+        writeln!(self.output, "planned, in {}{copied}:", counted(steps.len() as u64, "step"))?;
+        for step in steps {
+            writeln!(self.output, "  {}", step_text(step, before))?;
+        }
+        self.output.result(&preview, Preview::to_string)
     }
 }
 

@@ -1,6 +1,7 @@
 //! `corelog cluster` as a real binary, against three real brokers.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_broker::LocalCluster;
@@ -230,6 +231,47 @@ fn dead_broker_is_replaced_without_a_command_once_healing_is_resumed() {
     };
     host.wait_for(|status| {
         status["healing"]["state"] == "idle" && all(&status["lanes"], is_healed)
+    });
+}
+
+#[test]
+fn balance_names_two_hot_partitions_that_share_a_lane() {
+    let Some(host) = Host::start() else { return };
+    host.wait_until_settled();
+    // The first and the last partition share a lane.
+    let lanes = host.status()["lanes"].as_array().expect("lanes").len() as u32;
+    host.ok(&["topic", "create", "hot", "--partitions", &(lanes + 1).to_string()]);
+    let client = corelog::Client::builder()
+        .address(host.cluster.addresses()[0].to_string())
+        .connect()
+        .unwrap();
+
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let (producer, value) = (client.producer(), vec![7; 100_000]);
+            let until = Instant::now() + 2 * PATIENCE;
+            while !is_over.load(Ordering::Relaxed) && Instant::now() < until {
+                for partition in [0, lanes] {
+                    let record = corelog::Record::to("hot").partition(partition).value(&value[..]);
+                    producer.send(&record).expect("room").wait().expect("acknowledged");
+                }
+                // Limits the bytes on the disks.
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        });
+
+        // A stall of the machine can empty one measurement.
+        let until = Instant::now() + PATIENCE;
+        let printed = loop {
+            host.wait_for(|status| status["health"]["uneven_load"].is_string());
+            let printed = host.ok(&["cluster", "balance"]);
+            if printed.contains("share lane") || Instant::now() >= until {
+                break printed;
+            }
+        };
+        is_over.store(true, Ordering::Relaxed);
+        assert!(printed.contains("hot/0") && !printed.contains("balanced"), "{printed}");
     });
 }
 

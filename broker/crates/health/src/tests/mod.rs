@@ -117,6 +117,34 @@ fn healing_is_a_finding_only_if_it_needs_an_operator() {
 }
 
 #[test]
+fn hot_partitions_that_share_a_lane_are_named_and_are_no_finding() {
+    // Topics t0 and t3 are in lane 1, and t1 is in lane 2.
+    let remark = |hot: &[(&str, u64)]| {
+        let mut rig = Rig::new(3, 3);
+        let state = rig.facts.view.state().clone();
+        let traffic = hot.iter().map(|&(name, requests)| {
+            let (partition, _) = state.topic(name).unwrap().partitions().next().unwrap();
+            (partition, corelog_replica::Traffic { requests, ..Default::default() })
+        });
+        let traffic: Vec<_> = traffic.collect();
+        let mut reporter = Reporter::new(0);
+        for _ in 0..6 {
+            let observation = Observation { traffic: traffic.clone(), ..Observation::default() };
+            rig.reports[1].busy_lanes = reporter.report(&rig.facts, vec![observation]).busy_lanes;
+            rig.reports.iter_mut().for_each(|report| report.busy_percent = vec![0]);
+            assert_eq!(rig.after(1), "");
+        }
+        rig.evaluator.reply().uneven_load
+    };
+    let shared = remark(&[("t0", 100), ("t3", 200)]);
+    assert!(shared.contains("t3/0 and t0/0 share lane 1, so one of 3 cores has 100 %"), "{shared}");
+    assert_eq!(remark(&[("t0", 100), ("t1", 200)]), "");
+    assert_eq!(remark(&[("t0", 1_000), ("t3", 50)]), "", "one partition has the load");
+    assert_eq!(remark(&[("t0", 100), ("t3", 100), ("t1", 200), ("t2", 200)]), "", "it is level");
+    assert_eq!(remark(&[("t0", 5), ("t3", 5)]), "", "it is idle");
+}
+
+#[test]
 fn account_near_its_share_of_the_partitions_is_named() {
     let mut rig = Rig::new(1, 1);
     let mut state = rig.facts.view.state().clone();
@@ -380,6 +408,7 @@ fn reports_of_earlier_releases_decode_without_their_missing_fields() {
     missing.put(&report.led_bytes);
     missing.put(&report.out_of_sync);
     corelog_base::codec::write_optional(&mut missing, &report.healing);
+    missing.put(&report.busy_lanes);
     let missing_in_0_3 = missing.written_bytes() - header_bytes;
     missing.put(&Activity::default());
     let missing_in_0_2 = missing.written_bytes() - header_bytes;

@@ -1,0 +1,130 @@
+//! The busiest partitions of each lane, and the remark about hot partitions that share one.
+//!
+//! A partition never leaves its lane, and one core leads a lane. So no balance can part two hot partitions of one lane.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use corelog_base::codec::fields;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::LOAD_NOISE;
+use corelog_controller::State;
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_replica::{Rates, Traffic};
+
+use super::report::BrokerReport;
+
+/// Rates are means over this time, so that one large batch makes no partition hot.
+const WINDOW: Nanos = Nanos::from_secs(5);
+pub(super) const LANES_MAX: usize = 64;
+pub(super) const PARTITIONS_MAX: usize = 10;
+
+/// The traffic of a lane per second.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BusyLane {
+    pub lane: LaneId,
+    pub rates: Traffic,
+    /// The busiest first.
+    pub partitions: Vec<(PartitionId, Traffic)>,
+}
+
+fields!(BusyLane { lane, rates, partitions });
+
+/// Measures the busiest lanes of one broker.
+#[derive(Debug, Default)]
+pub(super) struct LaneMeter {
+    window_start: Option<Monotonic>,
+    counts: BTreeMap<LaneId, BTreeMap<PartitionId, Traffic>>,
+    /// The result of the last complete window.
+    busiest: Vec<BusyLane>,
+}
+
+impl LaneMeter {
+    pub fn add(&mut self, lane: LaneId, partition: PartitionId, traffic: Traffic) {
+        *self.counts.entry(lane).or_default().entry(partition).or_default() += traffic;
+    }
+
+    /// Ends the window if it is over, and returns the latest result.
+    pub fn busiest(&mut self, now: Monotonic) -> Vec<BusyLane> {
+        let elapsed = now - *self.window_start.get_or_insert(now);
+        if elapsed >= WINDOW {
+            self.window_start = Some(now);
+            self.busiest.clear();
+            for (lane, counts) in std::mem::take(&mut self.counts) {
+                let mut total = Traffic::default();
+                counts.values().for_each(|traffic| total += *traffic);
+                let rates =
+                    counts.into_iter().map(|(id, traffic)| (id, traffic.per_second(elapsed)));
+                let partitions = busiest_first(rates);
+                self.busiest.push(BusyLane { lane, rates: total.per_second(elapsed), partitions });
+            }
+            self.busiest.sort_by_key(|lane| Reverse(load(lane.rates)));
+            self.busiest.truncate(LANES_MAX);
+        }
+        self.busiest.clone()
+    }
+}
+
+fn load(traffic: Traffic) -> u64 {
+    let Traffic { bytes_in, records_in, bytes_out, requests } = traffic;
+    Rates { bytes_in, records_in, bytes_out, requests }.load(1)
+}
+
+fn busiest_first(
+    rates: impl IntoIterator<Item = (PartitionId, Traffic)>,
+) -> Vec<(PartitionId, Traffic)> {
+    let mut partitions: Vec<(PartitionId, Traffic)> = rates.into_iter().collect();
+    partitions.sort_by_key(|(_, rates)| Reverse(load(*rates)));
+    partitions.truncate(PARTITIONS_MAX);
+    partitions
+}
+
+/// The sum of all brokers' reports about a lane. Followers serve readers too, and the leader may just have changed.
+pub(super) fn sum_of<'a>(
+    lane: LaneId,
+    reports: impl Iterator<Item = &'a BrokerReport>,
+) -> BusyLane {
+    let mut rates = Traffic::default();
+    let mut partitions: BTreeMap<PartitionId, Traffic> = BTreeMap::new();
+    for part in reports.flat_map(|report| &report.busy_lanes).filter(|part| part.lane == lane) {
+        rates += part.rates;
+        for &(partition, traffic) in &part.partitions {
+            *partitions.entry(partition).or_default() += traffic;
+        }
+    }
+    BusyLane { lane, rates, partitions: busiest_first(partitions) }
+}
+
+/// Describes the busiest lane that has two hot partitions, and half as much again as a core's share of the load.
+pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String> {
+    let mut loads: BTreeMap<LaneId, u128> = BTreeMap::new();
+    for part in reports.iter().flat_map(|report| &report.busy_lanes) {
+        *loads.entry(part.lane).or_default() += u128::from(load(part.rates));
+    }
+    let total: u128 = loads.values().sum();
+    let cores: usize = reports.iter().map(|report| report.busy_percent.len()).sum();
+
+    let mut heavy: Vec<(LaneId, u128)> = loads.into_iter().collect();
+    heavy.retain(|(_, load)| 2 * load * cores as u128 > 3 * total);
+    heavy.sort_by_key(|(_, load)| Reverse(*load));
+
+    heavy.into_iter().find_map(|(lane, lane_load)| {
+        let partitions = sum_of(lane, reports.iter().copied()).partitions;
+        let [(first, first_rates), (second, second_rates), ..] = partitions[..] else { return None };
+        // A lane whose load is nearly all in one partition would be as hot anywhere.
+        let is_shared = lane_load > u128::from(load(first_rates)) * 5 / 4;
+        let name = |partition| {
+            let topic = state.topic_of(partition)?;
+            let index = topic.partitions().position(|(id, _)| id == partition)?;
+            Some(format!("{}/{index}", topic.name))
+        };
+        let (first, second) = (name(first)?, name(second)?);
+        (is_shared && load(second_rates) > LOAD_NOISE).then(|| {
+            let percent = 100 * lane_load / total;
+            format!(
+                "the hot partitions {first} and {second} share lane {lane}, so one of {cores} cores has \
+                 {percent} % of the load; partitions stay in their lanes, and new ones go to the emptiest"
+            )
+        })
+    })
+}
