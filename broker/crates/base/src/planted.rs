@@ -303,6 +303,8 @@ pub enum Bug {
     LostMetadataVotes,
     /// The cleaner removes a segment while the manifest still lists it.
     SegmentRemovedBeforeManifest,
+    /// A log that stops leaves one of its files open.
+    StoppedLogKeepsFile,
     /// Requests about queues pass without a check of their rights.
     QueueRightsNotChecked,
     /// A rule that denies has no effect.
@@ -563,6 +565,7 @@ impl Bug {
         Bug::BudgetIgnored,
         Bug::AccountsShareOneBound,
         Bug::SlotLeaked,
+        Bug::StoppedLogKeepsFile,
         Bug::DuplicateAppended,
         Bug::ProducersForgotten,
         Bug::GapAccepted,

@@ -1,8 +1,10 @@
-//! The part of a log that all others use: its settings, its counters, its events for the shard, and its disk orders in flight.
+//! The part of a log that all others use: its settings, its counters, its events for the shard, its disk orders in
+//! flight, and its open files.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use corelog_base::io::disk::{DiskOrder, OpId};
+use corelog_base::io::disk::{DiskDone, DiskOrder, FileId, OpId};
+use corelog_base::planted::{Bug, is_planted};
 
 use super::event::{LogEvent, LogFailure, ReadId};
 use super::prepare::Spare;
@@ -39,6 +41,14 @@ pub enum Purpose {
     Close,
 }
 
+/// A disk order in flight.
+struct Ordered {
+    op: OpId,
+    purpose: Purpose,
+    /// The file that is open if the order succeeds.
+    opens: Option<FileId>,
+}
+
 pub struct Common {
     pub config: LogConfig,
     pub counters: LogCounters,
@@ -48,7 +58,9 @@ pub struct Common {
     /// Free bytes of the disk at the last look.
     pub free_bytes: Option<u64>,
     /// Disk orders in flight. There are few, so a list is enough.
-    orders: Vec<(OpId, Purpose)>,
+    orders: Vec<Ordered>,
+    /// Follows the disk orders themselves. So a stop also closes the files of a task that it has cut short.
+    open_files: BTreeSet<FileId>,
 }
 
 impl Common {
@@ -60,21 +72,47 @@ impl Common {
             failure: None,
             free_bytes: None,
             orders: Vec::with_capacity(64),
+            open_files: BTreeSet::new(),
         }
     }
 
     /// Gives an order to the disk.
     pub fn order(&mut self, io: &mut Io<'_>, purpose: Purpose, order: DiskOrder) {
+        let opens = match order {
+            DiskOrder::Open { file, .. } | DiskOrder::Create { file, .. } => Some(file),
+            DiskOrder::Close { file } => {
+                self.open_files.remove(&file);
+                None
+            }
+            _ => None,
+        };
+
         let op = io.disk(self.config.owner, order);
-        self.orders.push((op, purpose));
+        self.orders.push(Ordered { op, purpose, opens });
     }
 
     /// An order is complete. Returns why it was given.
-    pub fn on_order_done(&mut self, op: OpId) -> Purpose {
-        let Some(at) = self.orders.iter().position(|(ordered, _)| *ordered == op) else {
+    pub fn on_order_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
+        let Some(at) = self.orders.iter().position(|ordered| ordered.op == op) else {
             unreachable!("{op:?} is not an order of this log");
         };
-        self.orders.swap_remove(at).1
+        let Ordered { purpose, opens, .. } = self.orders.swap_remove(at);
+        if !matches!(done, DiskDone::Failed(_)) {
+            self.open_files.extend(opens);
+        }
+        purpose
+    }
+
+    /// Closes every file of the log. No order may be in flight.
+    pub fn close_all_files(&mut self, io: &mut Io<'_>) {
+        assert!(self.orders.is_empty());
+
+        if is_planted(Bug::StoppedLogKeepsFile) {
+            self.open_files.pop_last();
+        }
+        for file in std::mem::take(&mut self.open_files) {
+            self.order(io, Purpose::Close, DiskOrder::Close { file });
+        }
     }
 
     pub fn has_orders(&self) -> bool {
@@ -82,12 +120,12 @@ impl Common {
     }
 
     pub fn has_order(&self, purpose: Purpose) -> bool {
-        self.orders.iter().any(|(_, of)| *of == purpose)
+        self.orders.iter().any(|ordered| ordered.purpose == purpose)
     }
 
     /// Purposes of the orders in flight.
     pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
-        self.orders.iter().map(|(_, purpose)| *purpose)
+        self.orders.iter().map(|ordered| ordered.purpose)
     }
 
     /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
@@ -99,8 +137,8 @@ impl Common {
     pub fn preparation(&self) -> Option<OpId> {
         let mut orders = self.orders.iter();
         orders
-            .find(|(_, purpose)| matches!(purpose, Purpose::Prepare | Purpose::ZeroFill))
-            .map(|(op, _)| *op)
+            .find(|ordered| matches!(ordered.purpose, Purpose::Prepare | Purpose::ZeroFill))
+            .map(|ordered| ordered.op)
     }
 
     /// Notes the first failure, and reports it.

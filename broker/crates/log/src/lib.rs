@@ -307,7 +307,7 @@ impl Log {
     /// A disk order of this log (see [`OpIds::owner`]) is complete.
     pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
-        let purpose = common.on_order_done(op);
+        let purpose = common.on_order_done(op, &done);
 
         // A copy asks about its target disk, which says nothing about this one.
         if let DiskDone::Space { free_bytes } = done
@@ -713,16 +713,13 @@ impl Log {
         for partition in &mut self.partitions.list {
             partition.cached.clear();
         }
-        let mut files = match self.recovery.take() {
-            Some(recovery) => recovery.abandon(io.memory),
-            None => self.segments.sealed.drain(..).map(|sealed| sealed.file).collect(),
-        };
-        files.extend(self.segments.take_open_files());
-        files.extend(self.manifest.take_file());
-        files.extend(self.upkeep.cleaner.abandon(io.memory));
-        for file in files {
-            self.common.order(io, Purpose::Close, DiskOrder::Close { file });
+        if let Some(recovery) = self.recovery.take() {
+            recovery.abandon(io.memory);
         }
+        self.segments.abandon();
+        self.upkeep.cleaner.abandon(io.memory);
+
+        self.common.close_all_files(io);
     }
 }
 

@@ -140,11 +140,6 @@ impl ManifestFile {
         matches!(self.step, Step::Idle | Step::AwaitingSpace).then_some(self.due_at)
     }
 
-    /// Hands over the file, to be closed. No disk order may be in flight.
-    pub fn take_file(&mut self) -> Option<FileId> {
-        self.file.take()
-    }
-
     fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, order: DiskOrder) {
         invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one order at a time");
 

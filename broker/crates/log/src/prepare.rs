@@ -240,16 +240,11 @@ impl Preparer {
         next + self.spares.iter().map(|spare| spare.file_bytes).sum::<u64>()
     }
 
-    /// Hands over all open files, to be closed. Only while no order is in flight.
-    pub fn take_files(&mut self) -> impl Iterator<Item = FileId> {
+    /// Forgets all files, which the log closes. Only while no order is in flight.
+    pub fn abandon(&mut self) {
         assert!(!self.in_flight);
-        let has_file = matches!(
-            self.stage,
-            Stage::Head | Stage::Flush | Stage::Name | Stage::SyncName | Stage::Ready
-        );
-        let file = has_file.then_some(self.next.file);
         self.stage = Stage::Idle;
-        file.into_iter().chain(self.spares.drain(..).map(|spare| spare.file))
+        self.spares.clear();
     }
 
     /// Begins with the next segment. Only when idle. While the disk is full, `bytes_least` is enough, or the size that

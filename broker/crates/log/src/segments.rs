@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
-use corelog_base::io::disk::FileId;
 use corelog_base::io::random::Random;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::entry_bytes;
@@ -224,10 +223,11 @@ impl Segments {
         self.needs_roll = false;
     }
 
-    /// Hands over the files of the active segment and of those in preparation, to be closed.
-    pub fn take_open_files(&mut self) -> Vec<FileId> {
-        let active = self.active.take().map(|active| active.file);
-        active.into_iter().chain(self.preparer.take_files()).collect()
+    /// Forgets all segments, whose files the log closes.
+    pub fn abandon(&mut self) {
+        self.sealed.clear();
+        self.active = None;
+        self.preparer.abandon();
     }
 }
 

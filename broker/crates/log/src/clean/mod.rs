@@ -18,7 +18,7 @@ mod rewrite;
 mod source;
 mod thinning;
 
-use corelog_base::io::disk::{DiskOrder, FileId};
+use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
@@ -404,13 +404,12 @@ impl Cleaner {
         cx.segments.sealed.insert(indexes.start, new);
     }
 
-    /// Releases the memory, and returns the open files. No disk order may be in flight.
-    pub fn abandon(&mut self, memory: &mut dyn Memory) -> Vec<FileId> {
-        let file = self.rewrite.take().and_then(|mut rewrite| {
+    /// Releases the memory, and forgets all files. No disk order may be in flight.
+    pub fn abandon(&mut self, memory: &mut dyn Memory) {
+        if let Some(mut rewrite) = self.rewrite.take() {
             rewrite.finish(memory);
-            rewrite.open_file()
-        });
-        self.removals.take_files().chain(file).collect()
+        }
+        self.removals.abandon();
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::time::Monotonic;
 
 use crate::common::{Common, Purpose};
@@ -107,9 +107,9 @@ impl Removals {
         None
     }
 
-    /// Hands over the open files, to be closed. The next start removes them.
-    pub fn take_files(&mut self) -> impl Iterator<Item = FileId> {
-        self.queue.drain(..).map(|removal| removal.spare.file)
+    /// Forgets all files, which the log closes. The next start removes them.
+    pub fn abandon(&mut self) {
+        self.queue.clear();
     }
 }
 

@@ -408,15 +408,6 @@ impl Rewrite {
         self.source.records_compacted
     }
 
-    /// The new file, while it is open.
-    pub fn open_file(&self) -> Option<FileId> {
-        let is_closed = matches!(
-            self.stage,
-            Stage::Measure | Stage::Create | Stage::DiscardRemove | Stage::Discarded
-        );
-        (!is_closed).then_some(self.run.file)
-    }
-
     /// Releases the memory. Returns the new segment if the rewrite is done.
     pub fn finish(&mut self, memory: &mut dyn Memory) -> Option<SealedSegment> {
         self.output.release(memory);

@@ -75,7 +75,6 @@ struct FoundSegment {
     sequence: u64,
     file: FileId,
     file_bytes: u64,
-    is_open: bool,
     header: Option<SegmentHeader>,
     trailer: Option<Trailer>,
     index: Option<SegmentIndex>,
@@ -239,11 +238,9 @@ impl Recovery {
         self.step == Step::Done
     }
 
-    /// Releases the memory, and returns the open files.
-    pub fn abandon(mut self, memory: &mut dyn Memory) -> Vec<FileId> {
+    /// Releases the memory.
+    pub fn abandon(mut self, memory: &mut dyn Memory) {
         self.reader.release(memory);
-        let all = self.voided.iter().chain(&self.segments).chain(&self.unusable);
-        all.filter(|segment| segment.is_open).map(|segment| segment.file).collect()
     }
 
     /// Gives the disk order of a step, or skips to the next step that needs one.
@@ -349,7 +346,6 @@ impl Recovery {
                 // Reads need whole blocks. The incomplete last block of a truncated file is useless.
                 let bytes = bytes - bytes % BLOCK_BYTES as u64;
                 self.segments[at].file_bytes = bytes;
-                self.segments[at].is_open = true;
                 if bytes < COMMITS_START {
                     self.on_unusable(cx, at, LossKind::Headless);
                 } else {

@@ -17,7 +17,6 @@ impl Recovery {
                     sequence,
                     file: cx.io.ops.next_file(cx.common.config.owner),
                     file_bytes: bytes,
-                    is_open: false,
                     header: None,
                     trailer: None,
                     index: None,

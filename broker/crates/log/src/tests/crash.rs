@@ -180,6 +180,27 @@ fn recovery_after_a_crash_at_any_disk_order_gives_the_same_result() {
     }
 }
 
+/// A replica may leave its broker at any moment. A file that stays open would later be taken for lost.
+#[test]
+fn log_that_stops_at_any_disk_order_of_its_start_has_no_open_file() {
+    let (rig, _) = in_flight();
+    let before = rig.disk.after_power_cut(|_, _| true);
+    for replicated in [false, true] {
+        for stop_at in 0.. {
+            let mut rig = Rig::new(LogConfig { replicated, ..config() }, before.clone());
+            for _ in 0..stop_at {
+                rig.complete(|_| true);
+            }
+
+            let is_started = rig.orders.is_empty();
+            rig.stop();
+            if is_started {
+                break;
+            }
+        }
+    }
+}
+
 #[test]
 fn entries_served_after_a_start_survive_the_next_power_cut() {
     // A killed process leaves its writes in the device's cache. The next process reads them, and must make them durable

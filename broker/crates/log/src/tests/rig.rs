@@ -568,13 +568,14 @@ impl Rig {
         }
     }
 
-    /// Stops the log in an orderly way. No memory may leak.
+    /// Stops the log in an orderly way. No memory and no file may leak.
     pub fn stop(&mut self) {
         self.call(|log, io| log.stop(io));
         self.run();
         assert!(matches!(self.events.last(), Some(LogEvent::Stopped)), "{:?}", self.events);
         self.drop_events();
         assert_eq!(self.memory.leaks(), []);
+        assert_eq!(self.disk.open, BTreeMap::new(), "files of a stopped log");
     }
 
     /// Stops the log and cuts the power. Returns the disk, without any unflushed write.

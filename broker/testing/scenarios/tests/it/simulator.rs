@@ -119,6 +119,7 @@ caught! {
     a_memory_budget_that_is_ignored_is_caught: BudgetIgnored in Flood,
     refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound in Flood,
     a_buffer_that_leaks_is_caught: SlotLeaked,
+    a_file_that_stays_open_is_caught: StoppedLogKeepsFile,
     a_refusal_that_is_dropped_is_caught: RefusalDropped in Flood,
     a_disk_that_stays_full_for_ever_is_caught: FullDiskNeverRetried,
     duplicate_after_lost_producer_state_is_caught: ResentFirstBatchAccepted in Medium,

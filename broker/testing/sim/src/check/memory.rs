@@ -1,5 +1,7 @@
-//! I12, the part that the operator feels: a shard's slots never exceed its budget, and none leaks.
+//! I12, the part that the operator feels: a shard's slots never exceed its budget, and neither a slot nor a file
+//! leaks.
 
+use corelog_base::io::disk::DiskPath;
 use corelog_base::io::memory::Memory;
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_testkit::SimMemory;
@@ -33,5 +35,16 @@ impl MemoryCheck {
                 Err(Violation::new("I12", format!("slots leak after a stop: {:?}", &leaks[1..])))
             }
         }
+    }
+}
+
+/// After a stop no log has an open file. A vote stays open if its disk has failed.
+pub fn check_closed<'a>(open_files: impl Iterator<Item = Option<&'a DiskPath>>) -> Checked {
+    let is_vote =
+        |name: &Option<&DiskPath>| name.is_some_and(|name| name.path.starts_with("votes/"));
+    let leaked: Vec<_> = open_files.filter(|name| !is_vote(name)).collect();
+    match leaked.is_empty() {
+        true => Ok(()),
+        false => Err(Violation::new("I12", format!("files are open after a stop: {leaked:?}"))),
     }
 }

@@ -128,6 +128,12 @@ impl SimDisk {
         self.started.get(&(shard, op)).map(|started| &started.order)
     }
 
+    /// The names of the files that a shard has open. `None` for a file that was removed.
+    pub fn open_files(&self, shard: u16) -> impl Iterator<Item = Option<&DiskPath>> {
+        let own = self.handles.iter().filter(move |((of, _), _)| *of == shard);
+        own.map(|(_, inode)| self.files.name_of(*inode))
+    }
+
     /// The name and size of an open file.
     pub fn open_file(&self, shard: u16, file: FileId) -> Option<(&DiskPath, u64)> {
         let inode = *self.handles.get(&(shard, file))?;
@@ -338,6 +344,14 @@ impl SimDisk {
     }
 
     fn open(&mut self, shard: u16, file: FileId, inode: InodeId) {
+        // A driver follows a rename for one handle only, and would take the file of the other one for lost.
+        let has_handle = self.handles.values().any(|open| *open == inode);
+        assert!(
+            !has_handle,
+            "{:?} is opened twice: a handle has leaked",
+            self.files.name_of(inode)
+        );
+
         let earlier = self.handles.insert((shard, file), inode);
         assert!(earlier.is_none(), "{file:?} is open already");
     }

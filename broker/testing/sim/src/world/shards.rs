@@ -12,6 +12,7 @@ use super::machine::Process;
 use super::streams::{Owner, Reading};
 use super::{Action, BrokerAction, World};
 use crate::check::Checks;
+use crate::check::memory::check_closed;
 use crate::disk::{Content, Fault};
 use crate::steps::{brief, effect_number, event_number};
 
@@ -186,6 +187,8 @@ impl World {
         // A peer that reads nothing is not waited for; its connection ends with the shard.
         let has_conns = sim.conns.iter().any(Option::is_some);
         let checked = if has_conns { Ok(()) } else { self.checks.memory.on_stopped(&sim.memory) };
+        self.check(checked);
+        let checked = check_closed(self.machines[broker].disk.open_files(shard as u16));
         self.check(checked);
         if self.machines[broker].process.as_ref().is_some_and(Process::is_stopped) {
             self.process_stopped(broker);
