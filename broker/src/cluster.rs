@@ -122,6 +122,8 @@ impl LocalCluster {
             config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
             config.kafka = settings.kafka.shifted((number as usize - 1) * kafka_ports);
             config.data = vec![folder.join(number.to_string())];
+            // The ports may differ at each start, and the folder can only move with all its brokers.
+            config.is_moved = true;
             config.cluster.broker = number;
             config.cluster.brokers.clone_from(&brokers);
             if config.cluster.id.is_empty() {

@@ -16,6 +16,7 @@ pub use admin::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
-    ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, Recovery, ShardCounters,
-    StartError, StopRequest, StopSignal, config, export, fatal, keys,
+    ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, NewBroker, Recovery,
+    ShardCounters, StartError, StopRequest, StopSignal, Survey, Survivors, config, export, fatal,
+    keys,
 };

@@ -1,5 +1,7 @@
 //! `corelogd recover` and restored directories, where an operator's slip could destroy the last copy.
 
+mod copies;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +9,7 @@ use std::process::Command;
 use corelog::cluster::plan_replicas;
 use corelog::{Client, Durability};
 use corelog_broker::config::Config;
-use corelog_broker::{Broker, LocalCluster, Recovery, StartError};
+use corelog_broker::{Broker, LocalCluster, Recovery, StartError, Survivors};
 
 use crate::support::{PATIENCE, builder, eventually, real_directory, send_numbered, small_config};
 
@@ -33,6 +35,10 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.expect("cp runs").success());
 }
 
+fn prepare(paths: &[PathBuf], accepts_lost_files: bool) -> Result<Recovery, StartError> {
+    Recovery::prepare(Survivors::read(paths, accepts_lost_files)?, Vec::new())
+}
+
 #[test]
 fn recovery_needs_all_directories_and_one_that_it_gave_up_never_returns() {
     let Some(root) = real_directory() else { return };
@@ -40,9 +46,9 @@ fn recovery_needs_all_directories_and_one_that_it_gave_up_never_returns() {
     let config = Config { data: data.clone(), ..small_config(root.path()) };
     run(&config, |client| fill(client, "orders"));
 
-    let forgotten = Recovery::prepare(&data[..1], false).expect_err("refused");
-    assert!(matches!(forgotten, StartError::DiskNotNamed { disk: 1 }), "{forgotten}");
-    Recovery::prepare(&data[..1], true).unwrap().carry_out().unwrap();
+    let forgotten = prepare(&data[..1], false).expect_err("refused");
+    assert!(matches!(forgotten, StartError::DiskNotNamed { broker: 1, disk: 1 }), "{forgotten}");
+    prepare(&data[..1], true).unwrap().carry_out().unwrap();
     let Err(returned) = Broker::start(config.clone()) else { panic!("its lanes would be deleted") };
     assert!(matches!(returned, StartError::ForeignDirectory { .. }), "{returned}");
     let kept = run(&Config { data: data[..1].into(), ..config }, |client| count(client, "orders"));
@@ -62,7 +68,7 @@ fn new_topic_gets_no_records_of_one_that_the_recovered_metadata_lacks() {
         copy(&backup.join(metadata), &data.join(metadata));
     }
 
-    let recovery = Recovery::prepare(&[data], false).unwrap();
+    let recovery = prepare(&[data], false).unwrap();
     assert!(recovery.to_string().contains("count as deleted"), "{recovery}");
     recovery.carry_out().unwrap();
     run(&config, |client| {
@@ -82,7 +88,7 @@ fn recovery_keeps_the_files_of_replicas_that_had_just_left() {
     (0..3).for_each(|at| cluster.kill(at));
 
     let survivor = root.path().join("1");
-    let recovery = Recovery::prepare(std::slice::from_ref(&survivor), false).unwrap();
+    let recovery = prepare(std::slice::from_ref(&survivor), false).unwrap();
     let report = recovery.to_string();
     assert!(report.contains("had left") && !report.contains("starts empty"), "{report}");
     recovery.carry_out().unwrap();

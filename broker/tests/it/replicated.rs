@@ -2,8 +2,6 @@
 //! survive restarts, failures and changes of the cluster.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,8 +11,7 @@ use corelog::cluster::{
     plan_removal,
 };
 use corelog::{BrokerId, Client, Durability, Error, Position, Record};
-use corelog_broker::config::Config;
-use corelog_broker::{Broker, LocalCluster};
+use corelog_broker::LocalCluster;
 
 use crate::support::{builder, produce_steadily, real_directory, send_numbered, small_config};
 
@@ -405,62 +402,4 @@ pub fn consume_topic(client: &Client, topic: &str, wanted: u64) -> u64 {
         }
     }
     seen.len() as u64
-}
-
-/// Waits until the cluster has registered this age of broker 2's disk. The age grows soon after each start.
-fn wait_for_age(cluster: &LocalCluster, age: u64) {
-    eventually(|| {
-        let counters =
-            cluster.brokers()[1].as_ref().map(|broker| broker.counters()).unwrap_or_default();
-        let found = counters.total("age_registered");
-        if found == age { Ok(()) } else { Err(found) }
-    });
-}
-
-#[test]
-fn disk_from_a_backup_is_rejected_until_the_operator_accepts_it() {
-    let Some((mut cluster, directory)) = start(3) else { return };
-    let client = client(&cluster);
-    eventually(|| client.admin().create_topic("t", PARTITIONS));
-    let mut sent = 0;
-    produce(&client, &mut sent, 100);
-    let (data, backup) = (directory.path().join("2"), directory.path().join("backup"));
-    let copy = |from: &Path, to: &Path| {
-        let copied = Command::new("cp").arg("-r").args([from, to]).status();
-        assert!(copied.expect("cp runs").success());
-    };
-    wait_for_age(&cluster, 2);
-    cluster.stop_one(1);
-    copy(&data, &backup);
-    cluster.restart(1).expect("it starts again");
-    let is_alive = || {
-        let status = client.admin().cluster().ok()?;
-        status.broker(BrokerId(2))?.is_alive
-    };
-    let becomes = |wanted| {
-        eventually(|| is_alive().filter(|it| *it == wanted).ok_or("it is not"));
-    };
-    becomes(true);
-    produce(&client, &mut sent, 100);
-    wait_for_age(&cluster, 3);
-    cluster.stop_one(1);
-    std::fs::remove_dir_all(&data).expect("it was there");
-    copy(&backup, &data);
-    becomes(false);
-    cluster.restart(1).expect("it starts, and learns that nobody wants it");
-    produce(&client, &mut sent, 100);
-    for _ in 0..30 {
-        assert_ne!(is_alive(), Some(true));
-        std::thread::sleep(Duration::from_millis(100));
-    }
-
-    // All brokers restart, as after the loss of everything but backups.
-    (0..3).for_each(|at| cluster.stop_one(at));
-    let accepted = Config { accepts_outdated_copy: true, ..cluster.config(1).clone() };
-    let broker = Broker::start(accepted).expect("it starts");
-    [0, 2].into_iter().for_each(|at| cluster.restart(at).expect("it starts"));
-    becomes(true);
-    produce(&client, &mut sent, 100);
-    broker.stop();
-    cluster.stop();
 }

@@ -303,6 +303,10 @@ pub enum Bug {
     LostMetadataVotes,
     /// The cleaner removes a segment while the manifest still lists it.
     SegmentRemovedBeforeManifest,
+    /// A second process of a broker is let in while the registered one is connected.
+    CopyDisplacesOriginal,
+    /// A copy that the cluster refuses goes on calling, until its original restarts.
+    RefusedCopyWaits,
     /// A log that stops leaves one of its files open.
     StoppedLogKeepsFile,
     /// Requests about queues pass without a check of their rights.

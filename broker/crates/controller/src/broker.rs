@@ -1,6 +1,6 @@
 //! The registration of one broker.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer, read_optional, write_optional};
@@ -18,6 +18,9 @@ use crate::nodes::KafkaEndpoint;
 
 /// Added to the encoded cluster version of a record that goes on with its options.
 const WITH_OPTIONS: u16 = 1 << 15;
+
+/// The address of a broker that has not registered yet, see [`BrokerRecord::awaited`].
+pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A broker as it registered itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,6 +73,29 @@ impl BrokerRecord {
             directories: [DirectoryId(0)].into(),
             age: 0,
             cluster_version: CLUSTER_VERSION,
+            options: BrokerOptions::default(),
+        }
+    }
+
+    /// A broker of a recovered cluster, until it registers itself. It has no address, so the other brokers find it only
+    /// through their configuration.
+    pub fn awaited(
+        id: BrokerId,
+        incarnation: Incarnation,
+        directories: Arc<[DirectoryId]>,
+        cluster_version: u16,
+    ) -> Self {
+        Self {
+            id,
+            incarnation,
+            life: 0,
+            address: NO_ADDRESS,
+            rack: "".into(),
+            kafka: None,
+            shards: 1,
+            directories,
+            age: 0,
+            cluster_version,
             options: BrokerOptions::default(),
         }
     }

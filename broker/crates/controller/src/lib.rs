@@ -44,7 +44,7 @@ pub mod usage;
 pub mod view;
 
 pub use access::{AccessTable, Credential, CredentialId, Credentials, Decision};
-pub use broker::{BROKERS_MAX, BrokerOptions, BrokerRecord, RACK_BYTES_MAX};
+pub use broker::{BROKERS_MAX, BrokerOptions, BrokerRecord, NO_ADDRESS, RACK_BYTES_MAX};
 pub use change::{Change, ChangeReply, ChangeRequest, ChangeResult};
 pub use command::Command;
 pub use config::{ConfigEdit, ConfigError, ConfigKey, ConfigType, TopicConfigs};

@@ -26,7 +26,7 @@ pub use corelog_runtime::{IoBackend, SHORTAGE_PAUSE};
 pub use disk::delays::Delays;
 pub use disk::identity::{FILE as IDENTITY_FILE, cluster_of};
 pub use disk::inspect::{ExportedRecord, Inspection, export};
-pub use disk::recover::Recovery;
+pub use disk::recover::{NewBroker, Recovery, Survey, Survivors};
 pub use executor::counters::{Counters, ShardCounters};
 pub use executor::io_backend::ChosenIo;
 pub use net::gate::Pace;

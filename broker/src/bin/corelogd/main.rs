@@ -40,7 +40,7 @@ Exit codes:
   67  no direct I/O on the file system
   68  a port cannot be used
   69  the data directory is in use
-  70  the data belongs to another cluster
+  70  the data belongs to another cluster, or is a copy
   71  the data directory has another format
   72  the identity file is damaged
   73  the disk is full
@@ -94,18 +94,16 @@ struct Arguments {
     /// Lets a broker without a cluster key listen beyond loopback. Anybody who reaches it can read and delete everything.
     #[arg(long)]
     insecure: bool,
-    /// Accepts data directories that were restored from a backup. Use it only if no newer copy exists: everything that
-    /// the broker has stored or promised since the backup is lost.
+    /// Starts a member of a cluster that has moved to other disks or another address. Give it for one start only.
+    ///
+    /// It is not for backups: `corelogd recover` restores those. The cluster refuses the broker if it still runs at its
+    /// old place, or if these files are outdated.
     #[arg(long)]
-    accept_copy: bool,
-    /// Goes on without files that are missing, empty or outdated. Records that no other broker has are given up.
-    /// A replicated lane gives their offsets to new records. Give it for one start only.
+    moved: bool,
+    /// Goes on without files and data directories that are missing, empty or outdated. Records that no other broker has
+    /// are given up. A replicated lane gives their offsets to new records. Give it for one start only.
     #[arg(long)]
     accept_lost_files: bool,
-    /// Goes on without a data directory that is gone for good, although an empty one is listed or it had the metadata.
-    /// Give it for one start only.
-    #[arg(long)]
-    accept_missing_disk: bool,
     /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Defaults to one
     /// shard and small segments.
     #[arg(long)]
@@ -360,9 +358,8 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     if let Some(level) = arguments.log_level {
         config.log_level = level.as_str().to_lowercase();
     }
-    config.accepts_outdated_copy = arguments.accept_copy;
+    config.is_moved = arguments.moved;
     config.accepts_lost_files = arguments.accept_lost_files;
-    config.accepts_missing_disk = arguments.accept_missing_disk;
     if arguments.volatile {
         if !config.cluster.brokers.is_empty() {
             return Err(ConfigError(

@@ -1,39 +1,67 @@
-//! The commands that save the data of a stopped broker: `recover`, and `inspect --export`.
+//! The commands that save the data of stopped brokers: `recover`, and `inspect --export`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use corelog_broker::{ExportedRecord, Recovery, StartError};
+use corelog_broker::{ExportedRecord, NewBroker, Recovery, StartError, Survey, Survivors};
 use serde_json::{Map, Value, json};
 
 use crate::say;
 
+#[derive(clap::Args)]
+pub struct RecoverArguments {
+    /// All data directories of the brokers on this host.
+    #[arg(required = true, value_name = "DIRECTORY")]
+    directories: Vec<PathBuf>,
+    /// Only writes a small file for each broker into this folder, which says what the broker has.
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["surveys", "yes", "dry_run"])]
+    write_survey: Option<PathBuf>,
+    /// The surveys of all brokers of the new cluster, also of those on this host.
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    surveys: Vec<PathBuf>,
+    /// Takes the directories out of their old cluster. There is no way back.
+    #[arg(long)]
+    yes: bool,
+    /// Only shows what the new cluster would have and lack.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Gives up a broker's directories that are not named, with their lanes.
+    #[arg(long)]
+    accept_lost_files: bool,
+}
+
 /// Returns the exit code: 1 if it has only reported.
-pub fn recover(
-    recovery: Recovery,
-    is_confirmed: bool,
-    is_dry_run: bool,
-) -> Result<i32, StartError> {
-    say(&recovery.to_string());
-    let question = "\nThis gives the old cluster up. There is no way back.";
-    let may_run = is_confirmed || (!is_dry_run && corelog_admin::ask_at_terminal(question, "yes"));
-    if !may_run {
-        say("\nNothing was changed. If the other brokers are gone for good, run this again with \
-             --yes. There is no way back.");
-        return Ok(i32::from(!is_dry_run));
+pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
+    // Reading the directories takes long, so a wrong file is found first.
+    let surveys = arguments.surveys.iter().map(|file| Survey::read(file));
+    let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
+    let survivors = Survivors::read(&arguments.directories, arguments.accept_lost_files)?;
+    if let Some(folder) = &arguments.write_survey {
+        let files = survivors.write_surveys(folder)?;
+        say(&format!(
+            "{survivors}Wrote {}. Keep it secret: it has the users.\nCopy the surveys of all \
+             brokers to each host, and run this again with --surveys FILE...",
+            list(&files)
+        ));
+        return Ok(0);
     }
+
+    let recovery = Recovery::prepare(survivors, surveys)?;
+    say(&recovery.to_string());
+    let warning = "This takes the directories out of their old cluster. There is no way back.";
+    let ask = || corelog_admin::ask_at_terminal(format!("\n{warning}"), "yes");
+    let may_run = arguments.yes || (!arguments.dry_run && ask());
+    if !may_run {
+        say(&format!("\nNothing was changed. To go on, run this again with --yes. {warning}"));
+        return Ok(i32::from(!arguments.dry_run));
+    }
+
     let is_secured = recovery.is_secured();
-    let key = if is_secured { " Keep its [security]: the key and the users stay." } else { "" };
+    let steps = next_steps(&recovery.brokers(), &recovery.cluster_id(), is_secured);
     recovery.carry_out()?;
-    say(&format!(
-        "\nThe directories now belong to a single broker, with the number 1 and a new cluster \
-         id.\n1. Remove the table [cluster] from its configuration, and start it.{key}\n2. Give \
-         its clients this broker's address alone, and restart them. Keep the old brokers stopped: \
-         a majority of them\n   would go on as the old cluster.\n3. Get copies again with \
-         `corelogd add-brokers`."
-    ));
+    say(&steps);
     if is_secured {
         say(
             "Before you let clients in, review `corelog user list` and `corelog acl list`. If this copy was behind,\n\
@@ -41,6 +69,46 @@ pub fn recover(
         );
     }
     Ok(0)
+}
+
+fn next_steps(brokers: &[NewBroker], cluster_id: &str, is_secured: bool) -> String {
+    let key = if is_secured { " Keep [security]: the key and the users stay." } else { "" };
+    let clients = "Give clients only the new addresses, and restart them. If this replaces the old \
+                   cluster, keep its brokers stopped:\n   a majority of them would go on.";
+    if brokers.len() == 1 {
+        return format!(
+            "\nThe directories now belong to a single broker, with the number 1 and a new cluster \
+             id.\n1. Remove the table [cluster] from its configuration, and start it.{key}\n\
+             2. {clients}\n3. Get copies again with `corelogd add-brokers`."
+        );
+    }
+
+    let mut places = String::new();
+    for NewBroker { number, old_number, directories } in brokers {
+        let place = match directories.is_empty() {
+            true => format!("the former broker {old_number}; recover it with the same surveys"),
+            false => list(directories),
+        };
+        places += &format!("\n   broker {number}: {place}");
+    }
+    let entries: Vec<String> =
+        brokers.iter().map(|broker| format!("\"{}@HOST:7420\"", broker.number)).collect();
+    let copies = match brokers.len() {
+        2 => "`corelogd add-brokers`",
+        _ => "`corelog cluster replicas 3`, then `corelog cluster balance`",
+    };
+    format!(
+        "\nThe directories now belong to a new cluster:{places}\n\
+         1. Write its id and its addresses into [cluster] on each host, and start the brokers.{key}\n   \
+         id = \"{cluster_id}\"\n   brokers = [{}]\n\
+         2. {clients}\n3. Each lane has one copy. Get more with {copies}.",
+        entries.join(", ")
+    )
+}
+
+fn list(paths: &[PathBuf]) -> String {
+    let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
+    names.join(", ")
 }
 
 /// Writes one JSON object per record to stdout. Returns the exit code: 1 if records may be missing.

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use corelog_broker::add_brokers::{Plan, Request};
 use corelog_broker::init::{self, AUTHORITIES_FILE, CONFIG_FILE, KEY_FILE, PROFILE_FILE};
 use corelog_broker::keys::RotationStep;
-use corelog_broker::{Inspection, Recovery, StartError};
+use corelog_broker::{Inspection, StartError};
 
 use crate::{rescue, say};
 
@@ -78,23 +78,14 @@ pub enum Tool {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Turns the data directories of one stopped broker into a broker without a cluster, when the others are gone for good.
+    /// Makes a new cluster from the data directories of stopped brokers: from a backup, or when a quorum is gone for good.
     ///
-    /// Shows what this copy has and lacks, and asks. Without a terminal it needs --yes. If interrupted, run it again.
-    Recover {
-        /// All data directories of one broker.
-        #[arg(required = true, value_name = "DIRECTORY")]
-        directories: Vec<PathBuf>,
-        /// Gives the old cluster up. There is no way back.
-        #[arg(long)]
-        yes: bool,
-        /// Only shows what this copy has and lacks.
-        #[arg(long, conflicts_with = "yes")]
-        dry_run: bool,
-        /// Gives up the broker's directories that are not named, with their lanes.
-        #[arg(long)]
-        accept_missing_disk: bool,
-    },
+    /// The new cluster has a new id, and never calls a broker of the old one. Shows what it would have and lack, and asks.
+    /// Without a terminal it needs --yes. If interrupted, run it again.
+    ///
+    /// For brokers on several hosts, first run it on each with --write-survey. Copy the surveys to all of them, and run it
+    /// on each with --surveys.
+    Recover(rescue::RecoverArguments),
 }
 
 impl Tool {
@@ -151,10 +142,7 @@ impl Tool {
                 }
                 say(&join_advice(&plan, config, *dry_run));
             }
-            Self::Recover { directories, yes, dry_run, accept_missing_disk } => {
-                let recovery = Recovery::prepare(directories, *accept_missing_disk)?;
-                return rescue::recover(recovery, *yes, *dry_run);
-            }
+            Self::Recover(arguments) => return rescue::recover(arguments),
             Self::Inspect { directories, export: Some(topic) } => {
                 return rescue::export(directories, topic);
             }

@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -21,7 +22,7 @@ use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
 
 use super::kafka::endpoint;
-use super::scene::{Client, Dial, Frame, World, frame, topic_create};
+use super::scene::{Client, Dial, Files, Frame, World, frame, topic_create};
 use super::wiretap::Wiretap;
 
 /// The brokers and their network. Methods name a broker by its index: index 0 has the broker id 1.
@@ -86,6 +87,16 @@ impl Member {
         world.is_networked = true;
         Self { world, is_alive: true, shards, life, age, incarnation }
     }
+}
+
+/// The disk of a broker at one moment.
+#[derive(Clone)]
+pub struct Backup {
+    broker: usize,
+    shards: u16,
+    files: Files,
+    age: u32,
+    incarnation: u64,
 }
 
 /// A frame that one broker sent to another.
@@ -168,6 +179,46 @@ impl Cluster {
         self.brokers.push(member);
         self.run();
         at
+    }
+
+    /// Copies the disk of a broker, as a snapshot does.
+    pub fn back_up(&self, broker: usize) -> Backup {
+        let member = &self.brokers[broker];
+        Backup {
+            broker,
+            shards: member.shards,
+            files: member.world.files.clone(),
+            age: member.age.get(),
+            incarnation: member.incarnation.get(),
+        }
+    }
+
+    /// Starts each backup on a new host, under the id of its original. The copies are configured with each other's
+    /// addresses only. Returns their indexes.
+    pub fn start_copies(&mut self, backups: &[Backup]) -> Range<usize> {
+        let hosts = self.brokers.len()..self.brokers.len() + backups.len();
+        let copies = || backups.iter().zip(hosts.clone());
+        let listed: Vec<_> =
+            copies().map(|(backup, at)| (number(backup.broker), Some(address(at)))).collect();
+
+        for (backup, at) in copies() {
+            let (id, config) = (number(backup.broker), Rc::clone(&self.config));
+            let as_original = move |shard: &mut ShardConfig| {
+                shard.broker = id;
+                config(shard);
+            };
+            let mut copy =
+                Member::new(at, backup.shards, listed.clone(), false, Rc::new(as_original));
+            copy.age.set(backup.age);
+            copy.incarnation.set(backup.incarnation);
+            copy.world.crash();
+            copy.world.files.clone_from(&backup.files);
+            copy.world.advance(self.now() - copy.world.now.monotonic);
+            copy.world.crash_and_restart(backup.shards);
+            self.brokers.push(copy);
+        }
+        self.run();
+        hosts
     }
 
     pub fn world(&mut self, broker: usize) -> &mut World {

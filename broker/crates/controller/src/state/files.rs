@@ -1,4 +1,4 @@
-//! The files of replicas: moves between the disks of one broker, erasure, and the recovery of one broker's files as a
+//! The files of replicas: moves between the disks of one broker, erasure, and the recovery of brokers' files as a
 //! new cluster.
 
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use corelog_protocol::message::FailedPrecondition;
 
 use super::{Outcome, PartitionRange, State, insert_merged};
 use crate::Command;
+use crate::broker::BrokerRecord;
 use crate::lane::{DiskMove, LaneRecord, LaneReplica};
 
 impl State {
@@ -90,16 +91,26 @@ impl State {
         }
     }
 
-    /// The state for a broker without a cluster, made from the files of one survivor. Topics, users and rules stay. Each
-    /// lane has one copy, in the directory that `directory_of` names.
-    pub fn recovered(&self, directory_of: impl Fn(&LaneRecord) -> DirectoryId) -> Self {
-        let with_one_copy = |lane: &LaneRecord| {
-            let replica = LaneReplica { broker: BrokerId(1), directory: directory_of(lane) };
-            LaneRecord { erasure: lane.erasure, ..LaneRecord::new(lane.id, [replica].into()) }
+    /// The state of a new cluster that is made from the files of this one. Topics, users and rules stay.
+    ///
+    /// `brokers` are sorted, and empty for a single broker. `replicas` has the one copy of each lane, in their order.
+    pub fn recovered(
+        &self,
+        brokers: Vec<BrokerRecord>,
+        replicas: impl Iterator<Item = LaneReplica>,
+    ) -> Self {
+        let with_one_copy = |(lane, replica): (&LaneRecord, LaneReplica)| LaneRecord {
+            // The files of the other copies may serve a later reassignment, and have promised this epoch.
+            epoch: lane.epoch,
+            erasure: lane.erasure,
+            ..LaneRecord::new(lane.id, [replica].into())
         };
         let mut state = self.clone();
-        state.lanes = Arc::new(self.lanes.iter().map(with_one_copy).collect());
-        (state.brokers, state.removed_brokers, state.draining) = Default::default();
+        state.lanes = Arc::new(self.lanes.iter().zip(replicas).map(with_one_copy).collect());
+        assert_eq!(state.lanes.len(), self.lanes.len());
+
+        state.brokers = Arc::new(brokers);
+        (state.removed_brokers, state.draining) = Default::default();
         state.first_lanes = 0;
         state
     }

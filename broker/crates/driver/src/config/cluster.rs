@@ -129,6 +129,14 @@ impl ClusterSettings {
         Ok(named)
     }
 
+    /// The `host:port` at which the other brokers reach this one, as it is written. `None` without a cluster.
+    pub(crate) fn own_address(&self) -> Result<Option<String>, ConfigError> {
+        let own = self.named_brokers()?.into_iter().find(|named| named.number == self.broker);
+        Ok(own.map(
+            |own| if self.advertise.is_empty() { own.address } else { self.advertise.clone() },
+        ))
+    }
+
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         self.cluster_id()?;
         let named = self.named_brokers()?;

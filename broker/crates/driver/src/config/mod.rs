@@ -74,16 +74,13 @@ pub struct Config {
     pub memory: MemorySettings,
     pub network: NetworkSettings,
     pub runtime: RuntimeSettings,
-    /// Applies to one start and is not read from the file: accept data directories that may be outdated copies. Needed
-    /// when no newer copy exists.
+    /// Applies to one start and is not read from the file: this member of a cluster has moved to other disks or another
+    /// address. Its data directories would otherwise be refused as a copy.
     #[serde(skip)]
-    pub accepts_outdated_copy: bool,
-    /// Applies to one start and is not read from the file: give up the records that only lost files had.
+    pub is_moved: bool,
+    /// Applies to one start and is not read from the file: give up the records that only lost files or disks had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
-    /// Applies to one start and is not read from the file: a data directory is gone for good.
-    #[serde(skip)]
-    pub accepts_missing_disk: bool,
     /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
     #[serde(skip)]
     pub is_volatile: bool,
@@ -212,9 +209,8 @@ impl Default for Config {
             memory: MemorySettings::default(),
             network: NetworkSettings::default(),
             runtime: RuntimeSettings::default(),
-            accepts_outdated_copy: false,
+            is_moved: false,
             accepts_lost_files: false,
-            accepts_missing_disk: false,
             is_volatile: false,
         }
     }

@@ -19,7 +19,7 @@ use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 use corelog_protocol::message::DISKS_MAX;
 
 use super::identity::{
-    DirectorySet, Identity, MANIFESTS, STANDALONE, {self},
+    DirectorySet, Identity, MANIFESTS, Origin, STANDALONE, {self},
 };
 use super::recover;
 use crate::config::ConfigError;
@@ -29,9 +29,6 @@ use crate::process::start_error::StartError;
 /// The files of the metadata, in its directory.
 pub const METADATA_FOLDER: &str = "lanes/0";
 pub const METADATA_MANIFEST: &str = "manifests/0.manifest";
-
-/// Added to the age when the operator accepts an outdated copy: more than any copy can be behind.
-const ACCEPTED_COPY_AGE_STEP: u32 = 1 << 20;
 
 /// The data directories by their numbers. `None`: the broker no longer has this one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -73,10 +70,12 @@ pub struct Expected {
     pub cluster: Option<ClusterId>,
     /// The broker's number in the cluster. 0: no cluster is configured.
     pub number: u32,
-    /// The operator accepts the directories although they may be outdated copies.
-    pub accepts_outdated_copy: bool,
-    /// The operator says that a missing directory is gone for good.
-    pub accepts_missing_disk: bool,
+    /// See [`Identity::address`].
+    pub address: u32,
+    /// The operator says that the broker has moved to other disks or another address, and does not run at its old place.
+    pub is_moved: bool,
+    /// The operator gives up a directory that is missing, and the newer state of one that is outdated.
+    pub accepts_lost_files: bool,
     /// The other brokers are a quorum, so they can send the metadata.
     pub may_copy_metadata: bool,
     /// The broker has a cluster key.
@@ -133,7 +132,7 @@ pub fn establish(
     let last = known.unwrap_or_else(|| first_identity(&paths[0], expected, random));
     if let Some(cluster) = expected.cluster.filter(|cluster| *cluster != last.cluster) {
         if cluster == last.files_cluster {
-            return Err(StartError::RecoveredFromCluster { path: paths[0].clone() });
+            return Err(recover::left_cluster_error(&paths[0], &last));
         }
         return Err(foreign(&paths[0], &name(last.cluster), &name(cluster)));
     }
@@ -143,11 +142,9 @@ pub fn establish(
         .filter_map(|directory| Some(directory.identity?.age))
         .max()
         .unwrap_or_default();
+    let age = newest_age.max(1);
     // Directories are updated one after the other, so a difference of one is normal.
-    let (age, age_min) = match expected.accepts_outdated_copy {
-        true => (newest_age.saturating_add(ACCEPTED_COPY_AGE_STEP), 0),
-        false => (newest_age.max(1), newest_age.saturating_sub(1)),
-    };
+    let age_min = if expected.accepts_lost_files { 0 } else { newest_age.saturating_sub(1) };
     listed.iter().try_for_each(|directory| check_directory(directory, &last, age_min))?;
     // A recovery has given up the directories that it was not shown. Their lanes have started empty elsewhere.
     for Listed { path, identity } in &listed {
@@ -155,6 +152,7 @@ pub fn establish(
             return Err(foreign(path, &name(old.cluster), &name(last.cluster)));
         }
     }
+    check_not_copied(&listed, &last, expected)?;
     let (directories, numbers) = assign_numbers(&listed, &last, expected)?;
     let mut next = Identity {
         directory_index: numbers[0],
@@ -164,6 +162,8 @@ pub fn establish(
         is_secured: expected.has_key,
         age,
         number,
+        address: expected.address,
+        origin: Origin::Original,
         ..last
     };
     numbers.iter().for_each(|number| next.in_use.insert(*number));
@@ -209,7 +209,38 @@ fn first_identity(path: &Path, expected: Expected, mut random: impl FnMut() -> u
         generation: 0,
         metadata_directory: DirectoryId(0),
         in_use: DirectorySet::default(),
+        address: 0,
+        origin: Origin::Original,
     }
+}
+
+/// Refuses a copy of a member of a cluster. It would call the brokers in its metadata, and pass for that member.
+fn check_not_copied(
+    listed: &[Listed<'_>],
+    last: &Identity,
+    expected: Expected,
+) -> Result<(), StartError> {
+    // A single broker calls no other one. Recovered directories may still have to travel to their hosts.
+    let is_member = !matches!(last.number, 0 | STANDALONE);
+    let is_recovered = listed.iter().any(|directory| recover::is_pending(directory.path));
+    if !is_member || is_recovered || expected.is_moved {
+        return Ok(());
+    }
+
+    let has_other_address = last.address != 0 && last.address != expected.address;
+    for Listed { path, identity } in listed {
+        let sign = match identity.map(|identity| identity.origin) {
+            Some(Origin::Copy) => "its files were copied",
+            Some(_) if has_other_address => "it last ran under another address",
+            _ => continue,
+        };
+        return Err(StartError::CopyOfMember {
+            path: path.to_path_buf(),
+            broker: last.number,
+            sign,
+        });
+    }
+    Ok(())
 }
 
 /// Returns the broker's number for its identity, from the `stored` and the `configured` one. `has_identity`: the first
@@ -300,7 +331,7 @@ fn assign_numbers(
     let directories = Directories(by_number);
     let gone = directories.missing().find(|id| last.in_use.contains(id.0));
     match (gone, listed.iter().find(|directory| directory.identity.is_none())) {
-        (Some(DirectoryId(disk)), Some(empty)) if !expected.accepts_missing_disk => {
+        (Some(DirectoryId(disk)), Some(empty)) if !expected.accepts_lost_files => {
             Err(StartError::DiskReplaced { path: empty.path.to_owned(), disk })
         }
         _ => Ok((directories, numbers)),
@@ -322,7 +353,7 @@ fn bring_metadata(
         }
         Some(holder) if holder == first => return Ok(()),
         Some(holder) => copy_metadata(holder, first),
-        None if expected.accepts_missing_disk && expected.may_copy_metadata => {
+        None if expected.accepts_lost_files && expected.may_copy_metadata => {
             mark_metadata_lost(first, last)
         }
         None => return Err(StartError::MetadataDiskMissing { disk: last.metadata_directory.0 }),
@@ -483,9 +514,9 @@ mod tests {
             "{error}"
         );
         let accepted =
-            identity_of(&paths, Expected { accepts_outdated_copy: true, ..first }, numbers())
+            identity_of(&paths, Expected { accepts_lost_files: true, ..first }, numbers())
                 .expect("the operator says so");
-        assert!(accepted.age > ACCEPTED_COPY_AGE_STEP);
+        assert_eq!(accepted.age, identity.age, "no option makes a broker look newer");
         let known = identity_of(&paths, first, numbers()).expect("known");
         assert_eq!(known, accepted);
     }
@@ -507,6 +538,45 @@ mod tests {
             let error = start(other).expect_err("another one's, or without its settings");
             assert!(error.to_string().contains("belongs to broker 2"), "{error}");
         }
+    }
+
+    /// Puts the bytes of the identity into a new file, as a restore does.
+    fn copy_identity(from: &Path, to: &Path) {
+        // The clock of a file system is coarse: a file that is made at once may have the same birth time.
+        while identity::read(to).unwrap().is_none_or(|copy| copy.origin != Origin::Copy) {
+            fs::create_dir_all(to.join(MANIFESTS)).unwrap();
+            fs::copy(from.join(FILE), to.join("next")).unwrap();
+            fs::rename(to.join("next"), to.join(FILE)).unwrap();
+        }
+    }
+
+    #[test]
+    fn member_is_refused_on_copied_files_or_at_another_address_unless_it_has_moved() {
+        let (_root, paths) = folders(2);
+        let (original, copy) = paths.split_at(1);
+        let here = Expected { number: 2, address: 7, ..Expected::default() };
+        let mut identity = identity_of(original, here, numbers()).expect("new");
+        increase_age(&numbered(original), &mut identity, 2).expect("registered");
+        copy_identity(&original[0], &copy[0]);
+
+        let elsewhere = Expected { address: 8, ..here };
+        for (paths, expected) in [(copy, here), (original, elsewhere)] {
+            let careless = Expected { accepts_lost_files: true, ..expected };
+            let error = identity_of(paths, careless, numbers()).expect_err("a copy");
+            assert!(matches!(error, StartError::CopyOfMember { broker: 2, .. }), "{error}");
+
+            let moved = identity_of(paths, Expected { is_moved: true, ..expected }, numbers());
+            assert_eq!(moved.expect("moved").age, identity.age);
+            identity_of(paths, expected, numbers()).expect("the option is needed once");
+        }
+    }
+
+    #[test]
+    fn copy_of_a_single_broker_starts() {
+        let (_root, paths) = folders(2);
+        let given = start_as(&paths[..1], 0).expect("new");
+        copy_identity(&paths[0], &paths[1]);
+        assert_eq!(start_as(&paths[1..], 0).expect("it calls no broker"), given);
     }
 
     #[test]
@@ -560,9 +630,9 @@ mod tests {
     #[test]
     fn directories_keep_their_numbers_when_others_come_and_go() {
         let (_root, paths) = folders(4);
-        let start = |list: &[usize], accepts_missing_disk| {
+        let start = |list: &[usize], accepts_lost_files| {
             let list: Vec<PathBuf> = list.iter().map(|at| paths[*at].clone()).collect();
-            let expected = Expected { accepts_missing_disk, ..Expected::default() };
+            let expected = Expected { accepts_lost_files, ..Expected::default() };
             establish(&list, expected, numbers()).map(|(_, directories)| directories)
         };
         let with = |list: &[Option<usize>]| {

@@ -6,8 +6,12 @@
 //! 16 cluster u128      32  broker u128  48  incarnation u64
 //! 56 directory u16     58  directories so far u16      60  age u32    64  number u32    68  secured u8
 //! 70 directory of the metadata u16      72  generation u32            80  cluster of the files u128
-//! 96 directories in use, 256 bits       128 zeros to 4096
+//! 96 directories in use, 256 bits       128 zeros
+//! 256 inode u64        264 birth time u64              272 address u32     276 zeros to 4096
 //! ```
+//!
+//! Inode and birth time are those of this file itself, so they expose a copy that was made file by file. A snapshot of
+//! the whole disk keeps both, and is exposed by its other address. Release 0.3.0 writes zeros there, which match anything.
 //!
 //! The *age* detects disks that were restored from an old copy. It grows soon after each start and regularly while the
 //! broker runs. It is written to all directories before the cluster learns it, and it grows only when the cluster has
@@ -22,8 +26,9 @@ use std::fs::{
 use std::io::{
     Write, {self},
 };
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_protocol::ids::{ClusterId, Incarnation};
@@ -77,6 +82,48 @@ pub struct Identity {
     pub metadata_directory: DirectoryId,
     /// The directories of the broker's last start.
     pub in_use: DirectorySet,
+    /// Checksum of the `host:port` that the broker has advertised at its last start in a cluster. 0: unknown.
+    pub address: u32,
+    /// Found out when the file is read. A file that is written is an original from then on.
+    pub origin: Origin,
+}
+
+/// Whether an identity is in the file to which a broker has written it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    Original,
+    Copy,
+    Unknown,
+}
+
+/// The facts about a file that no program can copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Stamp {
+    inode: u64,
+    /// Nanoseconds since the Unix epoch. 0 if the file system does not tell.
+    born_ns: u64,
+}
+
+impl Stamp {
+    fn of(file: &File) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        let born = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(Self { inode: metadata.ino(), born_ns: born.map_or(0, |born| born.as_nanos() as u64) })
+    }
+
+    /// Compares the stored stamp with the `actual` one of its file.
+    fn origin(self, actual: Self) -> Origin {
+        if self == Self::default() {
+            return Origin::Unknown;
+        }
+
+        // Some file systems number their inodes anew at each mount, and a fresh one may give a copy the same number.
+        let is_same = match (self.born_ns, actual.born_ns) {
+            (0, _) | (_, 0) => self.inode == actual.inode,
+            (stored, actual) => stored == actual,
+        };
+        if is_same { Origin::Original } else { Origin::Copy }
+    }
 }
 
 /// A set of directory numbers below 256.
@@ -104,7 +151,7 @@ enum Unreadable {
 }
 
 impl Identity {
-    fn encode(&self) -> [u8; BLOCK_BYTES] {
+    fn encode(&self, stamp: Stamp) -> [u8; BLOCK_BYTES] {
         let mut block = [0; BLOCK_BYTES];
         block[..8].copy_from_slice(MAGIC);
         block[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -120,12 +167,15 @@ impl Identity {
         block[72..76].copy_from_slice(&self.generation.to_le_bytes());
         block[80..96].copy_from_slice(&self.files_cluster.0.to_le_bytes());
         block[96..128].copy_from_slice(&self.in_use.0);
+        block[256..264].copy_from_slice(&stamp.inode.to_le_bytes());
+        block[264..272].copy_from_slice(&stamp.born_ns.to_le_bytes());
+        block[272..276].copy_from_slice(&self.address.to_le_bytes());
         let crc = crc32c::crc32c(&block);
         block[12..16].copy_from_slice(&crc.to_le_bytes());
         block
     }
 
-    fn decode(block: &[u8; BLOCK_BYTES]) -> Result<Self, Unreadable> {
+    fn decode(block: &[u8; BLOCK_BYTES], actual: Stamp) -> Result<Self, Unreadable> {
         fn at<const N: usize>(block: &[u8; BLOCK_BYTES], start: usize) -> [u8; N] {
             std::array::from_fn(|index| block[start + index])
         }
@@ -139,6 +189,10 @@ impl Identity {
         if format != FORMAT {
             return Err(Unreadable::Format(format));
         }
+        let stored = Stamp {
+            inode: u64::from_le_bytes(at(block, 256)),
+            born_ns: u64::from_le_bytes(at(block, 264)),
+        };
         let identity = Self {
             cluster: ClusterId(u128::from_le_bytes(at(block, 16))),
             broker: u128::from_le_bytes(at(block, 32)),
@@ -152,6 +206,8 @@ impl Identity {
             generation: u32::from_le_bytes(at(block, 72)),
             files_cluster: ClusterId(u128::from_le_bytes(at(block, 80))),
             in_use: DirectorySet(at(block, 96)),
+            address: u32::from_le_bytes(at(block, 272)),
+            origin: stored.origin(actual),
         };
         let is_possible = identity.directory_index.max(identity.metadata_directory.0)
             < identity.directory_count
@@ -164,7 +220,7 @@ impl Identity {
 fn read_copy(file: &File, at: u64) -> Result<Identity, Unreadable> {
     let mut block = [0; BLOCK_BYTES];
     file.read_exact_at(&mut block, at).map_err(|_| Unreadable::Damaged)?;
-    Identity::decode(&block)
+    Identity::decode(&block, Stamp::of(file).map_err(|_| Unreadable::Damaged)?)
 }
 
 /// Reads the identity of a directory, or returns `None` if it has none.
@@ -205,10 +261,10 @@ pub fn write(
         }
         make_private_folder(&directory.join(MANIFESTS))?;
         File::open(directory)?.sync_all()?;
-        let block = identity.encode();
         let new = directory.join("corelog.meta.new");
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
+        let block = identity.encode(Stamp::of(&file)?);
         file.write_all(&block)?;
         file.write_all(&block)?;
         file.sync_all()?;
@@ -232,9 +288,10 @@ pub fn make_private_folder(path: &Path) -> io::Result<()> {
 fn write_over(directory: &Path, identity: &Identity) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(directory.join(FILE))?;
     let [first, second] = COPIES;
+    let block = identity.encode(Stamp::of(&file)?);
     let is_sound = read_copy(&file, first).is_ok();
     for at in if is_sound { [second, first] } else { [first, second] } {
-        file.write_all_at(&identity.encode(), at)?;
+        file.write_all_at(&block, at)?;
         file.sync_all()?;
     }
     Ok(())
@@ -282,23 +339,35 @@ mod tests {
         generation: 4,
         metadata_directory: DirectoryId(1),
         in_use: DirectorySet([3; 32]),
+        address: 11,
+        origin: Origin::Original,
     };
+
+    const STAMP: Stamp = Stamp { inode: 12, born_ns: 13 };
 
     #[test]
     fn checksum_detects_every_single_bit_flip() {
-        let block = SAMPLE.encode();
+        let block = SAMPLE.encode(STAMP);
         for bit in 0..BLOCK_BYTES * 8 {
             let mut flipped = block;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Identity::decode(&flipped), Err(Unreadable::Damaged), "bit {bit}");
+            assert_eq!(Identity::decode(&flipped, STAMP), Err(Unreadable::Damaged), "bit {bit}");
         }
     }
 
     #[test]
+    fn birth_time_tells_a_copy_and_without_it_the_inode() {
+        let origin = |inode, born_ns| STAMP.origin(Stamp { inode, born_ns });
+        assert_eq!((origin(99, 13), origin(12, 99)), (Origin::Original, Origin::Copy));
+        assert_eq!((origin(12, 0), origin(99, 0)), (Origin::Original, Origin::Copy));
+        assert_eq!(Stamp::default().origin(STAMP), Origin::Unknown);
+    }
+
+    #[test]
     fn identity_round_trips_and_other_formats_are_refused() {
-        assert_eq!(Identity::decode(&SAMPLE.encode()), Ok(SAMPLE));
+        assert_eq!(Identity::decode(&SAMPLE.encode(STAMP), STAMP), Ok(SAMPLE));
         let root = tempfile::tempdir().expect("a folder");
-        let mut block = SAMPLE.encode();
+        let mut block = SAMPLE.encode(STAMP);
         for format in [FORMAT - 1, FORMAT + 1] {
             block[8..12].copy_from_slice(&format.to_le_bytes());
             block[12..16].fill(0);

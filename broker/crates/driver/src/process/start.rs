@@ -108,8 +108,9 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
-        accepts_outdated_copy: config.accepts_outdated_copy,
-        accepts_missing_disk: config.accepts_missing_disk,
+        address: config.cluster.own_address()?.map_or(0, |text| crc32c::crc32c(text.as_bytes())),
+        is_moved: config.is_moved,
+        accepts_lost_files: config.accepts_lost_files,
         may_copy_metadata: config.cluster.brokers.len() >= 3,
         has_key: keyring.is_some(),
     };
@@ -121,12 +122,6 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     // Warn after the checks above, so that a refusal of theirs is the only line.
     for finding in warnings {
         tracing::warn!("{}", finding.sentence);
-    }
-    if config.accepts_outdated_copy {
-        tracing::warn!(
-            "accepting the data directories although they may be outdated copies: leave out \
-             --accept-copy at the next start"
-        );
     }
     if keyring.is_some() {
         resources.directories.iter().for_each(|directory| make_private(directory));

@@ -56,35 +56,39 @@ pub enum StartError {
          directory."
     )]
     BrokerNumberMismatch { path: PathBuf, found: u32, configured: u32 },
+    /// The directory may be a backup of a broker that still runs.
+    #[error(
+        "Data directory {path} looks like a copy of broker {broker}: {sign}. To restore or test a \
+         backup, make a new cluster of it with `corelogd recover`. If broker {broker} itself has \
+         moved, and never runs at its old place again, start it once with --moved."
+    )]
+    CopyOfMember { path: PathBuf, broker: u32, sign: &'static str },
     /// The directory is older than the broker's other directories.
     #[error(
-        "Data directory {path} is an outdated copy: this broker's other directories are newer. \
-         Replace the broker by one with a new number, or start it with --accept-copy if no newer \
-         copy exists."
+        "Data directory {path} is outdated: this broker's other directories are newer. Take it \
+         out of `data`, so that its replicas are rebuilt. If it has the last copy of a lane, \
+         start once with --accept-lost-files."
     )]
     OutdatedCopy { path: PathBuf },
     /// An empty directory may be the mount point of the missing disk.
     #[error(
         "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the \
-         disk. If the directory replaces it, start once with --accept-missing-disk."
+         disk. If the directory replaces it, start once with --accept-lost-files."
     )]
     DiskReplaced { path: PathBuf, disk: u16 },
     /// The configuration still names the cluster that a recovery has left.
-    #[error(
-        "Data directory {path} was recovered from this cluster, and is a single broker now: \
-         remove the table [cluster] from the configuration."
-    )]
-    RecoveredFromCluster { path: PathBuf },
+    #[error("Data directory {path} was recovered from this cluster, and is {advice}.")]
+    RecoveredFromCluster { path: PathBuf, advice: String },
     /// A recovery was not given all directories of the broker.
     #[error(
-        "Disk {disk} of this broker is not among the directories: name all of them. If that disk \
-         is lost, give its lanes up with --accept-missing-disk."
+        "Disk {disk} of broker {broker} is not among the directories: name all of them. If that disk \
+         is lost, give its lanes up with --accept-lost-files."
     )]
-    DiskNotNamed { disk: u16 },
+    DiskNotNamed { broker: u32, disk: u16 },
     #[error(
         "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start \
          once with it at the end of `data`. If it is lost, start a broker whose `cluster.brokers` \
-         lists three or more once with --accept-missing-disk."
+         lists three or more once with --accept-lost-files."
     )]
     MetadataDiskMissing { disk: u16 },
     #[error("`corelogd recover` was interrupted in {path}: run it again.")]
@@ -149,6 +153,7 @@ impl StartError {
             | Self::DiskNotNamed { .. }
             | Self::RecoveredFromCluster { .. }
             | Self::MetadataDiskMissing { .. }
+            | Self::CopyOfMember { .. }
             | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
             Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,

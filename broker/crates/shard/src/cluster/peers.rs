@@ -5,7 +5,7 @@ use corelog_controller::raft::{PeerBody, PeerMessage, Refused};
 use corelog_controller::status::AppliedMessage;
 use corelog_controller::{BrokerRecord, Change, ChangeRequest, Command};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::BrokerId;
+use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_replica::LaneReport;
 
 use super::handler::ControllerHandler;
@@ -169,7 +169,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles the record of a broker, sent by itself or, to a joining broker, by another one. True if nothing is
-    /// left to do: this broker does not lead, or knows the record already.
+    /// left to do: this broker does not lead, knows the record already, or has it from a copy.
     pub(super) fn on_registration(
         &mut self,
         cx: &mut Cx<'_>,
@@ -178,6 +178,10 @@ impl ControllerHandler<'_> {
     ) -> bool {
         let is_leading = self.controller.is_leading();
         let links = self.connections.links_mut();
+        // A broker that is cut off from the original has let its copy in.
+        if links.would_displace(cx, (record.id, ShardId(0)), record.life) {
+            return true;
+        }
         if record.id != from {
             if self.controller.is_joining() {
                 links.learn_address(record.id, record.address);

@@ -241,7 +241,7 @@ impl Controller {
                 self.metadata.install(&state.image());
             }
             if !self.metadata.is_failed() {
-                self.group.start(match config.join {
+                self.group.start(match config.join && config.recovered_metadata.is_none() {
                     true => RaftNode::join(node, random),
                     false => {
                         let image = self.metadata.state().image().into();
@@ -556,12 +556,15 @@ impl Controller {
     }
 }
 
-/// First members of the group: the configured brokers, or this one without a cluster.
+/// First members of the group: the survivors of a recovery, or else the configured brokers. A single broker is among neither.
 fn first_members(config: &ShardConfig) -> Members {
-    let ids: Vec<ReplicaId> = match config.is_clustered() {
-        true => config.cluster_brokers.iter().map(|(id, _)| member_id(*id)).collect(),
-        false => vec![member_id(config.broker)],
+    let mut ids: Vec<ReplicaId> = match &config.recovered_metadata {
+        Some(state) => state.brokers().map(|broker| member_id(broker.id)).collect(),
+        None => config.cluster_brokers.iter().map(|(id, _)| member_id(*id)).collect(),
     };
+    if ids.is_empty() {
+        ids.push(member_id(config.broker));
+    }
     Members::of_voters(&ids)
 }
 

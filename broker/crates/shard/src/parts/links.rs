@@ -7,7 +7,7 @@ use corelog_base::io::connection::DialId;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::peer::PeerRelation;
+use corelog_protocol::peer::{PeerIdentity, PeerRelation};
 
 use super::Parts;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};
@@ -82,6 +82,8 @@ impl Parts {
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
                 if self.connections.on_peer_hello(cx, conn, ticket, &hello, is_gone, relation) {
                     self.on_broker_started(cx, broker);
+                } else {
+                    self.probe_registered_process(cx, &hello.from);
                 }
             }
             LinkInput::HelloReply { conn, dialed, reply } => {
@@ -137,6 +139,16 @@ impl Parts {
         self.on_former_process_ended(cx, broker);
     }
 
+    /// Sends a frame to the process that keeps this new one out, if there is one. That ends the link to a dead process.
+    fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
+        if new.cluster == cx.config.cluster
+            && self.connections.links().would_displace(cx, (new.broker, ShardId(0)), new.life)
+            && let Some(mut controller) = self.controller()
+        {
+            controller.announce_self(cx, new.broker);
+        }
+    }
+
     /// A link is established. Messages sent over the previous one may be lost.
     fn on_peer_up(&mut self, cx: &mut Cx<'_>, (broker, shard): PeerShard) {
         cx.counters.peer_links_made += 1;
@@ -176,5 +188,13 @@ impl Parts {
             return self.leave_cluster(cx);
         }
         self.connections.links_mut().log_refusal(by, error);
+        if self.connections.links_mut().count_refusal(by, error) {
+            tracing::error!(
+                %by,
+                "this broker runs on a copy of its data, and gives up: `corelogd recover` makes a \
+                 new cluster from a backup"
+            );
+            self.leave_cluster(cx);
+        }
     }
 }

@@ -44,7 +44,7 @@ pub fn export(
     let lanes: BTreeSet<_> = topic.assignments.iter().map(|assignment| assignment.lane).collect();
     let mut problems = Vec::new();
     for (number, (_, assignment)) in topic.partitions().enumerate() {
-        if !inspection.has_lane(assignment.lane) {
+        if inspection.lane(assignment.lane).is_none() {
             problems.push(format!(
                 "Partition {number} is in lane {}, which this broker does not have.",
                 assignment.lane
@@ -60,7 +60,7 @@ pub fn export(
             problems.push(format!("{} is damaged or missing.", segment.path.display()));
         }
         let Some((header, void_from)) = segment.valid.filter(|_| is_of_topic) else { continue };
-        let starts = &inspection.lanes[&header.lane];
+        let starts = &inspection.lanes[&header.lane].log_starts;
         let start_of =
             |entry: &EntryHeader| starts.get(&entry.partition).copied().unwrap_or_default();
         // The walk shows only the head of each batch.

@@ -19,7 +19,7 @@ use corelog_log::format::{COMMITS_START, checkpoint, log_start};
 use corelog_log::{Item, LossKind, WalkedCommit, Walker};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
-use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, Position};
 
 use crate::disk::identity::Identity;
 
@@ -103,6 +103,8 @@ pub struct Lane {
     pub accepted: Epoch,
     /// Highest epoch of an entry.
     pub last_epoch: Epoch,
+    /// The end of the log.
+    pub position: Position,
     pub log_starts: BTreeMap<PartitionId, Offset>,
     /// Entries from this LSN on are void in the segments that remain to be read.
     superseded_from: Lsn,
@@ -160,6 +162,10 @@ impl Lane {
             Item::Entry { header, body: Some(body), .. }
                 if header.next_lsn() <= self.superseded_from =>
             {
+                if !header.is_local() {
+                    let end = Position { epoch: header.epoch, end: header.next_lsn() };
+                    self.position = self.position.max(end);
+                }
                 match header.kind {
                     EntryKind::Batch => batches
                         .push((header, BatchHeader::decode(body).map_or(0, |it| it.record_count))),

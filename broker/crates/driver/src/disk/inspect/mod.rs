@@ -13,7 +13,7 @@ use corelog_controller::raft::LogReplay;
 use corelog_controller::{LaneRecord, Placement, State};
 use corelog_log::LossKind;
 use corelog_log::format::manifest::Manifest;
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Position};
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
@@ -28,8 +28,8 @@ pub struct Inspection {
     segments: Vec<Segment>,
     topics: BTreeMap<String, Usage>,
     metadata: State,
-    /// The lanes that have files, each with the start of its partitions.
-    lanes: BTreeMap<LaneId, BTreeMap<PartitionId, Offset>>,
+    /// The lanes that have files.
+    lanes: BTreeMap<LaneId, FoundLane>,
     /// The directories with the files of replicas that the metadata places elsewhere.
     leftovers: BTreeMap<LaneId, DirectoryId>,
     /// Highest id of a partition that any lane knows.
@@ -37,6 +37,17 @@ pub struct Inspection {
     /// Keep brokers away from the directories.
     #[allow(dead_code, reason = "held, not read")]
     locks: Vec<fs::File>,
+}
+
+/// The files of one replica.
+#[derive(Debug)]
+pub(crate) struct FoundLane {
+    pub directory: DirectoryId,
+    /// The end of the log.
+    pub position: Position,
+    /// Durable entries are corrupt or missing.
+    pub is_damaged: bool,
+    log_starts: BTreeMap<PartitionId, Offset>,
 }
 
 impl Inspection {
@@ -119,8 +130,14 @@ impl Inspection {
                 sum.live_bytes += usage.live_bytes;
                 sum.dead_bytes += usage.dead_bytes;
             }
+            let found = FoundLane {
+                directory: DirectoryId(files.identity.directory_index),
+                position: lane.position,
+                is_damaged: lane.segments.iter().any(Segment::is_damaged),
+                log_starts: lane.log_starts,
+            };
             inspection.segments.extend(lane.segments);
-            inspection.lanes.insert(id, lane.log_starts);
+            inspection.lanes.insert(id, found);
         }
         Ok(inspection)
     }
@@ -154,9 +171,9 @@ impl Inspection {
         self.last_partition.map_or(PartitionId(0), |last| PartitionId(last.0 + 1))
     }
 
-    /// True if the directories have files of this lane's replica.
-    pub(crate) fn has_lane(&self, lane: LaneId) -> bool {
-        self.lanes.contains_key(&lane)
+    /// The files of this lane's replica, if the directories have them.
+    pub(crate) fn lane(&self, lane: LaneId) -> Option<&FoundLane> {
+        self.lanes.get(&lane)
     }
 
     pub(crate) fn write_topics(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,7 +1,7 @@
 //! Handshake between brokers: both sides identify themselves before any other message.
 //!
 //! It keeps out brokers of other clusters, removed brokers, and brokers with a replaced or outdated disk. Such a disk
-//! may have lost votes, so the broker could vote twice.
+//! may have lost votes, so the broker could vote twice. [`copies`](super::copies) keeps out a second process of a broker.
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
@@ -16,6 +16,7 @@ use corelog_protocol::peer::{
     PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation, common_peer_version,
 };
 
+use super::copies::{OUTDATED, STILL_RUNNING};
 use super::{LinkState, Links, PeerShard};
 use crate::wire::Connections;
 use crate::wire::session::{Phase, Role};
@@ -70,9 +71,7 @@ impl Links {
             );
         }
         if has_stale_disks(cx.view, from) {
-            return refuse(
-                "the data directories are an outdated copy: later votes are missing on them",
-            );
+            return Err(OUTDATED);
         }
         if self.known_identities.len() >= KNOWN_PEERS_MAX
             && !self.known_identities.contains_key(&from.broker)
@@ -168,7 +167,15 @@ impl Connections {
         is_gone: bool,
         relation: PeerRelation,
     ) -> bool {
-        match self.links.check_identity(cx, &hello.from, is_gone) {
+        let from = &hello.from;
+        let is_second = from.cluster == cx.config.cluster
+            && self.links.would_displace(cx, (from.broker, from.shard), from.life);
+        let checked = match is_second {
+            true => Err(STILL_RUNNING),
+            false => self.links.check_identity(cx, from, is_gone),
+        };
+
+        match checked {
             Ok(is_new_process) => {
                 self.accept_link(cx, conn, hello, relation);
                 is_new_process
@@ -241,6 +248,7 @@ impl Connections {
         }
         link.state = LinkState::Up { conn, other };
         link.was_up = false;
+        link.refusals_as_copy = 0;
         link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;

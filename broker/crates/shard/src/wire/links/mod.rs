@@ -11,6 +11,7 @@
 //! order, and never after messages of a later link from the same shard. [`frames`] decodes the
 //! received ones.
 
+mod copies;
 mod dialing;
 mod frames;
 mod handshake;
@@ -67,6 +68,8 @@ struct Link {
     was_up: bool,
     /// The host refused the last attempt: it can be reached, and no broker listens there.
     is_refused: bool,
+    /// How often the other broker has taken this one for a copy, since the link was last up.
+    refusals_as_copy: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

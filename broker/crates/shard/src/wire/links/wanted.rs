@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::REDIAL_MS_MIN;
+use corelog_controller::NO_ADDRESS;
 use corelog_controller::view::lane_shard;
 use corelog_protocol::ids::{BrokerId, ShardId};
 
@@ -17,6 +18,9 @@ use crate::Cx;
 pub(crate) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
 
 fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
+    if address == NO_ADDRESS {
+        return;
+    }
     let addresses = wanted.entry(place).or_default();
     if !addresses.contains(&address) {
         addresses.push(address);
@@ -100,6 +104,7 @@ impl Links {
                 backoff: Nanos::from_millis(REDIAL_MS_MIN),
                 was_up: false,
                 is_refused: false,
+                refusals_as_copy: 0,
             };
             let link = self.links.entry(place).or_insert_with(new);
             if link.addresses != addresses {

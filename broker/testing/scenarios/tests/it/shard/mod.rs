@@ -8,6 +8,7 @@ mod classic_groups;
 mod cold_fetch;
 mod controller;
 mod conversation;
+mod copies;
 mod data;
 mod dead_letters;
 mod delete_records;

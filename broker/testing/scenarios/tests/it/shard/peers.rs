@@ -325,7 +325,7 @@ fn links_to_brokers_do_not_count_towards_client_limits() {
 }
 
 #[test]
-fn broker_with_an_outdated_disk_copy_is_rejected_until_the_operator_accepts_it() {
+fn broker_with_an_outdated_disk_copy_is_rejected_until_its_newest_disk_is_back() {
     let mut cluster = Cluster::new(3);
     cluster.pass(Nanos::from_secs(5));
     let known = |cluster: &Cluster| {
@@ -354,9 +354,9 @@ fn broker_with_an_outdated_disk_copy_is_rejected_until_the_operator_accepts_it()
     assert!(cluster.counter(0, 0, "peer_hellos_refused") > 0);
 
     cluster.kill(1);
-    cluster.restart_at_age(1, 1 << 20);
+    cluster.restart_at_age(1, 2);
     cluster.pass(Nanos::from_secs(20));
-    assert_eq!((known(&cluster), links(&cluster)), (Some(1 << 20), vec![2, 2, 2]));
+    assert_eq!((known(&cluster), links(&cluster)), (Some(2), vec![2, 2, 2]));
 }
 
 #[test]

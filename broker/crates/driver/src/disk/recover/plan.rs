@@ -1,0 +1,266 @@
+//! The new cluster that some surveys lead to. A plan depends on nothing else, so every host finds the same one.
+//!
+//! The newest metadata is kept. Each lane stays on the survivor that has its longest log, as Raft compares logs. That log
+//! has every committed entry of the others.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use corelog_controller::{BrokerRecord, LaneReplica, State};
+use corelog_protocol::ids::{BrokerId, ClusterId, LaneId};
+
+use super::survey::{LaneCopy, Survey};
+use crate::config::ConfigError;
+
+/// Partitions that the report names for each lane.
+const NAMES_MAX: usize = 20;
+
+/// `Display` says what the new cluster keeps and what it lacks.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// In the order of the old numbers. The new ones count from 1.
+    surveys: Vec<Survey>,
+    /// In the order of the lanes.
+    choices: Vec<Choice>,
+    metadata: State,
+    /// Lanes have partitions that no survivor's metadata knows.
+    has_unknown_partitions: bool,
+}
+
+/// The place of one lane.
+#[derive(Debug)]
+struct Choice {
+    lane: LaneId,
+    replica: LaneReplica,
+    /// `None`: no survivor has the lane, so it starts empty.
+    copy: Option<LaneCopy>,
+}
+
+impl Plan {
+    pub fn new(mut surveys: Vec<Survey>) -> Result<Self, ConfigError> {
+        surveys.sort_by_key(|survey| (survey.number, survey.incarnation.0));
+        for (one, next) in surveys.iter().zip(surveys.iter().skip(1)) {
+            let (first, second) = (one.number, next.number);
+            if one.cluster != next.cluster {
+                return Err(ConfigError(format!(
+                    "Brokers {first} and {second} are of different clusters: name the survivors of one."
+                )));
+            }
+            if one.incarnation == next.incarnation {
+                return Err(ConfigError(format!(
+                    "Two surveys are of broker {first}: name only the newer one."
+                )));
+            }
+        }
+
+        let newest = surveys.iter().map(|survey| &survey.metadata).max_by_key(|old| old.version());
+        let Some(old) = newest else {
+            return Err(ConfigError("Name the data directories of a stopped broker.".into()));
+        };
+        let mut choices = Vec::new();
+        for lane in old.lanes() {
+            choices.extend(choose(&surveys, lane.id, &choices));
+        }
+
+        // A single broker is not registered.
+        let record = |(number, survey): (u32, &Survey)| {
+            let (directories, version) = (survey.directories[..].into(), old.settings().version);
+            BrokerRecord::awaited(BrokerId(number), survey.incarnation, directories, version)
+        };
+        let brokers = (1..).zip(&surveys).filter(|_| surveys.len() > 1).map(record).collect();
+        let mut metadata = old.recovered(brokers, choices.iter().map(|choice| choice.replica));
+
+        let partition_end = surveys.iter().map(|survey| survey.partition_end).max();
+        let partition_end = partition_end.unwrap_or(old.next_partition());
+        let has_unknown_partitions = partition_end > old.next_partition();
+        metadata.give_up_partitions_below(partition_end);
+        Ok(Self { surveys, choices, metadata, has_unknown_partitions })
+    }
+
+    pub fn cluster(&self) -> ClusterId {
+        ClusterId(self.surveys.iter().map(|survey| survey.nonce).fold(0, u128::wrapping_add))
+    }
+
+    pub fn metadata(&self) -> &State {
+        &self.metadata
+    }
+
+    /// The survivors with their new numbers.
+    pub fn members(&self) -> impl Iterator<Item = (u32, &Survey)> {
+        (1..).zip(&self.surveys)
+    }
+
+    /// The partitions in a lane, as `topic/number`.
+    fn partitions_in(&self, lane: LaneId) -> String {
+        let mut names = Vec::new();
+        for topic in self.metadata.topics().values() {
+            let numbered = topic
+                .partitions()
+                .enumerate()
+                .filter(|(_, (_, assignment))| assignment.lane == lane);
+            names.extend(numbered.map(|(number, _)| format!("{}/{number}", topic.name)));
+        }
+        let more = names.len().saturating_sub(NAMES_MAX);
+        names.truncate(NAMES_MAX);
+        match (names.is_empty(), more) {
+            (true, _) => "no partitions".into(),
+            (false, 0) => names.join(", "),
+            (false, more) => format!("{}, and {more} more", names.join(", ")),
+        }
+    }
+
+    fn write_members(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (number, survey) in self.members() {
+            let own = self.choices.iter().filter(|choice| choice.replica.broker.0 == number);
+            let lanes: Vec<String> = own.map(|choice| choice.lane.to_string()).collect();
+            let lanes = if lanes.is_empty() { "none".into() } else { lanes.join(", ") };
+            writeln!(f, "Broker {} becomes broker {number}. Its lanes: {lanes}.", survey.number)?;
+        }
+        writeln!(f, "Each lane keeps its newest copy. The brokers delete the other ones.")
+    }
+
+    /// Returns whether every lane is whole.
+    fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
+        let mut is_whole = true;
+        for Choice { lane, copy, .. } in &self.choices {
+            let flaw = match copy {
+                None => "is on no survivor. It starts empty, at offset 0",
+                Some(copy) if copy.is_damaged => {
+                    "has damaged files, which `corelogd inspect` names. Its first start may need \
+                     --accept-lost-files"
+                }
+                Some(copy) if !copy.is_complete => {
+                    "was being copied or had left, and may lack its newer records"
+                }
+                Some(_) => continue,
+            };
+            is_whole = false;
+            writeln!(f, "Lane {lane} {flaw}: {}.", self.partitions_in(*lane))?;
+        }
+        Ok(is_whole)
+    }
+}
+
+/// Chooses the survivor for a lane. Of equal ones, it is the one with the fewest lanes so far. `None` without survivors.
+fn choose(surveys: &[Survey], lane: LaneId, earlier: &[Choice]) -> Option<Choice> {
+    let rank = |(broker, survey): &(BrokerId, &Survey)| {
+        let copy = survey.copy_of(lane);
+        let quality = copy.map(|copy| (copy.position, !copy.is_damaged, copy.is_complete));
+        let load = earlier.iter().filter(|choice| choice.replica.broker == *broker).count();
+        (Reverse(quality), load)
+    };
+    let (broker, survey) = (1..).map(BrokerId).zip(surveys).min_by_key(rank)?;
+
+    let copy = survey.copy_of(lane).copied();
+    let directory = copy.map_or(survey.metadata_directory, |copy| copy.directory);
+    Some(Choice { lane, replica: LaneReplica { broker, directory }, copy })
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.surveys.len() > 1 {
+            self.write_members(f)?;
+        }
+
+        match self.write_flaws(f)? {
+            true => writeln!(f, "No lane is missing, and no file is damaged.")?,
+            false => writeln!(
+                f,
+                "Groups whose offsets were in such a lane go back. Reset groups that had read its \
+                 partitions, or they skip new records."
+            )?,
+        }
+        if self.has_unknown_partitions {
+            writeln!(
+                f,
+                "Some partitions are newer than the metadata, which has no topic for them. They \
+                 count as deleted."
+            )?;
+        }
+
+        write!(
+            f,
+            "Unknown: whether the old cluster acknowledged records, commits or changes of topics \
+             and users that no survivor had got yet.\nThose are lost, and new records get their \
+             offsets. Records that were never acknowledged may appear."
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::disk::DirectoryId;
+    use corelog_controller::Command;
+    use corelog_controller::boot::boot_command;
+    use corelog_protocol::ids::{Epoch, Incarnation, Lsn, PartitionId, Position};
+
+    use super::*;
+
+    /// A survivor of a cluster with four lanes. `logs`: lane, epoch and end of each of its copies.
+    fn survey(number: u32, logs: &[(u32, u64, u64)]) -> Survey {
+        let mut metadata = State::default();
+        metadata.apply(&boot_command(&[&BrokerRecord::for_test(BrokerId(1), 1)], 4, 1));
+        let copy = |&(lane, epoch, end): &(u32, u64, u64)| LaneCopy {
+            lane: LaneId(lane),
+            directory: DirectoryId(0),
+            position: Position { epoch: Epoch(epoch), end: Lsn(end) },
+            is_complete: true,
+            is_damaged: false,
+        };
+        Survey {
+            nonce: u128::from(number) << 100,
+            cluster: 7,
+            number: BrokerId(number),
+            incarnation: Incarnation(number.into()),
+            directories: vec![DirectoryId(0)],
+            metadata_directory: DirectoryId(0),
+            metadata,
+            partition_end: PartitionId(0),
+            lanes: logs.iter().map(copy).collect(),
+        }
+    }
+
+    fn leaders(plan: &Plan) -> Vec<u32> {
+        plan.metadata().lanes().iter().map(|lane| lane.preferred_leader().0).collect()
+    }
+
+    #[test]
+    fn each_lane_keeps_its_newest_log_and_a_missing_one_is_reported() {
+        // Broker 2 has a longer tail of lane 1, from an epoch that has ended without it.
+        let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
+        let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
+        fifth.metadata.apply(&Command::Upgrade { version: 2 });
+        let plan = Plan::new(vec![fifth.clone(), second.clone()]).unwrap();
+
+        assert_eq!(leaders(&plan), [2, 1, 2, 1]);
+        assert_eq!(plan.metadata().version(), fifth.metadata.version());
+        assert!(plan.to_string().contains("Lane 4 is on no survivor"), "{plan}");
+        assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
+
+        let other_host = Plan::new(vec![second, fifth]).unwrap();
+        assert_eq!(
+            (other_host.cluster(), other_host.metadata()),
+            (plan.cluster(), plan.metadata())
+        );
+    }
+
+    #[test]
+    fn equal_logs_are_spread_and_a_damaged_one_is_passed_over() {
+        let logs = [1, 2, 3, 4].map(|lane| (lane, 1, 5));
+        let mut surveys = vec![survey(1, &logs), survey(2, &logs)];
+        assert_eq!(leaders(&Plan::new(surveys.clone()).unwrap()), [1, 2, 1, 2]);
+
+        surveys[0].lanes[0].is_damaged = true;
+        assert_eq!(leaders(&Plan::new(surveys).unwrap()), [2, 1, 1, 2]);
+    }
+
+    #[test]
+    fn surveys_of_two_clusters_or_two_of_one_broker_are_refused() {
+        let foreign = Survey { cluster: 8, ..survey(2, &[]) };
+        let error = Plan::new(vec![survey(1, &[]), foreign]).unwrap_err();
+        assert!(error.0.contains("different clusters"), "{error}");
+
+        let error = Plan::new(vec![survey(1, &[]), survey(1, &[])]).unwrap_err();
+        assert!(error.0.contains("Two surveys"), "{error}");
+    }
+}

@@ -1,0 +1,108 @@
+//! A *survey* says what one survivor has. It is small, so it can travel between hosts in place of the data.
+
+use std::path::Path;
+use std::{fs, io};
+
+use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::io::disk::DirectoryId;
+use corelog_controller::State;
+use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, PartitionId, Position};
+
+use super::write_durably;
+use crate::process::start_error::StartError;
+
+const FORMAT: u8 = 1;
+
+/// The metadata of one survivor, and the ends of its logs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Survey {
+    /// Random. The new cluster's id is the sum of all nonces, so hosts agree on it only if they have the same surveys.
+    pub(super) nonce: u128,
+    /// The old cluster's id, and the survivor's number in it.
+    pub(super) cluster: u128,
+    pub(super) number: BrokerId,
+    pub(super) incarnation: Incarnation,
+    /// Sorted, and never empty.
+    pub(super) directories: Vec<DirectoryId>,
+    pub(super) metadata_directory: DirectoryId,
+    pub(super) metadata: State,
+    /// Upper bound of the ids of the partitions in its lanes.
+    pub(super) partition_end: PartitionId,
+    pub(super) lanes: Vec<LaneCopy>,
+}
+
+/// A survivor's files of one lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LaneCopy {
+    pub lane: LaneId,
+    pub directory: DirectoryId,
+    /// The end of the log. The files of a former replica are not read, and count as the shortest log.
+    pub position: Position,
+    /// False if the replica was still being copied, or had left.
+    pub is_complete: bool,
+    pub is_damaged: bool,
+}
+
+fields!(LaneCopy { lane, directory, position, is_complete, is_damaged });
+
+impl Survey {
+    /// Reads a file of [`Survivors::write_surveys`](super::Survivors::write_surveys).
+    ///
+    /// # Errors
+    /// The file cannot be read, or is no survey.
+    pub fn read(path: &Path) -> Result<Self, StartError> {
+        let failed = |error| StartError::directory(path, "read the survey", error);
+        let bytes = fs::read(path).map_err(failed)?;
+        Self::decode(&bytes).map_err(|_| failed(io::ErrorKind::InvalidData.into()))
+    }
+
+    /// Writes a file that only this user can read: the metadata has the verifiers of passwords.
+    pub(super) fn write(&self, path: &Path) -> Result<(), StartError> {
+        write_durably(path, &self.encode())
+            .map_err(|error| StartError::directory(path, "write the survey", error))
+    }
+
+    /// True if both surveys have found the same files.
+    pub(super) fn has_same_findings(&self, other: &Self) -> bool {
+        Self { nonce: other.nonce, ..self.clone() }.encode() == other.encode()
+    }
+
+    pub(super) fn copy_of(&self, lane: LaneId) -> Option<&LaneCopy> {
+        self.lanes.iter().find(|copy| copy.lane == lane)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        for wide in [self.nonce, self.cluster] {
+            writer.u64((wide >> 64) as u64);
+            writer.u64(wide as u64);
+        }
+        writer.put(&self.number);
+        writer.put(&self.incarnation);
+        writer.put(&self.directories);
+        writer.put(&self.metadata_directory);
+        writer.bytes(&self.metadata.image());
+        writer.put(&self.partition_end);
+        writer.put(&self.lanes);
+        writer.finish()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
+        let mut wide = || Ok(u128::from(reader.u64()?) << 64 | u128::from(reader.u64()?));
+        let (nonce, cluster) = (wide()?, wide()?);
+        let survey = Self {
+            nonce,
+            cluster,
+            number: reader.get()?,
+            incarnation: reader.get()?,
+            directories: reader.get()?,
+            metadata_directory: reader.get()?,
+            metadata: State::from_image(reader.bytes()?).map_err(|_| DecodeError)?,
+            partition_end: reader.get()?,
+            lanes: reader.get()?,
+        };
+        reader.finish()?;
+        Ok(survey)
+    }
+}

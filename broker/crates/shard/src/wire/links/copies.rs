@@ -1,0 +1,59 @@
+//! Keeps a copy of a broker's disks from taking the place of that broker.
+//!
+//! The ages tell an old copy from its original. A fresh copy looks like a restart, with one difference: the registered
+//! process still holds its link. So a new process is refused until that link ends, or the metadata registers it.
+//!
+//! The link of a host that has lost power ends within seconds. A process that is refused for longer is a copy. It gives
+//! up, since it would otherwise get in at the next restart of its original.
+
+use corelog_api::Refusal;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::message::ErrorReply;
+
+use super::{LinkState, Links, PeerShard};
+use crate::Cx;
+
+pub(super) const OUTDATED: Refusal = Refusal::new(
+    ErrorCode::WrongCluster,
+    "the data directories are an outdated copy: later votes are missing on them",
+);
+
+pub(super) const STILL_RUNNING: Refusal =
+    Refusal::new(ErrorCode::WrongCluster, "another process of this broker is still connected");
+
+/// Refusals after which a copy gives up. They are 0.5 to 1 s apart, and a dead link ends after 2 s.
+const REFUSALS_AS_COPY_MAX: u32 = 16;
+
+impl Links {
+    /// True if the process `life` of a broker would displace the registered one, to which this shard has a link.
+    pub fn would_displace(&self, cx: &Cx<'_>, (broker, shard): PeerShard, life: u64) -> bool {
+        let Some(registered) = cx.view.broker(broker).map(|record| record.life) else {
+            return false;
+        };
+        if life == registered || is_planted(Bug::CopyDisplacesOriginal) {
+            return false;
+        }
+
+        // An idle link outlives its process unnoticed, so it must not hold up the registration. The link between the first
+        // shards is never idle: each refusal sends a frame over it.
+        let is_for_metadata = cx.config.shard == ShardId(0) && shard == ShardId(0);
+        let last = if is_for_metadata { ShardId(0) } else { ShardId(u16::MAX) };
+        let mut links = self.links.range((broker, ShardId(0))..=(broker, last));
+        links.any(|(_, link)| {
+            matches!(link.state, LinkState::Up { other, .. } if other.life == registered)
+        })
+    }
+
+    /// Shard 0 of another broker has refused this one. Returns true once it is certain that this broker is a copy.
+    pub fn count_refusal(&mut self, by: BrokerId, error: &ErrorReply) -> bool {
+        let is_as_copy = [OUTDATED, STILL_RUNNING].iter().any(|it| error.message == it.message);
+        let Some(link) = self.links.get_mut(&(by, ShardId(0))).filter(|_| is_as_copy) else {
+            return false;
+        };
+
+        link.refusals_as_copy += 1;
+        link.refusals_as_copy >= REFUSALS_AS_COPY_MAX && !is_planted(Bug::RefusedCopyWaits)
+    }
+}
