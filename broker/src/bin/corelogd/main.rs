@@ -154,8 +154,9 @@ fn main() {
             // Fails only without a subscriber.
             _ = level.reload(level_of(&new));
             tracing::info!(log_level = new.log_level, "configuration reloaded");
-            if (Config { log_level: config.log_level.clone(), ..new }) != config {
-                tracing::warn!("settings other than `log_level` have changed: they need a restart");
+            let settings = config.changes_that_need_restart(&new).join(", ");
+            if !settings.is_empty() {
+                tracing::warn!(settings, "these changed settings need a restart");
             }
         }
         Err(error) => tracing::error!("configuration not reloaded: {error}"),

@@ -73,6 +73,10 @@ fn sighup_reloads_the_log_level_and_survives_a_broken_file() {
         broker.logged(line);
     }
     assert_eq!(broker.logged("INFO"), 1);
+
+    write_config(directory.path(), "log_format = \"json\"");
+    broker.signal(libc::SIGHUP);
+    broker.logged("need a restart settings=\"log_format\"");
     broker.signal(libc::SIGTERM);
     assert!(broker.child.wait().unwrap().success());
 }

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod admin;
+mod changes;
 mod cluster;
 pub mod environment;
 mod kafka;
