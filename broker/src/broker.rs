@@ -30,6 +30,10 @@ impl Broker {
     pub fn start(mut config: Config) -> Result<Self, StartError> {
         corelog_driver::find_own_number(&mut config)?;
         let prepared = corelog_driver::prepare(&config)?;
+        if config.admin.cluster_name.is_empty() {
+            config.admin.cluster_name = format!("cluster {:08x}", prepared.cluster().0 >> 96);
+        }
+
         let monitor = Monitor::new(&config);
         // The port opens first, so that probes get answers during the recovery.
         let admin_port =

@@ -52,7 +52,9 @@ impl Viewer {
 }
 
 corelog_admin::results! {
-    struct SessionView(broker: u32, viewer: &Viewer) {
+    struct SessionView(cluster: String, broker: u32, viewer: &Viewer) {
+        /// The setting `admin.cluster_name`, or the start of the cluster's id.
+        cluster: String,
         broker: u32,
         principal: Option<String> = viewer.principal().map(|principal| principal.as_str().into()),
         /// A POST with the session's cookie needs this value in `X-Corelog-Token`.
@@ -68,7 +70,8 @@ corelog_admin::results! {
 }
 
 pub fn session(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<SessionView> {
-    Ok(SessionView::of(site.monitor.results()?.health.broker.0, viewer))
+    let broker = site.monitor.results()?.health.broker.0;
+    Ok(SessionView::of(site.settings.cluster_name.clone(), broker, viewer))
 }
 
 impl From<corelog_api::Denial> for HttpError {

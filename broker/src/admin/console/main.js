@@ -18,8 +18,8 @@ import { core, graphs, moment } from "./graphs.js";
 import { topic, topics } from "./topics.js";
 
 const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, lane, clients, users };
-const [banner, source, result, content, theme, logout, skip] =
-  ["banner", "source", "result", "content", "theme", "logout", "skip"].map((id) => document.getElementById(id));
+const [banner, cluster, source, result, content, theme, logout, skip] =
+  ["banner", "cluster", "source", "result", "content", "theme", "logout", "skip"].map((id) => document.getElementById(id));
 const heading = document.querySelector("h1");
 
 const isAllowed = ({ right }) => !right || session.rights[right];
@@ -48,7 +48,7 @@ function layOut(title, panels, key) {
   const elements = panels.map((panel) => (panel.controls ? h("div.controls", panel.controls()) : h("div.panel", h("p.muted", "Loading…"))));
   shown = { key, elements };
   update(heading, title);
-  document.title = `${title} · Corelog`;
+  document.title = `${title} · ${session.cluster} · Corelog`;
   content.replaceChildren(...elements);
   result.replaceChildren();
   scrollTo(0, 0);
@@ -70,6 +70,7 @@ const forever = new AbortController().signal;
 
 function onSession(data) {
   Object.assign(session, data);
+  update(cluster, session.cluster);
   update(source, [session.principal, `seen from broker ${session.broker}`].filter(Boolean).join(" · "));
   for (const tab of document.querySelectorAll("header nav a")) tab.hidden = !isAllowed(PAGES[tab.hash.slice(1)]);
   logout.hidden = !session.token;

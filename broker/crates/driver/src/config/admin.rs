@@ -13,6 +13,8 @@ pub struct AdminSettings {
     pub hosts: Vec<String>,
     /// Serves the web console, which shows records.
     pub console: bool,
+    /// The name of the cluster in the console. Empty: the start of the cluster's id.
+    pub cluster_name: String,
     /// The console offers no actions, whatever rights its user has.
     pub read_only: bool,
     /// Maximum number of topics with metrics of their own. The same limit applies to groups and to queues.
@@ -25,6 +27,7 @@ impl Default for AdminSettings {
             listen: Listen::Auto,
             hosts: Vec::new(),
             console: true,
+            cluster_name: String::new(),
             read_only: false,
             series_max: 100,
         }

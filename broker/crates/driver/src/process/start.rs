@@ -81,6 +81,11 @@ impl Prepared {
         self.resources.address
     }
 
+    /// Id of the cluster to which the data belongs.
+    pub fn cluster(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
     /// The version of the metadata that `corelogd recover` has kept, if this is the first start after it.
     pub fn recovered_version(&self) -> Option<u64> {
         self.recovered_metadata.as_ref().map(State::version)
