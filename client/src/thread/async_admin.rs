@@ -72,7 +72,7 @@ impl AsyncAdmin {
         }
     }
 
-    /// Creates a topic that keeps its records for 30 days. [`Self::create_topic_with`] takes other settings.
+    /// Creates a topic with the cluster's retention, by default 30 days. [`Self::create_topic_with`] takes other settings.
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
@@ -80,7 +80,7 @@ impl AsyncAdmin {
         self.create_topic_with(name, TopicSettings::new(partitions)).await
     }
 
-    /// Returns a topic, after creating it with a retention of 30 days if necessary. An existing topic keeps its settings.
+    /// Returns a topic, after creating it with the cluster's retention if necessary. An existing topic keeps its settings.
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.

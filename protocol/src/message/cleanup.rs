@@ -10,7 +10,10 @@ use crate::malformed::MalformedError;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Retention of a new topic unless its creator chooses another one: 30 days.
+/// The default retention: 30 days.
+///
+/// In the settings of a new topic it stands for the brokers' `log.retention_ms`, which an operator can change. The config
+/// `retention.ms` asks for 30 days whatever that says.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
 /// Which records a topic removes, as Kafka's `cleanup.policy`.

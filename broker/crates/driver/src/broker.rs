@@ -516,6 +516,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         volumes: volumes.clone(),
         lanes_per_shard: config.log.lanes_per_shard as u16,
         lanes_per_shard_max: config.log.lanes_per_shard_max as u16,
+        default_retention_ms: Some(config.log.retention_ms).filter(|ms| *ms > 0),
         segment_bytes: config.log.segment_bytes,
         commits_in_flight_max: config.log.commits_in_flight as usize,
         scrub_bytes_per_second: config.log.scrub_bytes_per_second,

@@ -34,6 +34,8 @@ pub struct Identity {
     pub is_clustered: bool,
     /// Whether the broker has a cluster key, so that its clients log in.
     pub has_logins: bool,
+    /// Retention of a new topic whose creator names none. `None`: unlimited.
+    pub default_retention_ms: Option<u64>,
     pub groups: GroupTimes,
 }
 

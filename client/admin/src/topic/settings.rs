@@ -6,6 +6,7 @@ use corelog::{
     Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, ErrorCode, NoEffect,
     PARTITIONS_PER_TOPIC_MAX, Position, TopicChanges, TopicConfig, TopicInfo, TopicSettings,
 };
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -17,8 +18,8 @@ use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, resul
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 struct Retention {
-    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: 30d, unless the policy is compact
-    /// or queue.
+    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: the cluster's default, normally 30d,
+    /// unless the policy is compact or queue.
     #[arg(long, value_name = "TIME")]
     retention: Option<Age>,
     /// Minimum size up to which each partition is kept, as in 500MiB or 10GiB, or "unlimited".
@@ -142,8 +143,13 @@ impl Operation for CreateTopic {
         warn_of_costly(session, &self.configs);
         let configs =
             self.configs.iter().cloned().map(|Pair { name, value }| TopicConfig { name, value });
-        let configs: Vec<_> =
-            configs.chain(self.beside.as_deref().map(corelog::transaction::beside)).collect();
+        // In the settings, 30 days would stand for the cluster's default.
+        let pinned = self.retention.retention.filter(|age| age.ms == RETENTION_MS_DEFAULT);
+        let pinned = pinned
+            .map(|age| TopicConfig { name: "retention.ms".into(), value: age.ms.to_string() });
+        let pinned = pinned.filter(|pinned| self.configs.iter().all(|it| it.name != pinned.name));
+        let beside = self.beside.as_deref().map(corelog::transaction::beside);
+        let configs: Vec<_> = configs.chain(pinned).chain(beside).collect();
         match session.admin.create_topic_with_configs(&self.topic, self.settings()?, &configs) {
             Err(error) if self.if_missing && error.code() == Some(ErrorCode::TopicExists) => {
                 Ok(Created::of(&session.admin.describe_topic(&self.topic)?, true))

@@ -12,7 +12,7 @@
 mod key;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
-use corelog_protocol::message::{Cleanup, CleanupPolicy, ConfigAction};
+use corelog_protocol::message::{Cleanup, CleanupPolicy, ConfigAction, RETENTION_MS_DEFAULT};
 use key::items;
 pub use key::{ConfigKey, ConfigType};
 
@@ -78,6 +78,17 @@ impl ConfigEdit {
         Ok(Self { key, action, value })
     }
 
+    /// Turns the deletion of the retention into the operator's default, if that is longer than the built-in one. A client
+    /// that expects either of the two then loses no record.
+    pub fn with_default_retention(self, retention_ms: Option<u64>) -> Self {
+        let is_longer = retention_ms.is_none_or(|ms| ms > RETENTION_MS_DEFAULT);
+        if !is_longer || (self.key, self.action) != (ConfigKey::RETENTION_MS, ConfigAction::Delete)
+        {
+            return self;
+        }
+        Self { action: ConfigAction::Set, value: retention_text(retention_ms), ..self }
+    }
+
     pub fn key(&self) -> ConfigKey {
         self.key
     }
@@ -89,6 +100,16 @@ impl TopicConfigs {
         let mut configs = Self::default();
         configs.adopt(settings);
         configs
+    }
+
+    /// Gives a new topic the retention that the operator has chosen, unless it has its own. Under a policy without
+    /// `delete` it has no effect, until a later change of the policy.
+    pub fn with_default_retention(mut self, retention_ms: Option<u64>) -> Self {
+        let key = ConfigKey::RETENTION_MS;
+        if self.get(key).is_none() && retention_ms != Some(RETENTION_MS_DEFAULT) {
+            self.set(key, retention_text(retention_ms));
+        }
+        self
     }
 
     /// The value of a config, if it is set.
@@ -209,6 +230,11 @@ impl TopicConfigs {
         update(ConfigKey::MAX_COMPACTION_LAG_MS, old.lag_ms_max, new.lag_ms_max, i64::MAX);
         update(ConfigKey::DELETE_RETENTION_MS, Some(old.tombstone_ms), Some(new.tombstone_ms), 0);
     }
+}
+
+/// The value of `retention.ms`, in which -1 is unlimited.
+fn retention_text(retention_ms: Option<u64>) -> Box<str> {
+    retention_ms.map_or("-1".into(), |ms| ms.to_string().into())
 }
 
 impl Field for TopicConfigs {

@@ -33,6 +33,7 @@ use corelog_base::limits::{
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
@@ -100,6 +101,8 @@ pub enum LogFormat {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
+    /// Retention of a new topic whose creator names none. 0: unlimited.
+    pub retention_ms: u64,
     /// Size of a segment file. The first segments of a lane are smaller.
     pub segment_bytes: u64,
     /// Rate at which each shard verifies the checksums of its older segments. 0: never.
@@ -220,6 +223,7 @@ impl Default for Config {
 impl Default for LogSettings {
     fn default() -> Self {
         Self {
+            retention_ms: RETENTION_MS_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
             lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
@@ -418,6 +422,7 @@ impl Config {
         within!(runtime.disk_wait_us_max, 0, 1_000);
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
+        within!(log.retention_ms, 0, 1 << 50);
         within!(admin.series_max, 1, 100_000);
         within!(kafka.default_partitions, 1, u64::from(PARTITIONS_PER_TOPIC_MAX));
         within!(groups.heartbeat_interval_ms, 10, 60_000);

@@ -263,6 +263,11 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
         true => format!("PLAINTEXT://[{}]:{}", node.host, node.port),
         false => format!("PLAINTEXT://{}:{}", node.host, node.port),
     };
+    let retention_ms = broker.identity().default_retention_ms;
+    let retention_in = |unit_ms: u64| retention_ms.map_or(-1, |ms| (ms / unit_ms).cast_signed());
+    let is_built_in = retention_ms == Some(RETENTION_MS_DEFAULT);
+    let retention_source = if is_built_in { Source::Default } else { Source::BrokerFile };
+
     use ConfigType::{Boolean, Int, List};
     use Source::BrokerFile;
     let mut configs = vec![
@@ -291,10 +296,14 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
             groups.heartbeat_interval_ms,
         ),
         read_only("delete.topic.enable", Boolean, Source::Default, true),
-        read_only("log.retention.hours", Int, Source::Default, RETENTION_MS_DEFAULT / 3_600_000),
+        read_only("log.retention.hours", Int, retention_source, retention_in(3_600_000)),
     ];
     for &(key, name) in BROKER_NAMES {
-        configs.push(read_only(name, key.value_type(), Source::Default, default_value(view, key)));
+        let (source, value) = match key {
+            ConfigKey::RETENTION_MS => (retention_source, retention_in(1).to_string()),
+            _ => (Source::Default, default_value(view, key)),
+        };
+        configs.push(read_only(name, key.value_type(), source, value));
     }
     Ok(configs)
 }

@@ -165,7 +165,8 @@ async fn check_new_topic<'v>(
         let config = TopicConfig { name: KAFKA_FACTOR_CONFIG.into(), value: factor.to_string() };
         create.configs.push(config);
     }
-    let configs = new_topic_configs(&create)?;
+    let retention_ms = broker.identity().default_retention_ms;
+    let configs = new_topic_configs(&create)?.with_default_retention(retention_ms);
 
     create.settings.partitions = match u32::try_from(partitions) {
         _ if partitions == DEFAULT => create.settings.partitions,

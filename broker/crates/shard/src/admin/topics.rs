@@ -160,7 +160,8 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
-    let configs = new_topic_configs(&create)?;
+    let configs =
+        new_topic_configs(&create)?.with_default_retention(cx.config.default_retention_ms);
     check_own_configs(cx.view, configs.iter().map(|(key, _)| key))?;
     check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
@@ -188,7 +189,9 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 
 /// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
 fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
-    let edits = config_edits(&alter)?;
+    let with_default =
+        |edit: ConfigEdit| edit.with_default_retention(cx.config.default_retention_ms);
+    let edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
     check_own_configs(cx.view, edits.iter().map(ConfigEdit::key))?;
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)

@@ -14,6 +14,7 @@ use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 
@@ -99,6 +100,8 @@ pub struct ShardConfig {
     pub balance: Option<BalanceConfig>,
     /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None`: no healing at all.
     pub replace_after: Option<Nanos>,
+    /// Retention of a new topic whose creator names none. `None`: unlimited.
+    pub default_retention_ms: Option<u64>,
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
@@ -166,6 +169,7 @@ impl ShardConfig {
             cluster_brokers: Vec::new(),
             join: false,
             accepts_lost_files: false,
+            default_retention_ms: Some(RETENTION_MS_DEFAULT),
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
             kafka_endpoint: None,
             options: BrokerOptions::default(),

@@ -7,7 +7,10 @@ use corelog_controller::{Command, ConfigEdit, ConfigKey, LaneReplica, State, Top
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{ConfigAction, ConfigChange, NoEffect, TopicAlter, TopicChanges};
+use corelog_protocol::message::{
+    ConfigAction, ConfigChange, NoEffect, RETENTION_MS_DEFAULT, TopicAlter, TopicChanges,
+    TopicConfig, TopicCreate, TopicSettings,
+};
 use corelog_sim::scene::{Client, World};
 
 use self::Fate::{Marked, Obeyed, Refused, Warned};
@@ -139,4 +142,46 @@ fn value_that_an_earlier_release_has_stored_blocks_no_other_change() {
 
     let refusal = set(&mut world, client, &[("kafka.replication.factor", "1")]);
     assert_eq!(refusal.map(|(code, _)| code), Some(ErrorCode::UpgradeRequired));
+}
+
+#[test]
+fn new_topic_gets_the_operators_retention_unless_it_has_its_own_or_none() {
+    let month = Some(RETENTION_MS_DEFAULT);
+    for (default, after_deletion) in [(Some(5_000), month), (None, None)] {
+        let mut world = World::with(1, move |config| config.default_retention_ms = default);
+        let client = world.client(0);
+        let (usual, month_text) = (TopicSettings::new(1), RETENTION_MS_DEFAULT.to_string());
+        for (name, settings, config, expected) in [
+            ("orders", usual, None, default),
+            ("own", TopicSettings { retention_ms: Some(7), ..usual }, None, Some(7)),
+            ("month", usual, Some(("retention.ms", month_text.as_str())), month),
+            ("endless", TopicSettings::unlimited(1), None, None),
+            ("compacted", usual, Some(("cleanup.policy", "compact")), None),
+        ] {
+            let config =
+                config.map(|(name, value)| TopicConfig { name: name.into(), value: value.into() });
+            let configs = config.into_iter().collect();
+            world.call(
+                client,
+                1,
+                &TopicCreate { name: name.into(), settings, configs, timeout_ms: 0 },
+            );
+            assert_eq!(world.describe(client, name).settings.retention_ms, expected, "{name}");
+        }
+
+        let configs = vec![ConfigChange::set("cleanup.policy", "compact,delete")];
+        let changes = TopicChanges::default();
+        world.call(
+            client,
+            1,
+            &TopicAlter { name: "compacted".into(), changes, configs, timeout_ms: 0 },
+        );
+        assert_eq!(world.describe(client, "compacted").settings.retention_ms, default);
+
+        let deletion =
+            ConfigChange { action: ConfigAction::Delete, ..ConfigChange::set("retention.ms", "") };
+        let (changes, configs) = (TopicChanges::default(), vec![deletion]);
+        world.call(client, 1, &TopicAlter { name: "own".into(), changes, configs, timeout_ms: 0 });
+        assert_eq!(world.describe(client, "own").settings.retention_ms, after_deletion);
+    }
 }
