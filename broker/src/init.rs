@@ -45,7 +45,10 @@ pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Co
 /// If the configuration is invalid or has a key, or a file cannot be written.
 pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let failed = |error| StartError::Directory { path: file.to_owned(), action: "read", error };
-    let text = fs::read_to_string(file).map_err(failed)?;
+    let folder = file.parent().unwrap_or(Path::new(""));
+    // A broker may have run without a file. A missing folder is more likely a slip.
+    let is_new = !file.exists() && folder.join(".").exists();
+    let text = if is_new { String::new() } else { fs::read_to_string(file).map_err(failed)? };
     let mut config = Config::parse(&text)?;
     if config.has_key() {
         let sentence = format!(
@@ -63,9 +66,11 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
         );
         return Err(ConfigError(sentence).into());
     }
-    let folder = file.parent().unwrap_or(Path::new(""));
     refuse_existing(&[&folder.join(KEY_FILE), profile])?;
     create_key(folder, profile, &config)?;
+    if is_new {
+        return write_public(file, &secured);
+    }
     Ok(replace_file(file, secured.as_bytes())?)
 }
 

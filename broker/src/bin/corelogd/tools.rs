@@ -20,7 +20,8 @@ pub enum Tool {
         /// Host name or IP address of each broker, with or without :PORT.
         #[arg(value_name = "HOST", required_unless_present = "config")]
         hosts: Vec<String>,
-        /// Secures an existing cluster instead: writes a key beside this configuration, and names the key in it.
+        /// Secures an existing cluster instead: writes a key beside this configuration, and names the key in it. Writes
+        /// the file if the broker has none yet.
         #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
         config: Option<PathBuf>,
         /// Folder for the files that each broker needs.

@@ -68,6 +68,17 @@ fn empty_file_or_kafka_file_among_profiles_is_named_and_no_profile_changes() {
 }
 
 #[test]
+fn init_writes_the_file_of_a_broker_that_has_run_without_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let slip = run_in(folder.path(), &["init", "--config", "elsewhere/corelogd.toml"]);
+    assert!(!slip.status.success());
+
+    succeed_in(folder.path(), &["init", "--config", "corelogd.toml"]);
+    let text = fs::read_to_string(folder.path().join("corelogd.toml")).unwrap();
+    assert!(corelog_broker::config::Config::parse(&text).unwrap().has_key(), "{text}");
+}
+
+#[test]
 fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     let Some(directory) = real_directory() else { return };
     let folder = directory.path();

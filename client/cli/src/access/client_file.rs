@@ -1,11 +1,12 @@
 //! The file with which a user's clients connect: a profile of Corelog, or the settings of a Kafka client.
 
 use std::io::{self, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use corelog::cluster::ClusterStatusReply;
 use corelog::{Admin, ExposeSecret, Login, Profile, SecretString, ShardId, Tls};
 use corelog_protocol::preamble::Preamble;
 use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
@@ -81,14 +82,24 @@ impl ClientFile {
                 "--authority is only for --format librdkafka and --format java",
             ));
         }
-        let Profile { mut addresses, kafka_addresses, tls, login: _ } =
+        let Profile { mut addresses, mut kafka_addresses, tls, login: _ } =
             context.profile.clone().unwrap_or_default();
         let tls = tls.map(|tls| Tls { certificate: None, ..tls });
+        if addresses.is_empty() {
+            addresses = context.broker.split(',').map(|it| it.trim().to_owned()).collect();
+        }
+        // The profile may be from the time when the cluster was one broker on loopback.
+        if are_all_local(&addresses)
+            && let Ok(ClusterStatusReply { brokers, .. }) = admin.cluster()
+        {
+            let native = brokers.iter().map(|broker| broker.address.to_string());
+            let kafka = brokers.iter().filter_map(|broker| first_port(&broker.kafka));
+            replace_local(&mut addresses, native.collect());
+            replace_local(&mut kafka_addresses, kafka.collect());
+        }
+
         match options.format {
             Format::Corelog => {
-                if addresses.is_empty() {
-                    addresses = context.broker.split(',').map(|it| it.trim().to_owned()).collect();
-                }
                 Ok(Self::Corelog(Profile { addresses, kafka_addresses, tls, login: None }))
             }
             Format::Librdkafka => {
@@ -240,6 +251,21 @@ fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
     Ok(addresses.join(","))
 }
 
+/// True if none of these addresses leads another host to a broker.
+fn are_all_local(addresses: &[String]) -> bool {
+    addresses.iter().all(|address| match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().is_loopback() || address.ip().is_unspecified(),
+        Err(_) => address.starts_with("localhost:"),
+    })
+}
+
+/// Replaces addresses that work only on this host, if the brokers advertise better ones.
+fn replace_local(addresses: &mut Vec<String>, advertised: Vec<String>) {
+    if are_all_local(addresses) && !are_all_local(&advertised) {
+        *addresses = advertised;
+    }
+}
+
 /// Turns `host:19092-19095` into `host:19092`.
 fn first_port(advertised: &str) -> Option<String> {
     let (host, ports) = advertised.rsplit_once(':')?;
@@ -276,5 +302,19 @@ mod tests {
     fn range_of_ports_yields_its_first_and_an_empty_address_none() {
         let firsts = ["kafka-1:19092-19095", "[::1]:9092", ""].map(first_port);
         assert_eq!(firsts, [Some("kafka-1:19092".into()), Some("[::1]:9092".into()), None]);
+    }
+
+    #[test]
+    fn only_loopback_gives_way_to_the_advertised_addresses() {
+        let list = |text: &str| text.split(',').map(String::from).collect::<Vec<_>>();
+        for (known, advertised, expected) in [
+            ("127.0.0.1:9092,localhost:1", "10.0.0.1:9092,b:9092", "10.0.0.1:9092,b:9092"),
+            ("localhost:7420", "0.0.0.0:7420", "localhost:7420"),
+            ("balancer:7420", "10.0.0.1:7420", "balancer:7420"),
+        ] {
+            let mut addresses = list(known);
+            replace_local(&mut addresses, list(advertised));
+            assert_eq!(addresses, list(expected));
+        }
     }
 }
