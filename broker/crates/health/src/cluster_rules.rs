@@ -235,8 +235,11 @@ fn check_replicas(
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();
     for (lane, broker) in &absent | &silent {
         if round.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
-            missing.entry(broker).or_default().push(lane);
             absent.insert((lane, broker));
+            // The finding about the disk has the cure.
+            if !has_failed_log(round, broker, lane) {
+                missing.entry(broker).or_default().push(lane);
+            }
         }
     }
 
@@ -256,6 +259,14 @@ fn check_replicas(
         round.add(Condition::ReplicaBehind, id, summary, advice);
     }
     absent
+}
+
+/// Whether a running broker reports that its disk has failed under this lane.
+fn has_failed_log(round: &Round<'_>, broker: BrokerId, lane: LaneId) -> bool {
+    let report = round.brokers.get(&broker).and_then(|known| known.current_report());
+    let is_failure =
+        |fault: &Fault| matches!(*fault, Fault::LogFailed { lane: of, .. } if of == lane);
+    report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
 }
 
 /// Reports lanes with fewer copies than are wanted and possible: brokers have joined, or a change was interrupted.
@@ -285,6 +296,24 @@ fn check_replica_count(round: &mut Round<'_>) {
 struct Affected {
     lanes: Vec<LaneId>,
     lacking: BTreeSet<BrokerId>,
+    /// Brokers that run, but whose disk has failed under such a lane.
+    with_failed_disk: BTreeSet<BrokerId>,
+}
+
+impl Affected {
+    /// The steps that give the lanes their replicas back. `None` if they lack none.
+    fn cure(&self, round: &Round<'_>) -> Option<String> {
+        let step = |verb: &str, brokers: &BTreeSet<BrokerId>| {
+            let names = round.name_brokers(brokers.iter().copied());
+            (!brokers.is_empty()).then(|| format!("{verb} {names}"))
+        };
+        let return_brokers = step("bring back", &self.lacking);
+        let repair_disks = step("repair the failed disk of", &self.with_failed_disk);
+        return_brokers
+            .into_iter()
+            .chain(repair_disks)
+            .reduce(|one, next| format!("{one} and {next}"))
+    }
 }
 
 fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
@@ -314,32 +343,39 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
             false => continue,
         };
         affected.lanes.push(lane);
-        affected.lacking.extend(brokers);
+        for broker in brokers {
+            match has_failed_log(round, broker, lane) {
+                true => affected.with_failed_disk.insert(broker),
+                false => affected.lacking.insert(broker),
+            };
+        }
     }
 
     let recover = "; if that is impossible for good, see `corelogd recover --help`";
     for (affected, subject, consequence, last_resort) in [
-        (metadata, LaneId::METADATA.to_string(), "topics and leaders cannot change", recover),
+        (
+            metadata,
+            LaneId::METADATA.to_string(),
+            "topics and leaders cannot change, and clients may be refused in all lanes",
+            recover,
+        ),
         (lost, String::new(), "writes are not acknowledged", ""),
     ] {
         if affected.lanes.is_empty() {
             continue;
         }
         let summary = format!("no quorum for {}: {consequence}", round.lanes(&affected.lanes));
-        let advice = match affected.lacking.is_empty() {
-            true => "the replicas are reachable, but no leader serves: check their disks and logs"
+        let advice = match affected.cure(round) {
+            Some(cure) => format!("{cure}{last_resort}"),
+            None => "the replicas are reachable, but no leader serves: check their disks and logs"
                 .into(),
-            false => format!("bring back {}{last_resort}", round.name_brokers(affected.lacking)),
         };
         round.add(Condition::QuorumLost, subject, summary, &advice);
     }
 
-    if !at_risk.lanes.is_empty() {
+    if let Some(cure) = at_risk.cure(round) {
         let summary = format!("one more failure stops {}", round.lanes(&at_risk.lanes));
-        let advice = format!(
-            "bring back {} before you stop another broker",
-            round.name_brokers(at_risk.lacking)
-        );
+        let advice = format!("{cure} before you stop another broker");
         round.add(Condition::QuorumAtRisk, "", summary, &advice);
     }
 }

@@ -145,6 +145,22 @@ fn hot_partitions_that_share_a_lane_are_named_and_are_no_finding() {
 }
 
 #[test]
+fn dead_disk_of_a_running_broker_has_one_cure() {
+    let mut rig = Rig::new(3, 3);
+    rig.reports[2].disks.push(Disk {
+        path: "/data".into(),
+        free_bytes: 1 << 40,
+        ..Disk::default()
+    });
+    rig.reports[2].faults.push(Fault::LogFailed { lane: LaneId(1), directory: 0 });
+    rig.reports[0].faults.push(Fault::FollowerSilent { lane: LaneId(1), broker: BrokerId(3) });
+    assert_eq!(rig.after(20), "directory_failed quorum_at_risk");
+
+    let advice = &rig.evaluator.reply().findings[1].advice;
+    assert_eq!(advice, "repair the failed disk of broker 3 before you stop another broker");
+}
+
+#[test]
 fn account_near_its_share_of_the_partitions_is_named() {
     let mut rig = Rig::new(1, 1);
     let mut state = rig.facts.view.state().clone();
