@@ -14,7 +14,7 @@ use corelog::cluster::{
     BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, Operation, PlannedTransfer,
     ReplicaStatus, Standing, planned_transfers, standing,
 };
-use corelog::{Admin, BrokerId, Error, LaneId};
+use corelog::{Admin, BrokerId, Error, ErrorCode, LaneId};
 use corelog_admin::Session;
 use corelog_admin::cluster::{ClusterStatus, Healing, Survey, load_of_broker, survey};
 use corelog_admin::units::{bytes, count, listed, rate};
@@ -268,8 +268,17 @@ fn brokers_text(brokers: &[BrokerId]) -> String {
     listed("broker", brokers)
 }
 
+const LOGIN_WITHOUT_QUORUM_FIX: &str = "a broker checks passwords only after it has reached a \
+    quorum: add `--cluster-key FILE`, which needs none, or start the missing brokers";
+
 fn status(context: &Context, output: &mut Output, session: &Session, all: bool) -> Result<()> {
-    let survey = survey(session, &context.broker)?;
+    let survey = survey(session, &context.broker).map_err(|error| {
+        let is_unready = matches!(&error, corelog_admin::Error::Cluster(error)
+            if matches!(error.code(), Some(ErrorCode::Recovering | ErrorCode::NoQuorum)));
+        // The usual advice would be this very command.
+        let failure = Failure::from(error);
+        if is_unready { failure.fix(LOGIN_WITHOUT_QUORUM_FIX) } else { failure }
+    })?;
     let Survey { health, silent, .. } = &survey;
     health::warn_if_insecure(context, output, health);
 

@@ -6,8 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::cluster::ClusterStatusReply;
-use corelog::{Builder, Error, ErrorCode, FailedAttempt};
+use corelog::{Admin, Error, ErrorCode, FailedAttempt};
 
+use crate::context::Context;
 use crate::failure::{QUORUM_FIX, warn};
 
 /// Time between two looks. A problem is reported if two in a row find it: an election is over sooner.
@@ -17,14 +18,14 @@ const INTERVAL: Duration = Duration::from_millis(800);
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Watches the cluster on a thread of its own until the process ends.
-pub fn start(client: Builder, json: bool) {
+pub fn start(context: Context, json: bool) {
     // The command works without the thread.
-    let _ = thread::Builder::new().spawn(move || watch(client, json));
+    let _ = thread::Builder::new().spawn(move || watch(&context, json));
 }
 
-fn watch(client: Builder, json: bool) {
+fn watch(context: &Context, json: bool) {
     thread::sleep(INTERVAL);
-    let Ok(client) = client.connect() else {
+    let Ok(client) = context.builder().connect() else {
         return;
     };
     let admin = client.admin().timeout(PATIENCE);
@@ -32,6 +33,12 @@ fn watch(client: Builder, json: bool) {
     loop {
         let problem = match admin.cluster() {
             Ok(status) if status.brokers.len() == 1 => return,
+            // One broker may be cut off from a quorum that serves.
+            Ok(status)
+                if status.metadata_leader.is_none() && has_leader_elsewhere(context, &admin) =>
+            {
+                None
+            }
             Ok(status) => lost_quorum(&status).or_else(|| {
                 let wrong = (!are_addresses_proven).then(|| wrong_address(&status)).flatten();
                 are_addresses_proven = wrong.is_none();
@@ -47,6 +54,7 @@ fn watch(client: Builder, json: bool) {
                 return;
             }
             Err(Error::Tls { .. } | Error::Login { .. }) => return,
+            Err(Error::Refused(_)) if has_leader_elsewhere(context, &admin) => None,
             Err(Error::Refused(refusal)) => Some(refusal.message.into()),
             // The command reports that by itself.
             Err(_) => None,
@@ -57,6 +65,16 @@ fn watch(client: Builder, json: bool) {
         }
         thread::sleep(INTERVAL);
     }
+}
+
+/// Whether another broker than that of `admin` knows a leader of the metadata.
+fn has_leader_elsewhere(context: &Context, admin: &Admin) -> bool {
+    let knows_leader = |address: &str| {
+        let client = context.at(address).builder().connect_timeout(PATIENCE).connect().ok()?;
+        client.admin().timeout(PATIENCE).cluster().ok()?.metadata_leader
+    };
+    let peers = admin.health().map(|health| health.peers).unwrap_or_default();
+    peers.iter().any(|peer| knows_leader(&peer.address).is_some())
 }
 
 fn lost_quorum(status: &ClusterStatusReply) -> Option<String> {

@@ -72,7 +72,7 @@ fn run(arguments: Arguments) -> Result<()> {
     };
     // A warning would garble the screen of `top`.
     if !matches!(command, Command::Top(_)) {
-        diagnosis::start(context.builder(), json);
+        diagnosis::start(context.clone(), json);
     }
     dispatch(&context, &mut Output::new(json), command).map_err(|failure| {
         if failure.lacks_address { failure.about(&context.broker) } else { failure }

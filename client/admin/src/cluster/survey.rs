@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::BrokerId;
-use corelog::cluster::{Finding, HealthReply, Severity};
+use corelog::cluster::{Finding, HealthReply, Peer, Severity};
 
 use crate::place::wall_ms;
 use crate::units::listed;
@@ -44,7 +44,7 @@ type Cuts = BTreeMap<BrokerId, BTreeSet<BrokerId>>;
 /// `configured`: the addresses that the user has given, separated by commas.
 pub fn survey(session: &Session, configured: &str) -> Result<Survey> {
     let mut answers = ask_all(session, configured)?;
-    if !cuts(&answers).is_empty() {
+    if !cuts(&answers).is_empty() || !hidden(&answers).is_empty() {
         thread::sleep(EVALUATION);
         answers = ask_all(session, configured)?;
     }
@@ -88,6 +88,30 @@ fn cuts(answers: &[Answer]) -> Cuts {
     cuts
 }
 
+/// The brokers that have not answered, although all that have answered have contact with them.
+fn hidden(answers: &[Answer]) -> Vec<&Peer> {
+    let peers = || answers.iter().flat_map(|answer| &answer.health.peers);
+    let is_running = |id| peers().filter(|peer| peer.broker == id).all(|peer| peer.is_reachable);
+    let of_first = answers.iter().take(1).flat_map(|answer| &answer.health.peers);
+    of_first.filter(|peer| !has_answered(answers, peer.broker) && is_running(peer.broker)).collect()
+}
+
+fn hidden_finding(Peer { broker, address, .. }: &Peer) -> Finding {
+    Finding {
+        condition: "broker_not_answering".into(),
+        severity: Severity::Degraded,
+        summary: format!(
+            "broker {broker} ({address}) runs, but does not answer here: clients on this host cannot \
+             use the partitions that it leads"
+        ),
+        advice: "check the network and the firewalls from here to that address, and the broker's \
+            `cluster.advertise`"
+            .into(),
+        since_ms: wall_ms(),
+        subject: broker.to_string(),
+    }
+}
+
 fn has_answered(answers: &[Answer], broker: BrokerId) -> bool {
     answers.iter().any(|answer| answer.health.broker == broker)
 }
@@ -125,6 +149,7 @@ fn combine(answers: &[Answer]) -> Survey {
     });
 
     let mut added = cut_findings(answers, cuts);
+    added.extend(hidden(answers).into_iter().map(hidden_finding));
     // Even the best connected broker has no quorum, and the silent ones are too few for one.
     if is_cut_off(&health) && silent.len() < answers.len() {
         let position = health.findings.iter().position(|finding| finding.condition == CUT_OFF);
@@ -155,11 +180,9 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
         let about_it =
             all().flat_map(|health| &health.findings).filter(|finding| finding.subject == subject);
         let advice = match all().any(|health| health.broker == broker && is_not_ready(health)) {
-            true => format!(
-                "read its log. If the cluster has refused its disk as new or \
-                outdated, start a broker with a new number, and run `corelog cluster remove \
-                {broker} --onto NEW`. Otherwise check the network"
-            ),
+            true => "check the network and the firewalls between these brokers. If they are \
+                sound, read its log: it says why the cluster has refused it"
+                .into(),
             false => "check the network and the firewalls between these brokers; none of them \
                 needs to be replaced"
                 .into(),
@@ -183,8 +206,6 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use corelog::cluster::Peer;
-
     use super::*;
 
     /// The answer of one of three brokers, with the findings that it has if it lacks these peers.
@@ -236,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn broker_that_the_cluster_has_not_admitted_may_need_a_replacement() {
+    fn broker_that_is_cut_off_and_not_ready_sends_to_the_network_first_and_then_to_its_log() {
         let mut refused = answer(1, &[]);
         let condition = "broker_not_ready".into();
         refused.health.findings.push(Finding {
@@ -246,7 +267,18 @@ mod tests {
         });
         let health = combine(&[refused, answer(2, &[1]), answer(3, &[1])]).health;
         assert_eq!(health.broker, BrokerId(2));
-        assert!(health.findings[0].advice.contains("remove 1 --onto NEW"), "{health:?}");
+        let advice = &health.findings[0].advice;
+        assert!(advice.starts_with("check the network") && advice.contains("its log"), "{advice}");
+    }
+
+    #[test]
+    fn running_broker_that_does_not_answer_this_client_is_a_finding() {
+        let health = combine(&[answer(1, &[]), answer(2, &[])]).health;
+        let headline = health.headline();
+        assert!(
+            headline.starts_with("degraded: broker 3 (host3) runs, but does not"),
+            "{headline}"
+        );
     }
 
     #[test]
