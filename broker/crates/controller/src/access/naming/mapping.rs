@@ -208,8 +208,8 @@ impl Replacement {
         // If `$1` could stand for any whole subject, no rule for a subject would be recognized as dead.
         let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
         // A pattern that stops early leaves the rest of the subject in the name.
-        let end =
-            if pattern_text.ends_with('$') || pattern_text.ends_with(".*") { "$" } else { "" };
+        let reaches_end = pattern_text.ends_with('$') || pattern_text.ends_with(".*");
+        let end = if reaches_end && !pattern_text.contains('|') { "$" } else { "" };
         let expected_results = compile(&(results_with(group) + end))?;
 
         let whole = compile(&format!("^(?:{pattern_text})$"))?;

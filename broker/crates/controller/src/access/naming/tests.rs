@@ -109,6 +109,7 @@ fn name_is_kept_only_if_all_its_certificates_certainly_keep_it() {
         ("RULE:^CN=([^,]*),.*$/$1/", "DEFAULT", "CN=shop,OU=test,O=acme", true),
         ("RULE:^CN=([^,]*),.*$/$1/", "DEFAULT", "shop", false),
         ("RULE:^[^,]*,(.*)$/$1/", "DEFAULT", "OU=test,O=acme", false),
+        ("RULE:^CN=(.*?),|^CN=(.*)$/$2/", "DEFAULT", "OU=test,O=acme", false),
         (&format!("{WITHOUT_ORGANIZATION},DEFAULT"), "DEFAULT", "CN=shop,OU=test", false),
         ("RULE:CN=(.*?)/$1x/", "DEFAULT", "xshop", false),
         (WITHOUT_ORGANIZATION, "DEFAULT", "shop", true),
