@@ -181,7 +181,8 @@ impl Evaluator {
 
         for lane in facts.view.state().lanes() {
             let leader = lane.leader_id().and_then(|leader| self.brokers.get(&leader));
-            if leader.is_some_and(|leader| leader.report.is_none()) {
+            let is_own = lane.replica(self.me).is_some();
+            if is_own && leader.is_some_and(|leader| leader.report.is_none()) {
                 replicas.insert((lane.id, self.me));
             }
         }
@@ -191,7 +192,16 @@ impl Evaluator {
     /// Whether the leaders of all replicas on this broker report them as in sync.
     fn is_in_sync(&self, facts: &ClusterFacts) -> bool {
         let is_behind = self.out_of_sync(facts).iter().any(|(_, broker)| *broker == self.me);
-        facts.membership == Membership::Member && !is_behind
+
+        // A lane without a leader lists no follower as out of sync.
+        let reports = self.brokers.values().filter_map(KnownBroker::current_report);
+        let served: BTreeSet<LaneId> =
+            reports.flat_map(|report| report.served.iter().copied()).collect();
+        let lanes = facts.view.state().lanes().iter();
+        let mut own = lanes.filter(|lane| lane.is_replicated() && lane.replica(self.me).is_some());
+        let are_served = own.all(|lane| served.contains(&lane.id));
+
+        facts.membership == Membership::Member && are_served && !is_behind
     }
 
     /// The state of healing, as the controller leader has reported it.
