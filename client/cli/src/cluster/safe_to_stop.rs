@@ -20,6 +20,14 @@ impl Cluster<'_> {
         let mut progress = self.output.progress();
         loop {
             let failure = match self.admin.cluster() {
+                Ok(status)
+                    if status.broker(broker).is_none() && !status.voters.contains(&broker) =>
+                {
+                    return Err(Failure::new(
+                        Exit::NotFound,
+                        format!("broker {broker} does not exist"),
+                    ));
+                }
                 Ok(status) => match objection(&status, broker) {
                     Some(failure) => failure,
                     None => break,
@@ -45,14 +53,13 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
     let failure = |exit, what: String| {
         Failure::new(exit, what).fix("see the cluster with `corelog cluster status --all`")
     };
-    if status.broker(broker).is_none() {
-        return Some(failure(Exit::NotFound, format!("broker {broker} does not exist")));
-    }
     if status.brokers.iter().any(|broker| broker.is_alive.is_none()) {
         return Some(failure(Exit::Unreachable, "the metadata leader is unknown".into()));
     }
 
-    let is_alive = |id| status.broker(id).is_some_and(|broker| broker.is_alive == Some(true));
+    // A removed broker is not listed any more, but may still vote.
+    let is_alive =
+        |id| status.broker(id).map_or(id == broker, |listed| listed.is_alive == Some(true));
     let voters = status.voters.iter().map(|voter| (*voter, is_alive(*voter)));
     if is_needed(broker, voters.collect()) {
         let what = format!("the metadata would lose its quorum without broker {broker}");
@@ -62,9 +69,9 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
     let needs_broker = |lane: &&LaneStatus| {
         let replicas = lane.replicas.iter();
         let members = replicas.map(|replica| {
-            // A lane without a leader reports no positions. Its election may need any replica.
-            let is_candidate = !lane.is_serving && replica.broker == broker;
-            (replica.broker, is_alive(replica.broker) && (replica.is_caught_up || is_candidate))
+            // A quorum may need this broker even while it lags.
+            let counts = replica.is_caught_up || replica.broker == broker;
+            (replica.broker, is_alive(replica.broker) && counts)
         });
         // During the switch to new replicas, the previous ones need a quorum too.
         is_needed(broker, members.collect()) || lane.before.contains(&broker)
