@@ -23,12 +23,13 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker and returns when all its shards have recovered and accept connections.
+    /// Starts a broker and returns when all its shards have recovered and accept connections. Waits while the broker's own
+    /// host name has no address.
     ///
     /// # Errors
     /// When the host, the configuration or a data directory does not allow it. Nothing is left running then.
     pub fn start(mut config: Config) -> Result<Self, StartError> {
-        corelog_driver::find_own_number(&mut config)?;
+        corelog_driver::await_own_number(&mut config)?;
         let prepared = corelog_driver::prepare(&config)?;
         if config.admin.cluster_name.is_empty() {
             config.admin.cluster_name = format!("cluster {:08x}", prepared.cluster().0 >> 96);

@@ -50,9 +50,12 @@ pub struct BrokerRecord {
     pub options: BrokerOptions,
 }
 
-/// The settings of a broker that the other brokers must know, and that most brokers lack.
+/// The settings of a broker that the other brokers must know, and that a broker may lack.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BrokerOptions {
+    /// The `host:port` from which the broker has resolved its address. The other brokers resolve it again, so they find a
+    /// broker that has moved while it could not register. `None`: the address is literal.
+    pub name: Option<Box<str>>,
     /// The broker's `tls.principal`. `None`: the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
     pub listeners: Listeners,
@@ -147,6 +150,7 @@ impl Field for BrokerRecord {
             return writer.u16(self.cluster_version);
         }
         writer.u16(self.cluster_version | WITH_OPTIONS);
+        write_optional(writer, &self.options.name);
         write_optional(writer, &self.options.naming);
         writer.put(&self.options.listeners);
     }
@@ -167,8 +171,11 @@ impl Field for BrokerRecord {
         };
         if record.cluster_version & WITH_OPTIONS != 0 {
             record.cluster_version -= WITH_OPTIONS;
-            record.options =
-                BrokerOptions { naming: read_optional(reader)?, listeners: reader.get()? };
+            record.options = BrokerOptions {
+                name: read_optional(reader)?,
+                naming: read_optional(reader)?,
+                listeners: reader.get()?,
+            };
             if record.options == BrokerOptions::default() {
                 return Err(DecodeError);
             }

@@ -43,7 +43,7 @@
 //! position: epoch u64, end u64
 //! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, count u8, count x directory u16,
 //!           age u32, cluster version u16. From cluster version 3 on, its highest bit says that options follow
-//! options:  0 u8, or 1 u8 and the naming: the text of `tls.principal`
+//! options:  0 u8, or 1 u8 and the name as host:port | 0 u8, or 1 u8 and the naming: the text of `tls.principal`
 //!           | count u32, count x (listener, address) | count u32, count x (listener, kafka)
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
@@ -457,6 +457,7 @@ mod tests {
             age: 70_000,
             cluster_version: 1,
             options: crate::BrokerOptions {
+                name: Some("b4:7421".into()),
                 naming: Some(CertificateNaming::Uri),
                 listeners: crate::listeners::Listeners {
                     native: [(outside, "[::1]:5".parse().unwrap())].into(),

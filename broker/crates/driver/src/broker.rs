@@ -191,7 +191,8 @@ impl Driver {
             .watch_files(&directories, &monitor, connection_limits)
             .map_err(StartError::thread)?;
         broker.serve(listeners, kafka, further)?;
-        broker.names = broker.start_name_thread(config, &addresses).map_err(StartError::thread)?;
+        broker.names =
+            broker.start_name_thread(config, &addresses, &monitor).map_err(StartError::thread)?;
         let number = (!addresses.brokers.is_empty()).then_some(config.cluster.broker);
         broker.age_thread =
             broker.start_age_thread(directories, number).map_err(StartError::thread)?;
@@ -250,11 +251,15 @@ impl Driver {
         &self,
         config: &Config,
         addresses: &BrokerAddresses,
+        monitor: &Arc<Monitor>,
     ) -> io::Result<Option<PeriodicThread>> {
+        let monitor = Arc::clone(monitor);
+        let registered = move || monitor.registered_names();
         let shards = self.handles();
-        name_resolution::watch(&config.cluster, addresses, self.address, move |changed: Vec<_>| {
+        let tell = move |changed: Vec<_>| {
             shards.iter().for_each(|shard| shard.send(Command::Located(changed.clone())));
-        })
+        };
+        name_resolution::watch(&config.cluster, addresses, self.address, registered, tell)
     }
 
     /// Starts the thread that regularly increases the age of the data directories. An outdated copy of a directory can
@@ -539,6 +544,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         },
         kafka_endpoint: resources.kafka.as_ref().map(|kafka| kafka.endpoint().clone()),
         options: BrokerOptions {
+            name: name_resolution::own_name(&config.cluster).map(Into::into),
             naming: config.tls.naming(),
             listeners: resources.further.advertised().clone(),
         },

@@ -55,6 +55,8 @@ pub struct Member {
     age: Rc<Cell<u32>>,
     /// Identifies the data, and changes when the disk is wiped.
     incarnation: Rc<Cell<u64>>,
+    /// Where the broker listens. The configurations of the other brokers keep its first address.
+    address: Rc<Cell<SocketAddr>>,
 }
 
 impl Member {
@@ -69,6 +71,8 @@ impl Member {
         let life = Rc::new(Cell::new(1));
         let incarnation = Rc::new(Cell::new(100 + at as u64));
         let age = Rc::new(Cell::new(1));
+        let address = Rc::new(Cell::new(address(at)));
+        let own_address = Rc::clone(&address);
         let own_life = Rc::clone(&life);
         let own_age = Rc::clone(&age);
         let own_incarnation = Rc::clone(&incarnation);
@@ -80,12 +84,12 @@ impl Member {
             shard.age = own_age.get();
             shard.cluster_brokers.clone_from(&listed);
             shard.join = joins;
-            shard.advertise = address(at);
+            shard.advertise = own_address.get();
             shard.kafka_endpoint = Some(endpoint(at, NodeLayout::Brokers));
             config(shard);
         });
         world.is_networked = true;
-        Self { world, is_alive: true, shards, life, age, incarnation }
+        Self { world, is_alive: true, shards, life, age, incarnation, address }
     }
 }
 
@@ -373,6 +377,11 @@ impl Cluster {
         self.restart(broker);
     }
 
+    /// Gives a killed broker another address for its next start.
+    pub fn move_to(&mut self, broker: usize, address: SocketAddr) {
+        self.brokers[broker].address.set(address);
+    }
+
     /// Increases the age of the broker's disks, which they keep for the next start.
     pub fn grow_older(&mut self, broker: usize) {
         let member = &mut self.brokers[broker];
@@ -574,7 +583,7 @@ impl Cluster {
 
     fn answer_dial(&mut self, from: usize, dial: Dial) {
         // An attempt across a cut is lost. A broker that is down or not ready refuses it.
-        let to = (0..self.brokers.len()).find(|&to| address(to) == dial.address);
+        let to = (0..self.brokers.len()).find(|&to| self.brokers[to].address.get() == dial.address);
         let Some(to) = to.filter(|&to| !self.is_cut(from, to)) else {
             return self.world(from).drop_dial(dial);
         };

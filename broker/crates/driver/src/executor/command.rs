@@ -47,7 +47,7 @@ pub enum Command {
     HealthEvaluated(HealthReply),
     DiskQuotasMeasured(Arc<DiskQuotas>),
     SyncMeasured(Arc<OutOfSync>),
-    /// Host names of the configuration have new addresses.
+    /// Host names of brokers have new addresses.
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The age of the data directories has grown.
     Aged(u32),

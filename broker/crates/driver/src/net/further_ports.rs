@@ -38,14 +38,13 @@ pub struct ListenerNames(Vec<(SocketAddr, ListenerName)>);
 
 impl FurtherPorts {
     /// # Errors
-    /// If a port is taken, a node would get no port, or the name for native clients has no address.
+    /// If a port is taken, or a node would get no port.
     pub fn bind(config: &Config, shards: usize) -> Result<Self, StartError> {
         let mut further = Self::default();
         for listener in &config.listeners {
             // The native protocol carries IP addresses, not names.
             let advertised = listener.advertised();
-            let address = name_resolution::address_of(&advertised, listener.listen)
-                .map_err(|why| name_resolution::unknown("listeners", &advertised, &why))?;
+            let address = name_resolution::await_address("listeners", &advertised, listener.listen);
             further.advertised.native.insert(listener.name, address);
             further.bind_nodes(listener, Protocol::Native, 1, shards)?;
         }

@@ -1,12 +1,14 @@
-//! Resolves the host names of the configured brokers.
+//! Resolves the host names of brokers: those in the configuration, and those that brokers have registered in the metadata.
 //!
-//! A host that is down may have no DNS entry. An unresolved name therefore does not prevent the start, unless it is the
-//! broker's own. Names are resolved once before any executor runs, and then every [`EVERY`], because the address of a
-//! container changes with each start. This happens on a separate thread, since a name server may be slow. Literal
-//! addresses are not resolved again.
+//! A name without an address is no wrong setting: name servers fail, and a new container gets its entry late. The start
+//! waits for the broker's own names, and goes on without those of other brokers.
+//!
+//! A separate thread resolves all names again and again, because the address of a container changes with each start.
+//! Literal addresses are not resolved again.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_protocol::ids::BrokerId;
 
@@ -15,6 +17,12 @@ use crate::process::periodic_thread::PeriodicThread;
 
 /// Interval of name resolution.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Replaces that interval during the start, and for `STARTING_TIME` after it.
+const STARTING_INTERVAL: Duration = Duration::from_secs(1);
+/// For so long after a start, name servers may still lack the addresses of new containers, or have the former ones.
+const STARTING_TIME: Duration = Duration::from_secs(60);
+/// A start that waits for a name logs that once in so many attempts.
+const ATTEMPTS_PER_WARNING: u64 = 30;
 
 /// Addresses of the cluster's brokers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,31 +33,50 @@ pub struct BrokerAddresses {
     pub advertise: SocketAddr,
 }
 
-/// Resolves all configured brokers. `bound` is the address on which this broker listens.
+/// Resolves all configured brokers, and waits until this broker's name has an address. `bound` is the address on which
+/// this broker listens.
 ///
 /// # Errors
-/// If the configuration is invalid, or the name of this broker has no address.
+/// If the configuration is invalid.
 pub fn resolve(
     settings: &ClusterSettings,
     bound: SocketAddr,
 ) -> Result<BrokerAddresses, ConfigError> {
+    let named = settings.named_brokers()?;
+    let advertise = match own_entry(settings) {
+        Some((key, text)) => await_address(key, &text, bound),
+        None => bound,
+    };
+
     let mut brokers = Vec::new();
-    let mut own = Ok(bound);
-    for named in settings.named_brokers()? {
+    for named in named {
         let found = address_of(&named.address, bound);
-        if named.number == settings.broker {
-            own = found.clone().map_err(|why| unknown("cluster.brokers", &named.address, &why));
-        } else if let Err(why) = &found {
+        if let Err(why) = &found {
             let name = named.address.as_str();
             tracing::warn!(name, why, "cannot resolve the name of a broker: will retry");
         }
         brokers.push((BrokerId(named.number), found.ok()));
     }
-    let advertise = match settings.advertise.as_str() {
-        "" => own?,
-        text => address_of(text, bound).map_err(|why| unknown("cluster.advertise", text, &why))?,
-    };
     Ok(BrokerAddresses { brokers, advertise })
+}
+
+/// The setting that says where this broker is reached, and its `host:port`.
+fn own_entry(settings: &ClusterSettings) -> Option<(&'static str, String)> {
+    if !settings.advertise.is_empty() {
+        return Some(("cluster.advertise", settings.advertise.clone()));
+    }
+    let named = settings.named_brokers().ok()?;
+    let own = named.into_iter().find(|named| named.number == settings.broker)?;
+    Some(("cluster.brokers", own.address))
+}
+
+/// The `host:port` that this broker registers in the metadata. `None` if it is reached at a literal address.
+pub fn own_name(settings: &ClusterSettings) -> Option<String> {
+    own_entry(settings).map(|(_, text)| text).filter(|text| is_name(text))
+}
+
+fn is_name(text: &str) -> bool {
+    text.parse::<SocketAddr>().is_err()
 }
 
 /// Sets `cluster.broker`, if it is 0 in a cluster, to the number of the entry that has this broker's address.
@@ -61,17 +88,11 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     if config.cluster.broker != 0 || named.is_empty() {
         return Ok(());
     }
+
     let listen = config.listen;
-    let is_own = |address: SocketAddr| {
-        // The kernel binds only the addresses of this host.
-        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
-        let is_served =
-            if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
-        is_served && address.port() == listen.port()
-    };
     let own: Vec<_> = named
         .iter()
-        .filter(|broker| address_of(&broker.address, listen).is_ok_and(is_own))
+        .filter(|broker| address_of(&broker.address, listen).is_ok_and(|at| is_own(at, listen)))
         .collect();
     let found = match own[..] {
         [only] => {
@@ -87,14 +108,62 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     )))
 }
 
-pub(super) fn unknown(key: &str, text: &str, why: &str) -> ConfigError {
-    ConfigError(format!(
-        "`{key}` names {text}, whose address cannot be found ({why}): check the name, or write \
-         the address itself."
-    ))
+/// Like [`find_own_number`], but waits while this broker's entry may be one whose name has no address yet.
+///
+/// # Errors
+/// As [`find_own_number`].
+pub fn await_own_number(config: &mut Config) -> Result<(), ConfigError> {
+    let named = config.cluster.named_brokers()?;
+    let listen = config.listen;
+    if config.cluster.broker == 0 {
+        retry("cluster.brokers", STARTING_INTERVAL, || {
+            let mut result = Ok(());
+            for broker in &named {
+                match address_of(&broker.address, listen) {
+                    Ok(address) if is_own(address, listen) => return Ok(()),
+                    Ok(_) => {}
+                    Err(why) => result = Err(format!("{}: {why}", broker.address)),
+                }
+            }
+            result
+        });
+    }
+    find_own_number(config)
 }
 
-pub(super) fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
+/// Whether a connection to `address` reaches a broker on this host that listens on `listen`.
+fn is_own(address: SocketAddr, listen: SocketAddr) -> bool {
+    // The kernel binds only the addresses of this host.
+    let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
+    let is_served =
+        if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
+    is_served && address.port() == listen.port()
+}
+
+/// Returns the address of one of this broker's own names, however long that takes. `key` is the setting with the name.
+pub(super) fn await_address(key: &str, text: &str, bound: SocketAddr) -> SocketAddr {
+    retry(key, STARTING_INTERVAL, || {
+        address_of(text, bound).map_err(|why| format!("{text}: {why}"))
+    })
+}
+
+fn retry<T>(key: &str, pause: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let mut failures: u64 = 0;
+    loop {
+        match attempt() {
+            Ok(found) => return found,
+            Err(why) if failures.is_multiple_of(ATTEMPTS_PER_WARNING) => tracing::warn!(
+                "waiting for a name in `{key}` to get an address ({why}): if this lasts, check the name and \
+                 the name server"
+            ),
+            Err(_) => {}
+        }
+        failures += 1;
+        std::thread::sleep(pause);
+    }
+}
+
+fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
     let found: Vec<SocketAddr> =
         text.to_socket_addrs().map_err(|error| error.to_string())?.collect();
     // A name may have IPv4 and IPv6 addresses. Prefers the family on which this broker listens.
@@ -103,42 +172,56 @@ pub(super) fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, St
     first.copied().ok_or_else(|| "it has no address".to_owned())
 }
 
-/// Host names of the brokers, including the one that this broker advertises, each with its last known address.
+/// The host names of all brokers, including the one that this broker advertises.
 #[derive(Debug)]
-struct WatchedNames(Vec<(BrokerId, String, Option<SocketAddr>)>);
+struct WatchedNames {
+    me: BrokerId,
+    configured: BTreeMap<BrokerId, String>,
+    /// The address that the shards have got last for each broker.
+    known: BTreeMap<BrokerId, SocketAddr>,
+}
 
 impl WatchedNames {
-    fn new(settings: &ClusterSettings, known: &BrokerAddresses) -> Self {
+    fn new(settings: &ClusterSettings, addresses: &BrokerAddresses) -> Self {
+        let me = BrokerId(settings.broker);
         let named = settings.named_brokers().unwrap_or_default().into_iter();
-        let advertised = named.map(|mut named| {
-            if named.number == settings.broker && !settings.advertise.is_empty() {
-                named.address.clone_from(&settings.advertise);
-            }
-            named
-        });
-        let names = advertised.filter(|named| named.address.parse::<SocketAddr>().is_err());
-        let with_address = names.map(|named| {
-            let id = BrokerId(named.number);
-            let entry = known.brokers.iter().find(|(other, _)| *other == id);
-            let own = (named.number == settings.broker).then_some(known.advertise);
-            (id, named.address, own.or(entry.and_then(|(_, address)| *address)))
-        });
-        Self(with_address.collect())
+        let mut configured: BTreeMap<_, _> =
+            named.map(|named| (BrokerId(named.number), named.address)).collect();
+        configured.retain(|id, text| *id != me && is_name(text));
+        configured.extend(own_name(settings).map(|name| (me, name)));
+
+        let resolved =
+            addresses.brokers.iter().filter_map(|(id, address)| Some((*id, (*address)?)));
+        let known = resolved.chain([(me, addresses.advertise)]).collect();
+        Self { me, configured, known }
     }
 
-    /// Resolves all names and returns the changed addresses. A name without an address keeps its last known one.
+    /// Resolves all names and returns the changed addresses. A broker without an address keeps its last known one.
+    ///
+    /// `registered` has the names in the metadata. One is used if the configuration has no name for that broker, or one
+    /// without an address.
     fn resolve_changed(
         &mut self,
+        registered: Vec<(BrokerId, String)>,
         address_of: impl Fn(&str) -> Result<SocketAddr, String>,
     ) -> Vec<(BrokerId, SocketAddr)> {
-        let mut changed = Vec::new();
-        for (id, name, known) in &mut self.0 {
-            if let Ok(address) = address_of(name)
-                && *known != Some(address)
+        let mut found = BTreeMap::new();
+        let further = registered
+            .iter()
+            .filter(|(id, name)| *id != self.me && self.configured.get(id) != Some(name));
+        for (id, name) in self.configured.iter().chain(further.map(|(id, name)| (id, name))) {
+            if !found.contains_key(id)
+                && let Ok(address) = address_of(name)
             {
-                tracing::info!(broker = id.0, name = name.as_str(), %address, "address of a broker changed");
-                *known = Some(address);
-                changed.push((*id, address));
+                found.insert(*id, (name, address));
+            }
+        }
+
+        let mut changed = Vec::new();
+        for (id, (name, address)) in found {
+            if self.known.insert(id, address) != Some(address) {
+                tracing::info!(broker = id.0, name = name.as_str(), %address, "resolved the name of a broker");
+                changed.push((id, address));
             }
         }
         changed
@@ -146,25 +229,28 @@ impl WatchedNames {
 }
 
 /// Starts a thread that resolves the names regularly and calls `tell` with changed addresses. It ends when the result
-/// is dropped. Returns `None` if there are no names to resolve.
+/// is dropped. `registered` returns the names in the metadata. A broker without a cluster needs no such thread.
 pub fn watch(
     settings: &ClusterSettings,
     known: &BrokerAddresses,
     bound: SocketAddr,
+    registered: impl Fn() -> Vec<(BrokerId, String)> + Send + 'static,
     tell: impl Fn(Vec<(BrokerId, SocketAddr)>) + Send + 'static,
 ) -> std::io::Result<Option<PeriodicThread>> {
-    let mut names = WatchedNames::new(settings, known);
-    if names.0.is_empty() {
+    if known.brokers.is_empty() {
         return Ok(None);
     }
+
+    let mut names = WatchedNames::new(settings, known);
+    let started = Instant::now();
     let ask = move || {
-        let changed = names.resolve_changed(|name| address_of(name, bound));
+        let changed = names.resolve_changed(registered(), |name| address_of(name, bound));
         if !changed.is_empty() {
             tell(changed);
         }
-        RESOLVE_INTERVAL
+        if started.elapsed() < STARTING_TIME { STARTING_INTERVAL } else { RESOLVE_INTERVAL }
     };
-    PeriodicThread::start("corelog-names", RESOLVE_INTERVAL, ask).map(Some)
+    PeriodicThread::start("corelog-names", STARTING_INTERVAL, ask).map(Some)
 }
 
 #[cfg(test)]
@@ -191,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn own_name_must_resolve_but_other_names_need_not() {
+    fn start_does_not_wait_for_the_names_of_other_brokers() {
         let bound: SocketAddr = "127.0.0.1:9".parse().expect("an address");
         let alone = resolve(&ClusterSettings::default(), bound).expect("alone");
         assert_eq!(alone, BrokerAddresses { brokers: Vec::new(), advertise: bound });
@@ -205,9 +291,34 @@ mod tests {
         settings.brokers[0] = "1@no-such-host.invalid:7420".into();
         let places = resolve(&settings, bound).expect("another one may be down");
         assert_eq!(places.brokers[0], (BrokerId(1), None));
-        settings.broker = 1;
-        let error = resolve(&settings, bound).expect_err("no such host");
-        assert!(error.0.contains("`cluster.brokers` names no-such-host.invalid:7420"), "{error}");
+    }
+
+    #[test]
+    fn own_name_is_tried_until_it_has_an_address() {
+        let mut answers =
+            [Err("no address".to_owned()), Err("no server".to_owned()), Ok(7)].into_iter();
+        let found =
+            retry("cluster.brokers", Duration::ZERO, || answers.next().expect("three attempts"));
+        assert_eq!(found, 7);
+    }
+
+    #[test]
+    fn registered_name_finds_a_broker_that_the_configuration_does_not() {
+        let bound: SocketAddr = "127.0.0.1:9".parse().expect("an address");
+        let mut settings = ClusterSettings { broker: 1, ..ClusterSettings::default() };
+        settings.brokers = vec!["1@127.0.0.1:9".into(), "2@two:2".into(), "3@gone:3".into()];
+        let places = BrokerAddresses { brokers: Vec::new(), advertise: bound };
+        let table = |name: &str| {
+            let names = ["former:1", "two:2", "other:2", "three:3", "four:4"];
+            let at = names.iter().position(|known| *known == name).ok_or("no address")?;
+            Ok(SocketAddr::from(([10, 0, 0, at as u8], 7)))
+        };
+
+        let registered = [(1, "former:1"), (2, "other:2"), (3, "three:3"), (4, "four:4")];
+        let registered = registered.map(|(id, name)| (BrokerId(id), name.to_owned())).to_vec();
+        let changed = WatchedNames::new(&settings, &places).resolve_changed(registered, table);
+        let changed: Vec<_> = changed.iter().map(|(id, at)| format!("{id}@{at}")).collect();
+        assert_eq!(changed, ["2@10.0.0.1:7", "3@10.0.0.3:7", "4@10.0.0.4:7"]);
     }
 
     #[test]
@@ -226,14 +337,14 @@ mod tests {
             _ => Err("no address".to_owned()),
         };
         let three = (BrokerId(3), "10.0.0.33:3".parse().expect("an address"));
-        assert_eq!(names.resolve_changed(table), [three]);
-        assert_eq!(names.resolve_changed(table), []);
+        assert_eq!(names.resolve_changed(Vec::new(), table), [three]);
+        assert_eq!(names.resolve_changed(Vec::new(), table), []);
         let four = |_: &str| "10.0.0.4:4".parse().map_err(|_| String::new());
         let reported: Vec<_> =
-            names.resolve_changed(four).into_iter().map(|(id, _)| id.0).collect();
+            names.resolve_changed(Vec::new(), four).into_iter().map(|(id, _)| id.0).collect();
         assert_eq!(reported, [1, 3, 4], "literal addresses are not resolved");
         assert_eq!(
-            names.resolve_changed(|_| Err("the server is down".to_owned())),
+            names.resolve_changed(Vec::new(), |_| Err("the server is down".to_owned())),
             [],
             "what is known stays"
         );

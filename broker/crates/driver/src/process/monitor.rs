@@ -132,6 +132,15 @@ impl Monitor {
         ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
     }
 
+    /// The host names of the brokers in the last observed metadata. It need not be current: the names help to catch up.
+    pub(crate) fn registered_names(&self) -> Vec<(BrokerId, String)> {
+        let view = Arc::clone(&self.lock().view);
+        let brokers = view.state().brokers();
+        brokers
+            .filter_map(|broker| Some((broker.id, broker.options.name.as_deref()?.into())))
+            .collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Results> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -189,13 +189,11 @@ impl ControllerHandler<'_> {
             return !is_leading;
         }
 
-        let state = self.controller.metadata.state();
-        if state.broker(record.id).is_none() {
-            // The sender joined while this broker was down, and may be the leader by now. This broker needs its
-            // address to answer.
-            links.learn_address(from, record.address);
-        }
+        // The sender may have joined or moved while this broker was down. This broker needs its address to answer, and
+        // the sender learns who leads only from such an answer.
+        links.learn_address(from, record.address);
 
+        let state = self.controller.metadata.state();
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
         // A joining broker needs the addresses of all brokers, and may be a learner already. A voter has them. This

@@ -44,7 +44,7 @@ impl Parts {
         cluster::is_gone(cx, self.controller.as_ref(), broker)
     }
 
-    /// Host names in the configuration resolve to new addresses.
+    /// Host names in the configuration or the metadata resolve to new addresses.
     pub(super) fn on_addresses_resolved(
         &mut self,
         cx: &mut Cx<'_>,
@@ -54,9 +54,11 @@ impl Parts {
             // The controller registers the changed record, and clients find it in the metadata.
             cx.config.advertise = *own;
         }
-        for (id, address) in &mut cx.config.cluster_brokers {
-            let found = brokers.iter().find(|(resolved, _)| resolved == id);
-            *address = found.map(|(_, resolved)| *resolved).or(*address);
+        for &(id, resolved) in brokers {
+            match cx.config.cluster_brokers.iter_mut().find(|(listed, _)| *listed == id) {
+                Some((_, address)) => *address = Some(resolved),
+                None => self.connections.links_mut().learn_address(id, resolved),
+            }
         }
         self.connections.links_mut().invalidate_links();
         self.dial_due_links(cx);

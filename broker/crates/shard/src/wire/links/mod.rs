@@ -46,7 +46,7 @@ pub(crate) struct Links {
     next_dial: u64,
     /// Buffer for the control part of the frame being handled.
     control: Vec<u8>,
-    /// Addresses learned from brokers themselves. The configuration and the view may lack a broker that joins, or have
+    /// Addresses learned from brokers themselves, or from their names. The configuration and the view may lack a broker that joins, or have
     /// an old address of one that was down.
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this one. Each is logged once.
@@ -135,7 +135,7 @@ impl Links {
         self.due_at
     }
 
-    /// Stores a broker's address that is not in the view yet.
+    /// Stores a broker's address, which the view may lack.
     pub fn learn_address(&mut self, broker: BrokerId, address: SocketAddr) {
         let is_new = self.announced_addresses.insert(broker, address) != Some(address);
         if self.announced_addresses.len() > BROKERS_MAX {

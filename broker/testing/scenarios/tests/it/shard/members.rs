@@ -5,7 +5,8 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{FailedPrecondition, Hello, Operation};
-use corelog_sim::cluster::number;
+use corelog_shard::event::Event;
+use corelog_sim::cluster::{address, number};
 
 use super::leadership_transfer::Story;
 use super::world::topic_create;
@@ -108,6 +109,40 @@ fn joined_broker_gets_the_metadata_and_can_lead_lanes() {
         assert_eq!(story.leader(lane), Some(3));
         story.check();
     }
+}
+
+#[test]
+fn added_broker_rejoins_at_an_address_that_changed_while_all_were_down() {
+    let mut story = Story::with_a_fourth(&[0, 1, 2]);
+    (0..4).for_each(|broker| story.cluster.kill(broker));
+    story.cluster.move_to(3, address(9));
+    (0..4).for_each(|broker| story.cluster.restart(broker));
+    story.cluster.pass(Nanos::from_secs(5));
+
+    let status = story.status(0);
+    let moved = status.broker(number(3)).expect("it is registered");
+    assert_eq!(moved.is_alive, Some(true));
+    assert_eq!(story.cluster.shard(0).view().broker(number(3)).unwrap().address, address(9));
+}
+
+/// Neither broker has the other in its configuration, and no metadata leader can register their new addresses.
+#[test]
+fn added_brokers_that_have_both_moved_find_each_other_by_their_registered_names() {
+    let mut story = Story::with_a_fourth(&[0]);
+    story.cluster.join(&[0]);
+    story.run_under_load(80);
+    (0..5).for_each(|broker| story.cluster.kill(broker));
+    for broker in [3, 4] {
+        story.cluster.move_to(broker, address(10 + broker));
+        story.cluster.restart(broker);
+    }
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!((story.cluster.links_up(3, 0), story.cluster.links_up(4, 0)), (0, 0));
+
+    let brokers = vec![(number(4), address(14))];
+    story.cluster.world(3).tell(0, Event::AddressesResolved { brokers });
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!((story.cluster.links_up(3, 0), story.cluster.links_up(4, 0)), (1, 1));
 }
 
 #[test]
