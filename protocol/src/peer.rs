@@ -4,14 +4,17 @@
 //! that, messages travel only from the dialing broker to the other. Each broker dials every other one, so there is one
 //! connection per direction.
 
-use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
+use crate::frame::{FrameHeader, FrameKind};
 use crate::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use crate::layout::{put, u16_at, u32_at, u64_at};
 use crate::malformed::MalformedError;
 
 /// The newest version of the broker-to-broker protocol that this crate supports. It grows with each release that
 /// changes a message between brokers or a command of the metadata.
-pub const PEER_VERSION: u16 = 5;
+pub const PEER_VERSION: u16 = 6;
+
+/// The first version with [`PeerRelation::Undecided`].
+pub const UNDECIDED_PEER_VERSION: u16 = 6;
 
 /// The version for a link to a broker whose newest version is `other`. `None` if the two must not run together: a
 /// broker speaks its own version and the one before, so an upgrade cannot skip a version.
@@ -38,6 +41,9 @@ pub struct PeerIdentity {
     /// the other brokers know the previous value. So a restored old copy of the directories can be recognized. 0: not
     /// reported.
     pub age: u32,
+    /// Version of the metadata at which this incarnation took the place of another one. A broker with older metadata
+    /// believes it. 0: it is the first incarnation of its number, or does not know.
+    pub admitted_at: u64,
 }
 
 /// First frame from the dialing broker.
@@ -47,6 +53,27 @@ pub struct PeerHello {
     pub version: u16,
     /// The dialing broker.
     pub from: PeerIdentity,
+    /// Whether the dialing broker has data, or asks for the place of another incarnation.
+    pub claim: PeerClaim,
+}
+
+/// The dialing broker's statement about its data directories. Brokers before version 6 cannot read one. So a broker calls
+/// itself empty only after a rejection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum PeerClaim {
+    /// The broker states nothing.
+    #[default]
+    None,
+    /// The broker's data directories are empty, and it asks to copy the data of its number.
+    Empty,
+    /// The same, and the operator gives up the records that only the former directories had.
+    EmptyAcceptingLoss,
+    /// The broker has the metadata of a cluster with version 3 or later. The receiver must not start a new one.
+    HasData,
+}
+
+impl PeerClaim {
+    const ALL: [Self; 4] = [Self::None, Self::Empty, Self::EmptyAcceptingLoss, Self::HasData];
 }
 
 /// Answer of the dialed broker.
@@ -75,10 +102,13 @@ pub enum PeerRelation {
     UnknownBroker,
     /// This broker has no metadata yet. It joins a cluster, and any member may send them.
     Joining,
+    /// This broker has no metadata yet. It would start a new cluster with the other one, or join an existing one.
+    Undecided,
 }
 
 impl PeerRelation {
-    const ALL: [Self; 4] = [Self::Known, Self::Founder, Self::UnknownBroker, Self::Joining];
+    const ALL: [Self; 5] =
+        [Self::Known, Self::Founder, Self::UnknownBroker, Self::Joining, Self::Undecided];
 
     /// Whether two brokers with these views of each other can belong to one cluster. If both have metadata, the broker
     /// that is behind may not know the other yet. But never both: a joining broker receives the list of all members.
@@ -92,31 +122,41 @@ impl PeerRelation {
     }
 }
 
-/// Length of the control part of both messages. A multiple of 8, so it has no padding.
+/// Length of the control part of both messages. `admitted_at` follows if it is not 0. Both lengths are multiples of 8, so
+/// there is no padding.
 pub const PEER_HELLO_BYTES: usize = 48;
 
-/// Length of a whole frame of both messages.
-pub const PEER_HELLO_FRAME_BYTES: usize = FRAME_HEADER_BYTES + PEER_HELLO_BYTES;
-
-fn encode(version: u16, from: &PeerIdentity, relation: PeerRelation) -> [u8; PEER_HELLO_BYTES] {
+/// `choice` is the claim of a hello, or the relation of a reply.
+fn encode(version: u16, from: &PeerIdentity, choice: u16) -> Vec<u8> {
     let mut bytes = [0; PEER_HELLO_BYTES];
     put(&mut bytes, 0, version.to_le_bytes());
     put(&mut bytes, 2, from.shard.0.to_le_bytes());
     put(&mut bytes, 4, from.shards.to_le_bytes());
-    put(&mut bytes, 6, (relation as u16).to_le_bytes());
+    put(&mut bytes, 6, choice.to_le_bytes());
     put(&mut bytes, 8, from.broker.0.to_le_bytes());
     put(&mut bytes, 12, from.age.to_le_bytes());
     put(&mut bytes, 16, from.cluster.0.to_le_bytes());
     put(&mut bytes, 32, from.incarnation.0.to_le_bytes());
     put(&mut bytes, 40, from.life.to_le_bytes());
+
+    let mut bytes = bytes.to_vec();
+    if from.admitted_at > 0 {
+        bytes.extend(from.admitted_at.to_le_bytes());
+    }
     bytes
 }
 
-fn decode(control: &[u8]) -> Result<(u16, PeerIdentity, PeerRelation), MalformedError> {
-    let bytes: &[u8; PEER_HELLO_BYTES] =
-        control.try_into().map_err(|_| MalformedError::new("peer hello: length of control"))?;
-    let relation = PeerRelation::ALL.get(usize::from(u16_at(bytes, 6)));
-    let relation = *relation.ok_or(MalformedError::new("peer hello: unknown relation"))?;
+fn decode(control: &[u8]) -> Result<(u16, PeerIdentity, usize), MalformedError> {
+    let wrong_length = MalformedError::new("peer hello: length of control");
+    let Some((bytes, rest)) = control.split_first_chunk::<PEER_HELLO_BYTES>() else {
+        return Err(wrong_length);
+    };
+    let admitted_at = match rest.try_into().map(u64::from_le_bytes) {
+        Ok(admitted_at) if admitted_at > 0 => admitted_at,
+        _ if rest.is_empty() => 0,
+        _ => return Err(wrong_length),
+    };
+
     let version = u16_at(bytes, 0);
     if version == 0 {
         return Err(MalformedError::new("peer hello: version 0"));
@@ -129,6 +169,7 @@ fn decode(control: &[u8]) -> Result<(u16, PeerIdentity, PeerRelation), Malformed
         shard: ShardId(u16_at(bytes, 2)),
         shards: u16_at(bytes, 4),
         age: u32_at(bytes, 12),
+        admitted_at,
     };
     if from.broker == BrokerId(0) {
         return Err(MalformedError::new("peer hello: broker 0"));
@@ -136,47 +177,44 @@ fn decode(control: &[u8]) -> Result<(u16, PeerIdentity, PeerRelation), Malformed
     if from.shard.0 >= from.shards {
         return Err(MalformedError::new("peer hello: no such shard"));
     }
-    Ok((version, from, relation))
+    Ok((version, from, usize::from(u16_at(bytes, 6))))
 }
 
-fn frame(kind: FrameKind, control: &[u8; PEER_HELLO_BYTES]) -> [u8; PEER_HELLO_FRAME_BYTES] {
-    let mut frame = [0; PEER_HELLO_FRAME_BYTES];
-    put(&mut frame, 0, FrameHeader::new(kind, 0, control, 0).encode());
-    put(&mut frame, FRAME_HEADER_BYTES, *control);
-    frame
+fn frame(kind: FrameKind, control: &[u8]) -> Vec<u8> {
+    [&FrameHeader::new(kind, 0, control, 0).encode()[..], control].concat()
 }
 
 impl PeerHello {
     /// Returns the encoded control part.
-    pub fn encode(&self) -> [u8; PEER_HELLO_BYTES] {
-        encode(self.version, &self.from, PeerRelation::Known)
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self.version, &self.from, self.claim as u16)
     }
 
     /// Returns the encoded frame.
-    pub fn encode_frame(&self) -> [u8; PEER_HELLO_FRAME_BYTES] {
+    pub fn encode_frame(&self) -> Vec<u8> {
         frame(FrameKind::PeerHello, &self.encode())
     }
 
     /// Reads a control part.
     ///
     /// # Errors
-    /// If it has another length, version 0, broker 0, or a shard number that its broker does not have.
+    /// If it has another length, version 0, broker 0, an unknown claim, or a shard number that its broker does not have.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        match decode(control)? {
-            (version, from, PeerRelation::Known) => Ok(Self { version, from }),
-            _ => Err(MalformedError::new("peer hello: reserved field not zero")),
-        }
+        let (version, from, claim) = decode(control)?;
+        let claim =
+            PeerClaim::ALL.get(claim).ok_or(MalformedError::new("peer hello: unknown claim"))?;
+        Ok(Self { version, from, claim: *claim })
     }
 }
 
 impl PeerHelloReply {
     /// Returns the encoded control part.
-    pub fn encode(&self) -> [u8; PEER_HELLO_BYTES] {
-        encode(self.version, &self.from, self.relation)
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self.version, &self.from, self.relation as u16)
     }
 
     /// Returns the encoded frame.
-    pub fn encode_frame(&self) -> [u8; PEER_HELLO_FRAME_BYTES] {
+    pub fn encode_frame(&self) -> Vec<u8> {
         frame(FrameKind::PeerHelloReply, &self.encode())
     }
 
@@ -185,7 +223,11 @@ impl PeerHelloReply {
     /// # Errors
     /// As [`PeerHello::decode`], and if the relation is unknown.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-        decode(control).map(|(version, from, relation)| Self { version, from, relation })
+        let (version, from, relation) = decode(control)?;
+        let relation = PeerRelation::ALL
+            .get(relation)
+            .ok_or(MalformedError::new("peer hello: unknown relation"))?;
+        Ok(Self { version, from, relation: *relation })
     }
 }
 
@@ -202,8 +244,9 @@ mod tests {
             shard: ShardId(1),
             shards: 2,
             age: 0x4142_4344,
+            admitted_at: 0,
         };
-        PeerHello { version: PEER_VERSION, from }
+        PeerHello { version: PEER_VERSION, from, claim: PeerClaim::None }
     }
 
     #[test]
@@ -221,6 +264,21 @@ mod tests {
     }
 
     #[test]
+    fn only_a_later_incarnation_makes_the_hello_longer() {
+        assert_eq!(hello().encode().len(), PEER_HELLO_BYTES);
+        assert!(PeerHello::decode(&[hello().encode(), vec![0; 8]].concat()).is_err());
+
+        for claim in PeerClaim::ALL {
+            let later = PeerHello {
+                from: PeerIdentity { admitted_at: 9, ..hello().from },
+                claim,
+                ..hello()
+            };
+            assert_eq!(PeerHello::decode(&later.encode()), Ok(later));
+        }
+    }
+
+    #[test]
     fn invalid_peer_hello_is_rejected() {
         let good = hello().encode();
         for len in 0..good.len() {
@@ -231,10 +289,10 @@ mod tests {
             (0, 0, "version 0"),
             (2, 2, "a shard beyond its last"),
             (4, 0, "no shards"),
-            (6, 1, "reserved"),
+            (6, 4, "an unknown claim"),
             (8, 0, "broker 0"),
         ] {
-            let mut bad = good;
+            let mut bad = good.clone();
             bad[at] = value;
             assert!(PeerHello::decode(&bad).is_err(), "{what}");
         }

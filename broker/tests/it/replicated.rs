@@ -11,7 +11,7 @@ use corelog::cluster::{
     plan_removal,
 };
 use corelog::{BrokerId, Client, Durability, Error, Position, Record};
-use corelog_broker::LocalCluster;
+use corelog_broker::{LocalCluster, Recovery, Survivors};
 
 use crate::support::{builder, produce_steadily, real_directory, send_numbered, small_config};
 
@@ -357,9 +357,7 @@ fn permanently_lost_broker_is_replaced_without_loss_of_quorum_durable_records() 
             carry_out_plan(client, "replacement", |status| plan_removal(status, lost, &[new]));
         assert!(status.broker(lost).is_none() && !status.is_member(lost), "{status:?}");
         assert_eq!(status.voters, [1, 3, 4].map(BrokerId));
-        // The removed broker restarts with an empty disk and must stay removed. After that another broker may fail.
-        let folder = cluster.config(1).data[0].clone();
-        std::fs::remove_dir_all(&folder).expect("its directory");
+        // The removed broker restarts with its disk and must stay removed. After that another broker may fail.
         cluster.restart(1).expect("it starts");
         std::thread::sleep(Duration::from_secs(2));
         let status = eventually(|| client.admin().cluster());
@@ -370,6 +368,35 @@ fn permanently_lost_broker_is_replaced_without_loss_of_quorum_durable_records() 
         cluster.restart(2).expect("it starts again");
     });
     cluster.stop();
+}
+
+#[test]
+fn all_disks_are_replaced_by_empty_ones_in_turn_with_no_command() {
+    let Some((mut cluster, directory)) = start(3) else { return };
+    under_load(&mut cluster, &[Durability::QuorumDurable], |cluster, client| {
+        for at in 0..3 {
+            let id = BrokerId(at as u32 + 1);
+            let former =
+                wait_for_preferred_leaders(client).broker(id).expect("registered").incarnation;
+            cluster.kill(at);
+            let retired = directory.path().join(format!("retired-{id}"));
+            std::fs::rename(&cluster.config(at).data[0], retired).expect("its directory");
+            cluster.restart(at).expect("it starts");
+
+            eventually(|| {
+                let status = client.admin().cluster().map_err(|error| format!("{error:?}"))?;
+                let is_new = status.broker(id).is_some_and(|broker| broker.incarnation != former);
+                if is_new { Ok(()) } else { Err(format!("{status:?}")) }
+            });
+            wait_until_it_leads(client, "level-0", at);
+        }
+    });
+    cluster.stop();
+
+    let retired = [directory.path().join("retired-1")];
+    let survivors = Survivors::read(&retired, false).expect("it is readable");
+    Recovery::prepare(survivors, Vec::new())
+        .expect("the files of a retired disk are still accepted");
 }
 
 fn produce(client: &Client, sent: &mut u64, count: u64) {

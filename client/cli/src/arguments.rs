@@ -214,8 +214,8 @@ pub enum ClusterCommand {
     },
     /// Remove a broker permanently, whether it is alive or dead, after moving its replicas to other brokers.
     ///
-    /// If interrupted, run it again to continue. To replace a broker whose disk is lost, start a new broker with an
-    /// unused number and `join = true`, then remove the old one with --onto and the new number.
+    /// If interrupted, run it again to continue. A broker whose disk is lost needs no removal: start it with an empty
+    /// data directory, and it copies its data.
     Remove {
         /// Number of the broker.
         #[arg(value_name = "BROKER")]

@@ -242,7 +242,7 @@ fn fix_of(error: &Error) -> Option<&'static str> {
         }
         Error::FailedPrecondition(reason) if reason.is_temporary() => RETRY_FIX,
         Error::NoPlan(reason) => match reason {
-            NoPlan::NoPlace { .. } => "start another broker with `join = true`, or undrain one",
+            NoPlan::NoPlace { .. } => "start another broker, or undrain one",
             NoPlan::ControllerUnreachable => STATUS_FIX,
             NoPlan::TooFewBrokers { .. } => {
                 "add brokers with `corelogd add-brokers`, or start or undrain those that exist"

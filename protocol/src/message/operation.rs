@@ -34,8 +34,8 @@ pub enum Operation {
         /// The new replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`], more or fewer than before.
         replicas: Vec<BrokerId>,
     },
-    /// Removes a broker from the cluster, whether it runs or not. Its number is never reused. It must not have any
-    /// replicas.
+    /// Removes a broker from the cluster, whether it runs or not. Only an empty data directory can join
+    /// under its number again. It must not have any replicas.
     Remove {
         /// The broker.
         broker: BrokerId,

@@ -21,7 +21,7 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
-use corelog_protocol::peer::{PeerHello, PeerIdentity};
+use corelog_protocol::peer::{PeerClaim, PeerHello, PeerIdentity};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck, StageTimes};
 use corelog_protocol::{Durability, ErrorCode};
@@ -596,8 +596,9 @@ pub fn peer_hello() -> PeerHello {
         shard: ShardId(1),
         shards: 4,
         age: 0,
+        admitted_at: 0,
     };
-    PeerHello { version: 1, from }
+    PeerHello { version: 1, from, claim: PeerClaim::None }
 }
 
 pub fn status_reply() -> StatusReply {

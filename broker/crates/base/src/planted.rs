@@ -301,6 +301,14 @@ pub enum Bug {
     OutdatedVoteAccepted,
     /// A broker that has lost its metadata votes again before it has caught up.
     LostMetadataVotes,
+    /// An empty disk under an old number counts in the elections of lanes before it has copied their entries.
+    EmptyDiskVotes,
+    /// An empty disk is admitted although a lane has no quorum without the former one.
+    DiskRetiredWithoutQuorum,
+    /// Brokers accept a disk whose place another one has taken.
+    RetiredDiskAccepted,
+    /// Empty disks start a new cluster without asking all configured brokers.
+    EmptyDisksStartAfresh,
     /// The cleaner removes a segment while the manifest still lists it.
     SegmentRemovedBeforeManifest,
     /// A second process of a broker is let in while the registered one is connected.
@@ -538,6 +546,13 @@ impl Bug {
     ];
     /// Bugs in the client's transactions, caught by the simulator with `--transactions`.
     pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer];
+    /// Bugs around empty disks under old numbers, caught by `scenarios/tests/it/shard/empty_disks.rs`. Seeds catch the first.
+    pub const EMPTY_DISKS: &[Bug] = &[
+        Bug::EmptyDiskVotes,
+        Bug::DiskRetiredWithoutQuorum,
+        Bug::RetiredDiskAccepted,
+        Bug::EmptyDisksStartAfresh,
+    ];
     /// Bugs that give an outdated final answer (I19).
     pub const STALE_ANSWERS: &[Bug] = &[Bug::LeadershipNotConfirmed, Bug::ViewNotConfirmed];
 

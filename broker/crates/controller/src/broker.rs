@@ -25,9 +25,9 @@ pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIF
 /// A broker as it registered itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerRecord {
-    /// Never 0, and never reused after a broker was removed.
+    /// Never 0.
     pub id: BrokerId,
-    /// Identity of its disks. Fixed for this id: a broker with a wiped disk needs a new id.
+    /// Identity of its disks. Changes only after an admission, see `admission.rs`.
     pub incarnation: Incarnation,
     /// Random number drawn at each start of the process.
     pub life: u64,

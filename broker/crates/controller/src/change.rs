@@ -26,6 +26,7 @@
 //! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20, 21 or 41), the fields of that tag; from cluster version 3 on
 //! tag 41 InLanes:       count u32, count x lane u32, tag u8 (1, 3 or 15), the fields of that tag; from cluster version 3 on
 //! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
+//! tag 55 BrokerAdmit:   broker u32, incarnation u64, accepts_loss u8; from cluster version 3 on
 //! tag 60 PauseHealing:  check_only u8, is_paused u8; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
@@ -39,9 +40,10 @@ use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, va
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Principal;
-use corelog_protocol::ids::{LaneId, TopicId};
+use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, TopicId};
 use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
+use super::admission;
 use super::broker::BrokerRecord;
 use super::command::{Command, read_creator, read_group, read_marks, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
@@ -113,6 +115,13 @@ pub enum Change {
     BrokerRegister {
         record: BrokerRecord,
     },
+    /// A broker with empty data directories asks for the place of its former ones: see `admission.rs`.
+    BrokerAdmit {
+        id: BrokerId,
+        incarnation: Incarnation,
+        /// The operator gives up the records that only the former directories had.
+        accepts_loss: bool,
+    },
     /// An operator's command, or with `check_only` its dry run: see `operation.rs`.
     Operate {
         operation: Operation,
@@ -157,7 +166,7 @@ impl Change {
         }
     }
 
-    /// Builds the command for this change. Only an operator's command needs `observed`.
+    /// Builds the command for this change. Only an operator's command and an admission need `observed`.
     ///
     /// # Errors
     /// The result, if it is certain without proposing a command.
@@ -219,6 +228,11 @@ impl Change {
                 change.command(state, observed)?.in_lanes(chosen).ok_or(Outcome::Invalid)
             }
             Self::BrokerRegister { record } => state.broker_register(record),
+            &Self::BrokerAdmit { id, incarnation, accepts_loss } => {
+                let cluster =
+                    observed.and_then(|observed| observed.cluster).ok_or(Outcome::Invalid)?;
+                admission::command(state, id, incarnation, accepts_loss, cluster)
+            }
             Self::Access { now, edits } => match state.access().edited(edits, *now) {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
                 Err(error) => Err(Outcome::AccessRefused(error)),
@@ -256,6 +270,7 @@ impl Variants for Change {
             Self::TopicDelete { .. } => 2,
             Self::TopicAlter { .. } => 3,
             Self::BrokerRegister { .. } => 4,
+            Self::BrokerAdmit { .. } => 55,
             Self::TopicExtend { creator: None, .. } => 11,
             Self::TopicExtend { .. } => 18,
             Self::TopicSetOrdered { .. } => 12,
@@ -299,6 +314,11 @@ impl Variants for Change {
                 writer.put(edits);
             }
             Self::BrokerRegister { record } => writer.put(record),
+            Self::BrokerAdmit { id, incarnation, accepts_loss } => {
+                writer.put(id);
+                writer.put(incarnation);
+                writer.put(accepts_loss);
+            }
             Self::TopicExtend { name, lane, creator } => {
                 writer.put(name);
                 writer.put(lane);
@@ -352,6 +372,11 @@ impl Variants for Change {
                 edits: reader.get()?,
             },
             4 => Self::BrokerRegister { record: reader.get()? },
+            55 => Self::BrokerAdmit {
+                id: reader.get()?,
+                incarnation: reader.get()?,
+                accepts_loss: reader.get()?,
+            },
             11 | 18 => Self::TopicExtend {
                 name: read_name(reader)?,
                 lane: reader.get()?,

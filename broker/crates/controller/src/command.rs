@@ -34,6 +34,7 @@
 //! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
 //! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64    from cluster version 3 on
 //! tag 50 SetCertificateNaming: naming                          from cluster version 3 on
+//! tag 55 BrokerAdmit:       broker u32, incarnation u64        from cluster version 3 on
 //! tag 60 PauseHealing:      is_paused u8                        from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
@@ -57,7 +58,7 @@ use corelog_base::codec::{self, DecodeError, Reader, Variants, Writer, variants}
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
+use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Position, TopicId};
 use corelog_protocol::message::{
     AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier, QUEUES_PER_TOPIC_MAX,
 };
@@ -141,7 +142,12 @@ pub enum Command {
     BrokerRegister {
         record: BrokerRecord,
     },
-    /// Removes a broker without replicas. Its id can never register again.
+    /// Lets empty data directories take the place of a broker's former ones, or of a removed broker. See `admission.rs`.
+    BrokerAdmit {
+        id: BrokerId,
+        incarnation: Incarnation,
+    },
+    /// Removes a broker without replicas. Its data directories can never register again.
     BrokerRemove {
         id: BrokerId,
     },
@@ -323,6 +329,7 @@ variants!(Command {
     40 => Charged { account, command(read_charged, write_charged) },
     45 => TopicMarkQueues { topic, digest, marks(read_marks) },
     50 => SetCertificateNaming { naming },
+    55 => BrokerAdmit { id, incarnation },
     60 => PauseHealing { is_paused },
 });
 
@@ -367,7 +374,7 @@ pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError
 #[cfg(test)]
 mod tests {
     use corelog_base::io::random::Random;
-    use corelog_protocol::ids::{Incarnation, Lsn};
+    use corelog_protocol::ids::Lsn;
 
     use super::*;
     use crate::config;
@@ -415,6 +422,7 @@ mod tests {
             },
             Command::BrokerRegister { record: broker("10.0.0.7:7421") },
             Command::BrokerRegister { record: broker("[fe80::1%3]:7421") },
+            Command::BrokerAdmit { id: BrokerId(2), incarnation: Incarnation(13) },
             Command::BrokerRemove { id: BrokerId(2) },
             Command::LaneMoveDisk { lane, broker: BrokerId(2), to: DirectoryId(1) },
             Command::LaneEndDiskMove { lane, number: 77, life: 12, is_complete: true },

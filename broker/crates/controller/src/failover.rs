@@ -29,7 +29,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::ids::{BrokerId, LaneId, Lsn};
 use corelog_replica::{LaneLoad, LaneProgress, LaneReport};
 
 use super::command::Command;
@@ -134,6 +134,11 @@ impl Failover {
     /// The latest progress report of the current leader, unless it is too old.
     pub fn progress(&self, lane: &LaneRecord, now: Monotonic) -> Option<&LaneProgress> {
         self.lanes.get(&lane.id)?.progress(lane, now)
+    }
+
+    /// End of the lane's log in the report before [`Self::progress`], about a second earlier.
+    pub(super) fn earlier_end(&self, lane: LaneId) -> Option<Lsn> {
+        self.lanes.get(&lane)?.reports.earlier_end
     }
 
     /// Load of a lane on its leader, if known. After a leader change: load on the previous leader, with its earlier

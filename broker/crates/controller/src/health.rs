@@ -54,9 +54,10 @@ impl BrokerHealth {
         *unreachable_at = (now + self.detect).max(*unreachable_at);
     }
 
-    /// The process of a broker has exited.
+    /// The process of a broker has exited. Each refused connection reports that again.
     pub(super) fn on_exited(&mut self, broker: BrokerId, now: Monotonic) {
-        self.unreachable_at.insert(broker, now);
+        let unreachable_at = self.unreachable_at.entry(broker).or_insert(now);
+        *unreachable_at = now.min(*unreachable_at);
     }
 
     pub(super) fn on_draining(&mut self, broker: BrokerId, now: Monotonic) {
@@ -75,6 +76,15 @@ impl BrokerHealth {
 
     pub fn is_reachable(&self, broker: BrokerId, now: Monotonic) -> bool {
         broker == self.me || now < self.contact_expires_at(broker)
+    }
+
+    pub(super) fn is_unreachable_for(
+        &self,
+        broker: BrokerId,
+        length: Nanos,
+        now: Monotonic,
+    ) -> bool {
+        self.unreachable_at(broker).is_some_and(|at| now >= at + length)
     }
 
     /// True if the broker is reachable and does not lag behind the committed metadata.

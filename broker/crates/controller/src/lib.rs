@@ -14,6 +14,7 @@
 
 pub mod access;
 pub mod add_lanes;
+pub mod admission;
 pub mod balance;
 pub mod boot;
 mod broker;

@@ -206,7 +206,7 @@ fn is_majority_alive(voters: &[BrokerId], is_alive: impl Fn(BrokerId) -> bool) -
     2 * voters.iter().filter(|id| is_alive(**id)).count() > voters.len()
 }
 
-/// Member id of a broker: the same number. A broker with a new disk gets a new id, and so a new member id.
+/// Member id of a broker: the same number. It stays when empty disks take the place of lost ones.
 pub fn member_id(id: BrokerId) -> ReplicaId {
     ReplicaId(u64::from(id.0))
 }

@@ -2,8 +2,9 @@
 //!
 //! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, `files.rs` those
 //! for disks and erasure, `creators.rs` the quota of partitions, and `shares.rs` the shares of accounts.
-//! `naming.rs` decides how certificates are named, and `image.rs` encodes the state for snapshots.
+//! `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how certificates are named, and `image.rs` encodes the state for snapshots.
 
+mod admissions;
 mod brokers;
 mod creators;
 mod files;
@@ -19,6 +20,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
 
+use self::admissions::Admission;
 pub use self::naming::NamingRefusal;
 use self::shares::{Holders, Item};
 pub use self::shares::{Resource, Share};
@@ -76,8 +78,10 @@ pub struct State {
     lanes: Arc<Vec<LaneRecord>>,
     /// Sorted by id.
     brokers: Arc<Vec<BrokerRecord>>,
-    /// Removed brokers, sorted. Their ids can never register again.
+    /// Removed brokers, sorted. Their ids can register again only after an admission.
     removed_brokers: Vec<BrokerId>,
+    /// Sorted by broker.
+    admissions: Vec<Admission>,
     /// Number of the lanes with which the cluster began. Their files existed before the first topic.
     first_lanes: u32,
     settings: ClusterSettings,
@@ -140,7 +144,7 @@ impl State {
     pub fn broker(&self, id: BrokerId) -> Option<&BrokerRecord> {
         self.brokers.get(self.broker_at(id).ok()?)
     }
-    /// True if the broker was removed. Its id can never register again.
+    /// True if the broker was removed, and no other incarnation was admitted under its id.
     pub fn is_removed(&self, id: BrokerId) -> bool {
         self.removed_brokers.binary_search(&id).is_ok()
     }
@@ -392,6 +396,7 @@ impl State {
             }
             Command::GroupAlter { group, edits } => self.alter_group(group, edits),
             Command::BrokerRegister { record } => self.register(record),
+            Command::BrokerAdmit { id, incarnation } => self.admit(*id, *incarnation),
             Command::BrokerRemove { id } => self.remove_broker(*id),
             Command::LaneFence { lane, epoch } => self.fence_lane(*lane, *epoch),
             Command::LaneLeader { lane, epoch, broker, position } => {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_protocol::ids::{BrokerId, Epoch};
+use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 use corelog_replica::{FenceAnswer, LaneLoad, LaneProgress};
 
 use super::command::Command;
@@ -32,7 +32,7 @@ const REASSIGN_SILENCE_MAX: Nanos = Nanos::from_secs(30);
 /// How long an offer of transfer candidates is valid. Leaders repeat their offers about every 100 ms.
 const OFFER_VALID_FOR: Nanos = Nanos::from_secs(1);
 /// How long a progress report is valid. Leaders send one each second.
-const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
+pub(super) const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
 
 const NEVER: Monotonic = Monotonic(u64::MAX);
 
@@ -122,6 +122,8 @@ pub(super) struct LeaderReports {
     /// This broker does not lead this epoch, or not any more.
     pub stepped_down: Option<Leadership>,
     progress: Option<(Leadership, LaneProgress, Monotonic)>,
+    /// End of the log in the progress report before the latest one, if the same leader sent both.
+    pub earlier_end: Option<Lsn>,
     /// Load of the previous leader until the current one has measured its own.
     pub load: Option<LaneLoad>,
 }
@@ -131,7 +133,9 @@ impl LeaderReports {
         // A leader may not know yet that it was replaced.
         if self.progress.as_ref().is_none_or(|(known, ..)| known.epoch <= progress.epoch) {
             let from = Leadership { broker: from, epoch: progress.epoch };
-            self.progress = Some((from, progress, now));
+            let earlier = self.progress.replace((from, progress, now));
+            self.earlier_end =
+                earlier.filter(|(leader, ..)| *leader == from).map(|(_, earlier, _)| earlier.end);
         }
     }
 

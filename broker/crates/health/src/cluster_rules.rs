@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::ADMISSIONS_VERSION;
+use corelog_controller::admission::AdmissionWait;
 use corelog_controller::state::Share;
 use corelog_controller::{LaneRecord, replicas_possible};
 use corelog_protocol::ids::{BrokerId, LaneId};
@@ -72,6 +74,12 @@ fn check_membership(round: &mut Round<'_>) {
                 "was removed from the cluster".into(),
                 "stop it once its log says that it can be stopped",
             ),
+            Membership::Starting
+                if id == facts.me
+                    && let Some((by, reason)) = &facts.rejection =>
+            {
+                (format!("is not accepted by {}", round.broker(*by)), reason.as_str())
+            }
             Membership::Starting if id == facts.me && !awaited.is_empty() => (
                 format!("is starting, and waits for {}", round.name_brokers(awaited.clone())),
                 "start the missing brokers: a first start needs all of `cluster.brokers`, a later one a majority",
@@ -126,9 +134,15 @@ fn break_quorum(round: &Round<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> boo
 /// Whether this broker reaches no quorum, while the silent brokers may have one among themselves.
 fn is_cut_off(round: &Round<'_>) -> bool {
     let voters = &round.facts.voters;
-    let silent =
-        voters.iter().filter(|id| round.unreachable.contains(id) && !round.facts.down.contains(id));
+    let may_serve =
+        |id: &&BrokerId| !round.facts.down.contains(id) && admission_wait(round, **id).is_none();
+    let silent = voters.iter().filter(|id| round.unreachable.contains(id)).filter(may_serve);
     silent.count() > voters.len() / 2
+}
+
+/// Why the broker is not admitted yet, if it runs with empty data directories.
+fn admission_wait(round: &Round<'_>, id: BrokerId) -> Option<AdmissionWait> {
+    round.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
 }
 
 fn report_cut_off(round: &mut Round<'_>) {
@@ -144,6 +158,14 @@ fn report_cut_off(round: &mut Round<'_>) {
 
 fn report_unreachable(round: &mut Round<'_>) {
     for id in round.unreachable.clone() {
+        if let Some(wait) = admission_wait(round, id) {
+            let (broker, reason) = (round.broker(id), wait.reason());
+            let summary =
+                format!("{broker} is back with an empty data directory, which waits {reason}");
+            round.add(Condition::BrokerNotReady, id, summary, wait.advice());
+            continue;
+        }
+
         let summary = format!("{} is unreachable", round.broker(id));
         let replacement = replacement(round, id).map(|how| format!("; if its disk is lost, {how}"));
         let advice = format!(
@@ -172,6 +194,9 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
             format!(
                 "copy its replicas to the other brokers, and remove it for good, with `corelog cluster remove {id}`"
             )
+        }
+        false if state.settings().version >= ADMISSIONS_VERSION => {
+            "start it with an empty data directory".into()
         }
         false => format!(
             "start a new broker with `join = true`, and then run `corelog cluster remove {id} --onto NEW`"
@@ -205,12 +230,13 @@ fn check_replicas(
 
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
     for (id, report) in round.reports() {
-        let mut unflushed = Vec::new();
+        let (mut unflushed, mut copying) = (Vec::new(), Vec::new());
         for fault in &report.faults {
             match *fault {
                 // The finding about the lost file has the cure.
                 Fault::LogFailed { lane, .. } if report.has_lost_file(lane) => {}
                 Fault::LogFailed { lane, .. } => _ = absent.insert((lane, id)),
+                Fault::FirstCopy { lane } => copying.push(lane),
                 Fault::FollowerSilent { lane, broker } => _ = silent.insert((lane, broker)),
                 Fault::FollowerBehind { lane, broker, .. } if broker == id => unflushed.push(lane),
                 Fault::FollowerBehind { lane, broker, entries } => {
@@ -220,6 +246,16 @@ fn check_replicas(
                 }
                 _ => {}
             }
+        }
+        if !copying.is_empty() {
+            absent.extend(copying.iter().map(|lane| (*lane, id)));
+            let summary = format!(
+                "{} has a new data directory, and copies {}",
+                round.broker(id),
+                round.lanes(&copying)
+            );
+            let advice = "keep the other replicas running: these copies count in no election until they are complete";
+            round.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
         }
         if !unflushed.is_empty() {
             let broker = round.broker(id);

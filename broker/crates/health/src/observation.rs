@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corelog_base::io::time::{Now, Wall};
 use corelog_controller::BrokerRecord;
+use corelog_controller::admission::AdmissionWait;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, PartitionId};
 use corelog_protocol::message::{
@@ -77,6 +78,10 @@ pub struct ClusterFacts {
     pub linked: Vec<BrokerId>,
     /// Brokers whose host refuses connections. Any other silent broker may be running.
     pub down: Vec<BrokerId>,
+    /// A broker that rejects this one, and its reason.
+    pub rejection: Option<(BrokerId, String)>,
+    /// Other brokers that run with empty data directories and are not admitted yet.
+    pub waiting_empty: Vec<(BrokerId, AdmissionWait)>,
     /// Encoded reports since the previous observation, with the local time of their arrival.
     pub reports: Vec<(BrokerId, (Wall, Vec<u8>))>,
 }

@@ -91,6 +91,10 @@ pub enum Fault {
         lane: LaneId,
         directory: u16,
     },
+    /// A replica on empty data directories, which have replaced lost ones, has not copied its entries yet.
+    FirstCopy {
+        lane: LaneId,
+    },
     /// A log has lost a file. `problem` is a sentence that begins with its path within the directory.
     FileLost {
         lane: LaneId,
@@ -378,6 +382,7 @@ variants!(Fault {
     9 => GroupStuck { name },
     10 => ProducersEvicted { lane },
     20 => FileLost { lane, directory, problem },
+    25 => FirstCopy { lane },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },
     32 => QueueOutOfMemory { name, topic, index },

@@ -41,4 +41,10 @@ pub enum Action {
     Corrupt { id: usize, lsn: u8 },
     /// The replica loses its disk.
     LoseDisk { id: usize },
+    /// The controller retires the replica's disk.
+    Retire { id: usize },
+    /// An empty disk opens the replica in place of the retired one.
+    Admit { id: usize },
+    /// The retired disk acknowledges entries to a leader that has not met the new one.
+    RetiredAck { id: usize },
 }

@@ -28,6 +28,8 @@ pub struct Config {
     pub rots: u8,
     /// Number of lost disks.
     pub wipes: u8,
+    /// Number of disks whose place an empty one takes.
+    pub retirements: u8,
     /// Number of changes of the replica set.
     pub changes: u8,
     /// Size of the replica set after a change. With the same size one replica is replaced; otherwise some join or leave.
@@ -53,6 +55,7 @@ impl Config {
             torn: false,
             rots: 0,
             wipes: 0,
+            retirements: 0,
             changes: 0,
             replicas_after: 3,
             pauses_appends: false,
@@ -79,6 +82,11 @@ impl Config {
     /// Adds lost disks.
     pub const fn wipes(self, wipes: u8) -> Config {
         Config { wipes, ..self }
+    }
+
+    /// Adds disks whose place an empty one takes. Not together with lost disks or a change of the set.
+    pub const fn retirements(self, retirements: u8) -> Config {
+        Config { retirements, ..self }
     }
 
     /// Adds one spare replica and one change of the replica set.

@@ -8,7 +8,7 @@ use crate::planted::Planted;
 pub type Exploration = (&'static str, Config);
 
 /// Take less than two minutes together, on two cores.
-pub const SMALL: [Exploration; 12] = [
+pub const SMALL: [Exploration; 14] = [
     ("late messages", Config::new(3, 2)),
     ("late messages, four epochs", Config::new(4, 2)),
     ("crashes", Config::new(3, 2).crashes(2)),
@@ -17,6 +17,8 @@ pub const SMALL: [Exploration; 12] = [
     ("truncations that a crash undoes", Config::new(2, 2).torn(2).lazy_truncation()),
     ("rot", Config::new(2, 3).rots(1)),
     ("rot and torn writes", Config::new(2, 2).torn(1).rots(1)),
+    ("two empty disks", Config::new(2, 2).retirements(2)),
+    ("an empty disk and torn writes", Config::new(2, 2).retirements(1).torn(1)),
     ("a change of the set", Config::new(2, 2).change()),
     ("from one replica to three", Config::new(3, 2).resize(1, 3)),
     (
@@ -27,7 +29,7 @@ pub const SMALL: [Exploration; 12] = [
 ];
 
 /// Take seconds to minutes each, and gigabytes of memory.
-pub const LARGE: [Exploration; 15] = [
+pub const LARGE: [Exploration; 16] = [
     ("late messages, three entries", Config::new(3, 3)),
     ("crashes, three entries", Config::new(3, 3).crashes(1)),
     ("crashes, four epochs", Config::new(4, 2).crashes(1)),
@@ -38,6 +40,7 @@ pub const LARGE: [Exploration; 15] = [
     ("rot and torn writes, three epochs", Config::new(3, 2).torn(1).rots(1)),
     ("a change of the set, with learners", Config::new(2, 2).change().learners()),
     ("a change of the set, three epochs", Config::new(3, 2).change()),
+    ("an empty disk, three epochs", Config::new(3, 2).retirements(1)),
     ("a lost disk and a change of the set", Config::new(2, 2).change().wipes(1).crashes(1)),
     ("from one replica to three, three epochs", Config::new(3, 2).resize(1, 3).crashes(1)),
     ("from three replicas to one, three epochs", Config::new(3, 2).resize(3, 1).crashes(1)),
@@ -65,6 +68,10 @@ impl Planted {
             Planted::QuorumOfOldSize => Config::new(3, 2).resize(1, 3),
             Planted::LearnerCounts => Config::new(2, 2).change().learners(),
             Planted::AmnesiaCounts => Config::new(2, 2).wipes(1),
+            Planted::EmptyDiskVotes | Planted::RetiredDiskCounts => {
+                Config::new(2, 2).retirements(1)
+            }
+            Planted::RetiredWithoutQuorum => Config::new(2, 2).retirements(2),
             Planted::TruncationNotDurable => Config::new(3, 2).crashes(1).lazy_truncation(),
             Planted::AcceptedBeforeTruncation => Config::new(2, 2).torn(1).lazy_truncation(),
             Planted::LeaderResumes => Config::new(1, 2).crashes(1),

@@ -57,7 +57,7 @@ pub(crate) fn rot(state: &mut State, id: usize, lsn: u8) {
     state.replicas[id].log.set(lsn, Slot::Bad);
 }
 
-/// The replica loses its disk. A correct replica never takes part under its old id again.
+/// The replica loses its disk, and no other one takes its place. For that, see `incarnations.rs`.
 pub(crate) fn wipe(state: &mut State, config: &Config, id: usize) {
     state.wipes -= 1;
     let replica = &mut state.replicas[id];

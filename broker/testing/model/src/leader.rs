@@ -36,6 +36,7 @@ pub(crate) fn begin(state: &mut State, config: &Config, id: usize) {
     let replica = &mut state.replicas[id];
     // Durable before the first entry is sent. A leader has no acknowledgment of its own that could wait for that.
     replica.before_truncation = None;
+    replica.copies_through = None;
     replica.accepted = replica.accepted.max(epoch);
     replica.role = Role::Leading { epoch, life };
     if !config.has(Planted::LeaderResumes) {

@@ -6,6 +6,7 @@ pub mod cleaning;
 pub mod config;
 pub mod explorations;
 mod faults;
+mod incarnations;
 mod leader;
 pub mod log;
 pub mod model;

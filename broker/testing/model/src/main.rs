@@ -1,6 +1,6 @@
 //! Command line of the model checker.
 //!
-//! - `corelog-model small | large [name]`: explores bounds exhaustively, and prints the number of states.
+//! - `corelog-model small [name] | large [name]`: explores bounds exhaustively, and prints the number of states.
 //! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted errors.
 //! - `corelog-model transactions`: the same for the rules of transactions.
 //! - `corelog-model planted`: prints the shortest counterexample for each planted error.
@@ -28,13 +28,14 @@ fn main() -> ExitCode {
         ["cleaning"] => explore_cleaning(),
         ["transactions"] => explore_transactions(),
         ["small"] => explore_each(&SMALL, ""),
+        ["small", name] => explore_each(&SMALL, name),
         ["large"] => explore_each(&LARGE, ""),
         ["large", name] => explore_each(&LARGE, name),
         ["planted"] => hunt_each(),
         ["show", name] => show(name),
         _ => {
             eprintln!(
-                "corelog-model small | large [name] | cleaning | transactions | planted | show <error>"
+                "corelog-model small [name] | large [name] | cleaning | transactions | planted | show <error>"
             );
             false
         }

@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::config::Config;
 use crate::log::Slot;
 use crate::state::{Role, State};
-use crate::{authority, faults, leader, properties, repair, replica};
+use crate::{authority, faults, incarnations, leader, properties, repair, replica};
 
 /// A lane within given bounds.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +69,9 @@ impl Model for Lane {
             Action::Crash { id, left } => faults::crash(state, config, id, left),
             Action::Corrupt { id, lsn } => faults::rot(state, id, lsn),
             Action::LoseDisk { id } => faults::wipe(state, config, id),
+            Action::Retire { id } => incarnations::retire(state, id),
+            Action::Admit { id } => incarnations::admit(state, config, id),
+            Action::RetiredAck { id } => incarnations::acknowledge_as_retired(state, config, id),
         }
         next.tidy();
         Some(next)
@@ -155,6 +158,16 @@ impl Lane {
         }
         if state.wipes > 0 && !replica.has_lost_disk && !replica.log.is_empty() {
             actions.push(Action::LoseDisk { id });
+        }
+
+        if incarnations::may_retire(state, &self.0, id) {
+            actions.push(Action::Retire { id });
+        }
+        if self.0.retirements > 0 && replica.has_lost_disk {
+            actions.push(Action::Admit { id });
+        }
+        if incarnations::epoch_of_retired_ack(state, id).is_some() {
+            actions.push(Action::RetiredAck { id });
         }
     }
 }

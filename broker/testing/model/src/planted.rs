@@ -37,6 +37,12 @@ pub enum Planted {
     LearnerCounts,
     /// A replica that has lost its disk continues under its old id.
     AmnesiaCounts,
+    /// An empty disk that has taken the place of another one answers a fence with only its own entries.
+    EmptyDiskVotes,
+    /// A disk is retired although the lane has no quorum without it.
+    RetiredWithoutQuorum,
+    /// A leader counts a retired disk after it has met the new one.
+    RetiredDiskCounts,
     /// A leader is appointed although the epoch already has one.
     TwoProposals,
     /// An acknowledgment leaves while a crash could still undo the truncation before it.
@@ -55,7 +61,7 @@ pub enum Planted {
 
 impl Planted {
     /// Every error, in the order above.
-    pub const ALL: [Planted; 23] = [
+    pub const ALL: [Planted; 26] = [
         Planted::AckBeforeMatch,
         Planted::PromiseNotDurable,
         Planted::FencedLeaderCounts,
@@ -72,6 +78,9 @@ impl Planted {
         Planted::QuorumOfOldSize,
         Planted::LearnerCounts,
         Planted::AmnesiaCounts,
+        Planted::EmptyDiskVotes,
+        Planted::RetiredWithoutQuorum,
+        Planted::RetiredDiskCounts,
         Planted::TwoProposals,
         Planted::TruncationNotDurable,
         Planted::AcceptedBeforeTruncation,

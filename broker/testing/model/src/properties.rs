@@ -60,6 +60,13 @@ pub fn all(config: &Config) -> Vec<Property<Lane>> {
             }));
         }
     }
+    if config.retirements > 0 {
+        all.push(Property::sometimes("all new disks have copied the log", |_, state: &State| {
+            let is_whole =
+                |replica: &Replica| !replica.has_lost_disk && replica.copies_through.is_none();
+            state.retirements == 0 && state.replicas.iter().all(is_whole)
+        }));
+    }
     if config.changes > 0 {
         all.push(Property::sometimes(
             "a change of the set is settled",

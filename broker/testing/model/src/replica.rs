@@ -92,7 +92,9 @@ pub(crate) fn answer(state: &State, config: &Config, id: usize) -> Option<Answer
         // The epoch of an unreadable entry is unknown. It is at most the last one in which this replica took entries.
         Position { epoch: replica.accepted, lsn: log.len() }
     };
-    Some(Answer { readable_end, acked_bound })
+    let of_retired_disk =
+        replica.copies_through.map(|lsn| Position { epoch: replica.accepted, lsn });
+    Some(Answer { readable_end, acked_bound: acked_bound.max(of_retired_disk.unwrap_or_default()) })
 }
 
 /// Sends an answer, unless the same one is in flight.
@@ -137,6 +139,7 @@ pub(crate) fn match_leader(state: &mut State, config: &Config, id: usize) {
     let replica = &mut state.replicas[id];
     replica.accepted = epoch;
     replica.role = Role::Following(epoch);
+    crate::incarnations::on_match(state, config, id, epoch);
     acknowledge(state, config, id);
 }
 
@@ -197,6 +200,7 @@ fn acknowledge(state: &mut State, config: &Config, id: usize) {
     if (1..=through).any(|lsn| replica.log.at(lsn).entry() != leader_log.at(lsn).entry()) {
         state.record_violation(Violation::AckUnequal);
     }
+    state.replicas[id].copies_through.take_if(|lsn| *lsn <= through);
     let acked = &mut state.replicas[id].acked[usize::from(epoch)];
     *acked = through.max(*acked);
     crate::leader::commit(state, config, epoch);

@@ -69,8 +69,12 @@ pub struct Replica {
     pub member_epochs: u8,
     /// Whether the replica is in the previous set, which still counts.
     pub is_in_previous_set: bool,
-    /// Whether the replica has lost its disk. It must not take part under this id again.
+    /// Whether the replica has lost its disk. It takes no part until an empty one is admitted.
     pub has_lost_disk: bool,
+    /// The epoch that a retired disk of this replica has promised, while its leader may still count that disk.
+    pub retired_in: Option<u8>,
+    /// A retired disk may have acknowledged entries through this LSN, which the new one has not flushed yet.
+    pub copies_through: Option<u8>,
 }
 
 impl Replica {
@@ -123,6 +127,8 @@ pub struct State {
     pub rots: u8,
     /// Disks that may still be lost.
     pub wipes: u8,
+    /// Disks that may still be retired.
+    pub retirements: u8,
     /// Changes of the set that may still be asked for.
     pub changes: u8,
     /// The first violated property. No step follows it.
@@ -143,6 +149,7 @@ impl Hash for State {
             self.crashes,
             self.rots,
             self.wipes,
+            self.retirements,
             self.changes,
         ];
         state.write(&left);
@@ -171,6 +178,7 @@ impl State {
             crashes: config.crashes,
             rots: config.rots,
             wipes: config.wipes,
+            retirements: config.retirements,
             changes: config.changes,
             violation: None,
         }
@@ -208,6 +216,7 @@ impl State {
             {
                 for replica in &mut self.replicas {
                     replica.member_epochs &= !(1 << epoch);
+                    replica.retired_in.take_if(|retired_in| *retired_in == epoch);
                 }
             }
             let joinable = self.replicas.iter().any(|replica| {

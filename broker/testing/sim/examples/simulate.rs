@@ -86,6 +86,9 @@ struct Options {
     /// One broker loses a file or folder: it is removed, emptied, or replaced by an old copy.
     #[arg(long)]
     lost_files: bool,
+    /// One of at least three brokers starts with an empty disk. Its former disk may return, before or after its retirement.
+    #[arg(long, requires = "brokers")]
+    empty_disk: bool,
     /// An operator changes the number of replicas, moves replicas between disks and erases topics, with power cuts at each
     /// step. With --planted: plants the bugs of these operations.
     #[arg(long)]
@@ -134,6 +137,7 @@ impl Options {
             Self { blackout: true, .. } => (" --blackout", Plan::blackout),
             Self { silence: true, .. } => (" --silence", Plan::silence),
             Self { lost_files: true, .. } => (" --lost-files", Plan::lost_files),
+            Self { empty_disk: true, .. } => (" --empty-disk", Plan::empty_disk),
             Self { growth: true, .. } => (" --growth", Plan::growth),
             Self { healing: true, .. } => (" --healing", Plan::healing),
             Self { decay: true, .. } => (" --decay", Plan::decay),
@@ -158,7 +162,13 @@ impl Options {
 
     /// Coverage counters that must be above zero after `COVERED_FROM` seeds.
     fn minimum(&self) -> Vec<&'static str> {
-        match self.silence || self.lost_files || self.calm || self.blackout || self.month {
+        match self.silence
+            || self.lost_files
+            || self.empty_disk
+            || self.calm
+            || self.blackout
+            || self.month
+        {
             true => Vec::new(),
             false if self.healing => coverage::HEALING.to_vec(),
             false if self.growth && self.brokers == 1 => coverage::GROWTH.to_vec(),
@@ -264,6 +274,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
         Bug::LEADERS,
+        Bug::EMPTY_DISKS,
         Bug::STALE_ANSWERS,
     ]
     .into_iter()

@@ -371,9 +371,17 @@ impl Cluster {
     /// Starts the broker again with an empty disk: its promises are lost.
     pub fn restart_wiped(&mut self, broker: usize) {
         let member = &mut self.brokers[broker];
-        member.incarnation.set(member.incarnation.get() + 1_000);
+        member.incarnation.set(1_000 * member.life.get() + 100 + broker as u64);
         member.world.crash();
         member.world.wipe();
+        self.restart(broker);
+    }
+
+    /// Starts a killed broker with this disk.
+    pub fn restart_with(&mut self, broker: usize, disk: &Backup) {
+        let member = &mut self.brokers[broker];
+        member.incarnation.set(disk.incarnation);
+        member.world.files.clone_from(&disk.files);
         self.restart(broker);
     }
 

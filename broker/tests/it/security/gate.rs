@@ -15,7 +15,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Incarnation, ShardId};
 use corelog_protocol::message::{ErrorReply, Hello};
-use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerIdentity};
+use corelog_protocol::peer::{PEER_VERSION, PeerClaim, PeerHello, PeerIdentity};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -196,8 +196,9 @@ fn peer_hello_without_the_certificate_of_that_broker_is_refused_and_the_real_lin
             shard: ShardId(0),
             shards: 1,
             age: 0,
+            admitted_at: 0,
         };
-        PeerHello { version: PEER_VERSION, from }.encode_frame().to_vec()
+        PeerHello { version: PEER_VERSION, from, claim: PeerClaim::None }.encode_frame()
     };
     let (address, refused) = (first.address(), Err(Some(ErrorCode::AuthFailed)));
     // Broker 2 is running. Broker 9 would be accepted as one that joins.

@@ -120,20 +120,22 @@ fn is_cut_off(health: &HealthReply) -> bool {
     health.findings.iter().any(|finding| finding.condition == CUT_OFF)
 }
 
-/// Whether the broker says that it has not joined the other brokers since its start, or no longer follows them.
-fn is_not_ready(health: &HealthReply) -> bool {
-    let own = health.broker.to_string();
-    health
-        .findings
-        .iter()
-        .any(|finding| finding.condition == "broker_not_ready" && finding.subject == own)
+/// The broker's finding that it has not joined the other brokers since its start, or no longer follows them.
+fn not_ready(health: &HealthReply) -> Option<&Finding> {
+    not_ready_finding_about(health, health.broker)
+}
+
+fn not_ready_finding_about(health: &HealthReply, broker: BrokerId) -> Option<&Finding> {
+    let subject = broker.to_string();
+    let mut findings = health.findings.iter();
+    findings.find(|finding| finding.condition == "broker_not_ready" && finding.subject == subject)
 }
 
 fn combine(answers: &[Answer]) -> Survey {
     let isolation = |answer: &&Answer| {
         (
             is_cut_off(&answer.health),
-            is_not_ready(&answer.health),
+            not_ready(&answer.health).is_some(),
             answer.health.peers.iter().filter(|peer| !peer.is_reachable).count(),
         )
     };
@@ -141,12 +143,20 @@ fn combine(answers: &[Answer]) -> Survey {
     let mut health = best.health.clone();
     let peers = health.peers.iter().map(|peer| peer.broker);
     let silent: Vec<BrokerId> = peers.filter(|peer| !has_answered(answers, *peer)).collect();
-    let cuts = cuts(answers);
+    let mut cuts = cuts(answers);
     let is_about_cut_broker =
         |finding: &Finding| cuts.keys().any(|broker| broker.to_string() == finding.subject);
     health.findings.retain(|finding| {
         !(TAKEN_FOR_DEAD.contains(&&*finding.condition) && is_about_cut_broker(finding))
     });
+
+    // An unreachable broker that is known not to be ready waits with an empty data directory. The network is not at fault.
+    for peer in health.peers.iter().filter(|peer| !peer.is_reachable) {
+        if not_ready_finding_about(&health, peer.broker).is_some() {
+            cuts.remove(&peer.broker);
+            cuts.values_mut().for_each(|others| _ = others.remove(&peer.broker));
+        }
+    }
 
     let mut added = cut_findings(answers, cuts);
     added.extend(hidden(answers).into_iter().map(hidden_finding));
@@ -179,11 +189,10 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
         let subject = broker.to_string();
         let about_it =
             all().flat_map(|health| &health.findings).filter(|finding| finding.subject == subject);
-        let advice = match all().any(|health| health.broker == broker && is_not_ready(health)) {
-            true => "check the network and the firewalls between these brokers. If they are \
-                sound, read its log: it says why the cluster has refused it"
-                .into(),
-            false => "check the network and the firewalls between these brokers; none of them \
+        let advice = match all().filter(|health| health.broker == broker).find_map(not_ready) {
+            // Only the broker itself knows why the others reject it.
+            Some(own) => format!("{}. Otherwise check the network", own.advice),
+            None => "check the network and the firewalls between these brokers; none of them \
                 needs to be replaced"
                 .into(),
         };
@@ -257,18 +266,33 @@ mod tests {
     }
 
     #[test]
-    fn broker_that_is_cut_off_and_not_ready_sends_to_the_network_first_and_then_to_its_log() {
+    fn broker_that_the_cluster_has_not_admitted_says_why() {
         let mut refused = answer(1, &[]);
         let condition = "broker_not_ready".into();
         refused.health.findings.push(Finding {
             condition,
             subject: "1".into(),
+            advice: "put the former disk back".into(),
             ..Finding::default()
         });
         let health = combine(&[refused, answer(2, &[1]), answer(3, &[1])]).health;
         assert_eq!(health.broker, BrokerId(2));
-        let advice = &health.findings[0].advice;
-        assert!(advice.starts_with("check the network") && advice.contains("its log"), "{advice}");
+        assert!(health.findings[0].advice.starts_with("put the former disk back"), "{health:?}");
+    }
+
+    #[test]
+    fn brokers_that_wait_with_empty_directories_are_no_network_cut() {
+        let waits = |broker: u32| Finding {
+            condition: "broker_not_ready".into(),
+            subject: broker.to_string(),
+            ..Finding::default()
+        };
+        let mut answers = [answer(1, &[2, 3]), answer(2, &[]), answer(3, &[])];
+        answers[0].health.findings = vec![waits(2), waits(3)];
+        answers[1].health.findings = vec![waits(2)];
+        answers[2].health.findings = vec![waits(3)];
+
+        assert_eq!(combine(&answers).health.findings, [waits(2), waits(3)]);
     }
 
     #[test]

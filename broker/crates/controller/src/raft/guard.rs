@@ -17,11 +17,10 @@ pub enum Refused {
     #[error("member {} claims entry {index}, which this leader never had", from.0)]
     AheadOfLeader { from: ReplicaId, index: u64 },
     /// The leader knows that this member once had entries which are missing now: its disk was lost, or is an old
-    /// copy. Its votes may be lost as well, so it must not take part until it is removed and joins again under a new
-    /// id.
+    /// copy. Its votes may be lost as well, so it must not take part until it starts again with an empty disk.
     #[error(
         "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
-         one; remove it from the group and add it under a new id"
+         one; start it with an empty data directory"
     )]
     LostLog { known: u64, last: u64 },
     /// Snapshot of a group without this member.

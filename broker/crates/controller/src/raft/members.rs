@@ -8,7 +8,7 @@ pub(super) const NUMBER_MAX: u64 = 1 << 62;
 /// Upper limit of members in all roles. Twice the number of brokers, because a voter is in two sets during a change.
 pub const MEMBERS_MAX: usize = 128;
 
-/// Id of a member and its disk, never 0. A member that lost its disk returns with a new id.
+/// Id of a member, never 0. A member that has lost its log takes no part until it has a new snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplicaId(pub u64);
 

@@ -28,12 +28,19 @@ impl State {
         if !record.is_valid() || self.is_removed(record.id) || is_too_old {
             return Err(Outcome::Invalid);
         }
+
+        // A disk that is retired, not admitted yet, or an old copy lacks promises that the broker has made.
+        let is_other_disk =
+            self.incarnation_of(record.id).is_some_and(|known| known != record.incarnation);
+        let is_old_copy = |known: &BrokerRecord| {
+            known.incarnation == record.incarnation
+                && known.is_disk_rollback(record.life, record.age)
+        };
+        if is_other_disk || self.broker(record.id).is_some_and(is_old_copy) {
+            return Err(Outcome::Invalid);
+        }
+
         match self.broker_at(record.id) {
-            // The disk was wiped or restored from an old copy: promises that the broker made may be missing.
-            Ok(at) if self.brokers[at].incarnation != record.incarnation => Err(Outcome::Invalid),
-            Ok(at) if self.brokers[at].is_disk_rollback(record.life, record.age) => {
-                Err(Outcome::Invalid)
-            }
             Err(_) if self.brokers.len() >= BROKERS_MAX => Err(Outcome::LimitReached),
             place => Ok(place),
         }
@@ -41,6 +48,11 @@ impl State {
 
     pub(super) fn register(&mut self, record: &BrokerRecord) -> Outcome {
         match self.check_registration(record) {
+            Ok(Ok(at)) if self.brokers[at].incarnation != record.incarnation => {
+                Arc::make_mut(&mut self.brokers)[at] = record.clone();
+                self.place_on_new_directories(record);
+                Outcome::Applied
+            }
             Ok(Ok(at)) => {
                 let known = &mut Arc::make_mut(&mut self.brokers)[at];
                 // An older registration may be committed late.
@@ -83,6 +95,7 @@ impl State {
                 Arc::make_mut(&mut self.brokers).remove(at);
                 self.removed_brokers.insert(removed_at, id);
                 self.draining.retain(|draining| *draining != id);
+                self.forget_admission(id);
                 Outcome::Applied
             }
             _ => Outcome::Invalid,

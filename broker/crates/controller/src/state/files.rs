@@ -111,6 +111,7 @@ impl State {
 
         state.brokers = Arc::new(brokers);
         (state.removed_brokers, state.draining) = Default::default();
+        state.admissions.clear();
         state.first_lanes = 0;
         state
     }

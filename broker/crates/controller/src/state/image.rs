@@ -1,12 +1,13 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
+//! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
@@ -44,6 +45,8 @@ const WITH_GROUPS: u8 = 2;
 const WITH_HOLDERS: u8 = 4;
 /// Added to the tag while healing is paused. That needs cluster version 3.
 const HEALING_PAUSED: u8 = 8;
+/// Added to the tag if empty data directories have taken the place of a broker's former ones. That needs cluster version 3.
+const WITH_ADMISSIONS: u8 = 16;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -54,11 +57,13 @@ impl State {
         let has_access = self.access.version() > 0;
         let has_groups = !self.group_configs.is_empty();
         let has_holders = !self.holders.is_empty();
+        let has_admissions = !self.admissions.is_empty();
         let tag = IMAGE_TAG
             + u8::from(has_access) * WITH_ACCESS
             + u8::from(has_groups) * WITH_GROUPS
             + u8::from(has_holders) * WITH_HOLDERS
-            + u8::from(self.is_healing_paused) * HEALING_PAUSED;
+            + u8::from(self.is_healing_paused) * HEALING_PAUSED
+            + u8::from(has_admissions) * WITH_ADMISSIONS;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
 
         writer.u64(self.version);
@@ -71,6 +76,9 @@ impl State {
         writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+        if has_admissions {
+            writer.put(&self.admissions);
+        }
 
         writer.u32(self.topics.size() as u32);
         for topic in self.topics.values() {
@@ -113,7 +121,7 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS + HEALING_PAUSED {
+        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS + HEALING_PAUSED + WITH_ADMISSIONS {
             return Err(DecodeError);
         }
 
@@ -134,6 +142,9 @@ impl State {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
+        if parts & WITH_ADMISSIONS != 0 {
+            state.admissions = reader.get_if(|admissions: &Vec<_>| !admissions.is_empty())?;
+        }
 
         let latest = |lane: &LaneRecord| {
             let moves = [
@@ -143,7 +154,8 @@ impl State {
             moves.into_iter().chain([lane.erasure]).flatten().max().unwrap_or(0)
         };
         let are_moves_past = state.lanes.iter().all(|lane| latest(lane) <= state.version);
-        if !state.are_brokers_consistent() || !are_moves_past {
+        if !state.are_brokers_consistent() || !state.are_admissions_consistent() || !are_moves_past
+        {
             return Err(DecodeError);
         }
 

@@ -66,6 +66,7 @@ impl State {
 
     pub(super) fn change(&mut self, id: LaneId, change: impl FnOnce(&mut LaneRecord)) -> Outcome {
         change(&mut Arc::make_mut(&mut self.lanes)[id.0 as usize - 1]);
+        self.end_inheritance_of_former_replicas(id);
         Outcome::Applied
     }
 

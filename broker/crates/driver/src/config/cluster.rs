@@ -27,7 +27,7 @@ pub struct ClusterSettings {
     /// The brokers that start the cluster, including this one, as `number@host:port`. For a joining broker: some
     /// existing members, and itself.
     pub brokers: Vec<String>,
-    /// Join an existing cluster. Only relevant at this broker's first start.
+    /// Never start a new cluster, even if no listed broker has data. Only relevant at this broker's first start.
     pub join: bool,
     /// `host:port` at which clients and other brokers reach this one. Empty: its entry in `brokers`; without a cluster,
     /// `listen`.

@@ -95,13 +95,13 @@ pub enum StartError {
     RecoveryUnfinished { path: PathBuf },
     #[error(
         "Data directory {path} has an identity, but its folders `lanes` and `manifests` are gone: put them back. \
-         To give all data up, empty the directory; a broker of a cluster then needs a new number."
+         To give all data up, empty the directory; a broker of a cluster then copies its data again."
     )]
     DataGone { path: PathBuf },
     #[error(
         "Data directory {path} has lanes, but `lanes/0` and `manifests/0.manifest` with the \
          metadata are gone: put them back. To give all data up, empty the directory; a broker of \
-         a cluster then needs a new number."
+         a cluster then copies its data again."
     )]
     MetadataGone { path: PathBuf },
     #[error(

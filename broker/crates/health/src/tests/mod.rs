@@ -5,6 +5,7 @@ mod shares;
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_controller::admission::AdmissionWait;
 use corelog_controller::boot::boot_command;
 use corelog_controller::view::View;
 use corelog_controller::{BrokerRecord, Command, State, TopicSettings};
@@ -49,6 +50,8 @@ impl Rig {
             brokers: ids.iter().map(|id| (*id, None)).collect(),
             linked: ids[1..].to_vec(),
             down: Vec::new(),
+            rejection: None,
+            waiting_empty: Vec::new(),
             voters: ids,
             knows_controller: true,
             healing: None,
@@ -210,9 +213,36 @@ fn broker_without_contact_claims_a_lost_quorum_only_if_the_silent_ones_are_no_ma
 }
 
 #[test]
-fn advice_to_remove_a_broker_asks_for_a_new_one_unless_there_is_a_spare() {
+fn empty_majority_is_named_with_its_reason_and_is_no_network_cut() {
+    let mut rig = Rig::new(3, 3);
+    rig.reports.truncate(1);
+    rig.facts.linked.clear();
+    rig.facts.waiting_empty =
+        [2, 3].map(|id| (BrokerId(id), AdmissionWait::NoMetadataQuorum)).into();
+
+    let conditions = rig.after(6);
+    assert!(
+        conditions.contains("quorum_lost") && !conditions.contains("broker_cut_off"),
+        "{conditions}"
+    );
+    let findings = rig.evaluator.reply().findings;
+    let waits = |finding: &&corelog_protocol::message::Finding| {
+        finding.summary.contains("empty data directory, which waits because the metadata")
+    };
+    assert_eq!(findings.iter().filter(waits).count(), 2, "{findings:?}");
+}
+
+#[test]
+fn new_disk_is_one_finding_and_counts_in_no_quorum_while_it_copies() {
+    let mut rig = Rig::new(3, 3);
+    rig.reports[2].faults = (1..=3).map(|lane| Fault::FirstCopy { lane: LaneId(lane) }).collect();
+    assert_eq!(rig.after(1), "quorum_at_risk data_repairing");
+}
+
+#[test]
+fn advice_for_a_lost_disk_is_an_empty_one_unless_there_is_a_spare_broker() {
     for (brokers, advice) in
-        [(3, "`corelog cluster remove 3 --onto NEW`"), (4, "`corelog cluster remove 4`")]
+        [(3, "start it with an empty data directory"), (4, "`corelog cluster remove 4`")]
     {
         let mut rig = Rig::new(brokers, 3);
         rig.facts.linked.pop();

@@ -29,10 +29,14 @@ impl Recovery {
             }
         }
         self.segments.sort_by_key(|segment| segment.sequence);
-        if cx.common.config.must_exist
-            && self.segments.is_empty()
-            && self.manifest == Manifest::default()
-        {
+
+        // A replica stores its promise in the manifest before it has a segment.
+        let config = &cx.common.config;
+        let lists_nothing = match config.replicated {
+            true => self.manifest.newest_sequence().is_none(),
+            false => self.manifest == Manifest::default(),
+        };
+        if config.must_exist && self.segments.is_empty() && lists_nothing {
             self.manifest = Manifest::of_vanished_log();
         }
         self.report.segments = self.segments.len() as u64;

@@ -85,8 +85,8 @@ impl ControllerHandler<'_> {
                 return Received::Done;
             }
             Some(RejoinStep::Complete) => {
-                tracing::info!(%from, "received the metadata again: this broker votes from now on");
-                self.controller.rejoin = None;
+                tracing::info!(%from, "received the metadata: this broker takes part from now on");
+                (self.controller.rejoin, self.controller.first_start) = (None, None);
             }
         }
 
@@ -127,12 +127,8 @@ impl ControllerHandler<'_> {
                 self.send_own_record(cx, leader, record);
             }
             RegistrationStep::AskToJoin => {
-                let brokers = cx.config.cluster_brokers.iter().map(|(id, _)| *id);
-                let mut others: Vec<BrokerId> = brokers.filter(|id| *id != record.id).collect();
-                if self.controller.rejoin.is_some() {
-                    // The configuration may be from a time in which the cluster had other brokers.
-                    others = self.connections.links().brokers_up();
-                }
+                // The configuration may be from a time in which the cluster had other brokers.
+                let others = self.connections.links().brokers_up();
                 for _ in 0..others.len() {
                     let next = self.controller.registration.next_host(&others);
                     if next.is_none_or(|to| self.send_own_record(cx, to, record.clone())) {
@@ -190,7 +186,7 @@ impl ControllerHandler<'_> {
         }
 
         // The sender may have joined or moved while this broker was down. This broker needs its address to answer, and
-        // the sender learns who leads only from such an answer.
+        // the sender learns of the leader only from such an answer.
         links.learn_address(from, record.address);
 
         let state = self.controller.metadata.state();

@@ -149,6 +149,10 @@ impl Controller {
     /// Relation of another broker to this one, for the greeting between brokers. A broker that is not in the group
     /// treats every broker as known.
     pub(crate) fn relation_to(&self, other: BrokerId) -> PeerRelation {
+        if let Some(first_start) = &self.first_start {
+            return first_start.relation_to(other);
+        }
+
         let state = self.metadata.state();
         let is_known = state.broker(other).is_some() || state.is_removed(other);
         let begins = state.lanes().is_empty();

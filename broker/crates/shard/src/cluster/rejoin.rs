@@ -5,6 +5,8 @@
 //! A snapshot with the registration is therefore newer than every entry that the broker has ever acknowledged. And no
 //! candidate can still win with one of its earlier votes: it lacks the registration, which a quorum has.
 //!
+//! A broker with empty data directories follows the same rule, since former ones may have voted under its number.
+//!
 //! The rule is that of the recovery protocol in "Viewstamped Replication Revisited" (Liskov and Cowling, 2012), with the
 //! registration as the nonce.
 

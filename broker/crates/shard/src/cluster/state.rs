@@ -23,6 +23,7 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
 use corelog_replica::LaneReport;
 
+use super::first_start::{Claims, FirstStart};
 use super::raft_group::{Group, GroupEvent};
 use super::registration::{Registration, own_record};
 use super::rejoin::Rejoin;
@@ -50,8 +51,11 @@ pub(crate) struct Controller {
     pub(super) group: Group<Proposer>,
     pub(super) requests: Requests,
     pub(super) registration: Registration,
-    /// Set while this broker has lost its metadata, and waits for a snapshot.
+    /// Set while this broker has lost its metadata or has never had any, and waits for a snapshot.
     pub(super) rejoin: Option<Rejoin>,
+    /// Set, together with `rejoin`, while this broker has never had metadata.
+    pub(super) first_start: Option<FirstStart>,
+    pub(super) claims: Claims,
     /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
     pub(super) supervisor: Option<Supervisor>,
     /// The brokers' reports about their disks, while this broker is the controller leader.
@@ -93,6 +97,8 @@ impl Controller {
             requests: Requests::new(config.shards, config.life),
             registration: Registration::default(),
             rejoin: None,
+            first_start: None,
+            claims: Claims::default(),
             supervisor: config.is_clustered().then(supervisor),
             usage: Usage::default(),
             view_check: ViewCheck::new(config.life),
@@ -208,8 +214,7 @@ impl Controller {
         }
     }
 
-    /// Creates the member from the replayed records. Without any record, this broker begins a new group or joins an
-    /// existing one.
+    /// Creates the member from the replayed records. Without any, see `first_start.rs`.
     pub(super) fn end_recovery(
         &mut self,
         config: &ShardConfig,
@@ -236,18 +241,24 @@ impl Controller {
             self.metadata.fail();
         }
 
+        // A crash may have left the term of the first snapshot without the snapshot itself.
+        let has_no_metadata = replay.salvage().0.is_none() && replay.salvage().1.next().is_none();
+        let has_others = config.cluster_brokers.len() > 1 && config.recovered_metadata.is_none();
+        if has_no_metadata && has_others && !self.metadata.is_failed() {
+            self.first_start = Some(FirstStart::new(config, !config.join && replay.is_empty()));
+            self.rejoin = Some(Rejoin::default());
+            return self.group.start(RaftNode::join(node, random));
+        }
+
         if replay.is_empty() {
             if let Some(state) = &config.recovered_metadata {
                 self.metadata.install(&state.image());
             }
             if !self.metadata.is_failed() {
-                self.group.start(match config.join && config.recovered_metadata.is_none() {
-                    true => RaftNode::join(node, random),
-                    false => {
-                        let image = self.metadata.state().image().into();
-                        RaftNode::bootstrap(node, first_members(config), image, random)
-                    }
-                });
+                match config.join && config.recovered_metadata.is_none() {
+                    true => self.group.start(RaftNode::join(node, random)),
+                    false => self.found(config, random),
+                }
             }
             return;
         }
@@ -261,6 +272,18 @@ impl Controller {
             }
             _ => self.metadata.salvage(&replay),
         }
+    }
+
+    /// Begins a new group with the configured brokers.
+    pub(super) fn found(&mut self, config: &ShardConfig, random: Random) {
+        (self.first_start, self.rejoin) = (None, None);
+        let image = self.metadata.state().image().into();
+        self.group.start(RaftNode::bootstrap(
+            node_config(config),
+            first_members(config),
+            image,
+            random,
+        ));
     }
 
     /// Processes the events of the group: applies committed commands and adds to `work`.

@@ -139,6 +139,9 @@ impl ControllerHandler<'_> {
     /// The link to shard 0 of a broker is lost, and messages in flight with it. The group has to work.
     pub fn on_link_lost(&mut self, broker: BrokerId) {
         self.controller.on_send_failed(member_id(broker), true);
+        if let Some(first_start) = &mut self.controller.first_start {
+            first_start.on_link_lost(broker);
+        }
     }
 
     /// Fails the requests that were forwarded to this broker.

@@ -10,7 +10,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, Log, LogEvent, LostFile, ReadId};
+use corelog_log::{Appended, Log, LogEvent, LossKind, LostFile, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
@@ -174,8 +174,20 @@ impl Lane {
         (self.state, self.is_busy) = (LaneState::Failed, false);
     }
 
+    /// Whether this loss only means that the replica is on empty data directories, which have replaced lost ones.
+    pub fn is_first_copy(&self, lost: LostFile) -> bool {
+        let config = self.log.config();
+        config.replicated
+            && config.must_exist
+            && lost == LostFile { sequence: 0, kind: LossKind::Missing }
+    }
+
     /// Logs a loss that recovery has found, and its consequence.
     pub fn log_lost_file(&self, lost: LostFile) {
+        if self.is_first_copy(lost) {
+            return tracing::info!(lane = self.id.0, "copying a replica from the other brokers");
+        }
+
         let config = self.log.config();
         let consequence = match (self.id == LaneId::METADATA, config.accepts_lost_files) {
             _ if config.replicated => {

@@ -229,7 +229,7 @@ impl Parts {
             let broker = cx.config.broker;
             tracing::error!(
                 %broker,
-                "this broker was removed from the cluster: disconnecting clients; its broker id cannot be reused"
+                "this broker was removed from the cluster: disconnecting clients; only an empty data directory can join under its number"
             );
         }
         self.connections.close_clients(cx);

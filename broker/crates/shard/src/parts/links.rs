@@ -7,7 +7,7 @@ use corelog_base::io::connection::DialId;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
-use corelog_protocol::peer::{PeerIdentity, PeerRelation};
+use corelog_protocol::peer::{PeerClaim, PeerIdentity, PeerRelation};
 
 use super::Parts;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};
@@ -42,6 +42,7 @@ impl Parts {
 
     fn is_gone(&self, cx: &Cx<'_>, broker: BrokerId) -> bool {
         cluster::is_gone(cx, self.controller.as_ref(), broker)
+            && self.connections.links().unknown_successor(cx, broker).is_none()
     }
 
     /// Host names in the configuration or the metadata resolve to new addresses.
@@ -80,21 +81,42 @@ impl Parts {
     pub(super) fn on_link_input(&mut self, cx: &mut Cx<'_>, input: LinkInput) {
         match input {
             LinkInput::Hello { conn, ticket, hello } => {
+                if let Some(mut handler) = self.controller() {
+                    handler.on_greeting(cx, &hello.from, hello.claim);
+                }
                 let broker = hello.from.broker;
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
-                if self.connections.on_peer_hello(cx, conn, ticket, &hello, is_gone, relation) {
+                if self.connections.links().needs_admission(cx, &hello, is_gone)
+                    && let Some(wait) =
+                        self.controller().map(|mut handler| handler.on_claim(cx, &hello))
+                {
+                    self.connections.defer_claim(cx, conn, ticket, wait);
+                } else if self
+                    .connections
+                    .on_peer_hello(cx, conn, ticket, &hello, is_gone, relation)
+                {
                     self.on_broker_started(cx, broker);
                 } else {
                     self.probe_registered_process(cx, &hello.from);
                 }
             }
             LinkInput::HelloReply { conn, dialed, reply } => {
+                if let Some(mut handler) = self.controller() {
+                    handler.on_greeting(cx, &reply.from, PeerClaim::None);
+                }
                 let broker = reply.from.broker;
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
                 let established = self
                     .connections
                     .on_peer_hello_reply(cx, conn, dialed, &reply, is_gone, relation);
                 let Some(is_new_process) = established else { return };
+                if dialed.1 == ShardId(0)
+                    && self
+                        .controller()
+                        .is_some_and(|mut handler| handler.on_relation(cx, broker, reply.relation))
+                {
+                    self.process_group_work(cx);
+                }
                 self.on_peer_up(cx, dialed);
                 if is_new_process {
                     self.on_broker_started(cx, broker);
@@ -180,23 +202,40 @@ impl Parts {
     }
 
     /// The dialed broker rejected this one.
-    fn on_hello_refused(&mut self, cx: &mut Cx<'_>, (by, shard): PeerShard, error: &ErrorReply) {
+    fn on_hello_refused(&mut self, cx: &mut Cx<'_>, dialed: PeerShard, error: &ErrorReply) {
         // Only the answer of shard 0 to shard 0 counts: the other shards do not know whether a removed broker still has
         // to vote.
-        if self.controller.is_none() || shard != ShardId(0) {
+        let Some(controller) = self.controller.as_ref().filter(|_| dialed.1 == ShardId(0)) else {
+            return;
+        };
+
+        // The cluster may know this number with other data directories. The answer to the claim says more.
+        let is_removed = error.code == ErrorCode::BrokerRemoved;
+        let is_empty = controller.is_at_first_start();
+        if is_empty
+            && (is_removed || error.code == ErrorCode::WrongCluster)
+            && self.connections.links_mut().begin_claiming()
+        {
             return;
         }
-        if error.code == ErrorCode::BrokerRemoved {
+        if is_removed && !is_empty {
             return self.leave_cluster(cx);
         }
-        self.connections.links_mut().log_refusal(by, error);
-        if self.connections.links_mut().count_refusal(by, error) {
-            tracing::error!(
+        self.connections.links_mut().on_rejected(dialed, error);
+        if !self.connections.links_mut().count_refusal(dialed.0, error) {
+            return;
+        }
+        let by = dialed.0;
+        match is_empty {
+            true => {
+                tracing::error!(%by, "another broker runs under this number, so this one gives up: give it another number")
+            }
+            false => tracing::error!(
                 %by,
                 "this broker runs on a copy of its data, and gives up: `corelogd recover` makes a \
                  new cluster from a backup"
-            );
-            self.leave_cluster(cx);
+            ),
         }
+        self.leave_cluster(cx);
     }
 }

@@ -131,6 +131,8 @@ impl Parts {
             directories: cx.config.volumes.iter().map(|volume| volume.path.clone()).collect(),
             replicas_wanted: cx.config.replicas_wanted(cx.view.state()),
             down: self.connections.links().brokers_down(),
+            rejection: self.connections.links().rejection(),
+            waiting_empty: controller.waiting_claims(cx.now.monotonic),
             reports: self.health.take_reports().collect(),
         })
     }
@@ -140,10 +142,14 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     let Now { monotonic: now, wall } = now;
     let (id, directory) = (lane.id(), lane.log().config().directory.0);
     into.faults.extend(lane.lost_range_faults());
-    if let Some(lost) = lane.log().lost_file() {
-        let (file, predicate) = (lane.log().file_name(lost.sequence), lost.kind.predicate());
-        let problem = format!("{file} {predicate}").into();
-        into.faults.push(Fault::FileLost { lane: id, directory, problem });
+    match lane.log().lost_file() {
+        Some(lost) if lane.is_first_copy(lost) => into.faults.push(Fault::FirstCopy { lane: id }),
+        Some(lost) => {
+            let (file, predicate) = (lane.log().file_name(lost.sequence), lost.kind.predicate());
+            let problem = format!("{file} {predicate}").into();
+            into.faults.push(Fault::FileLost { lane: id, directory, problem });
+        }
+        None => {}
     }
     if lane.state() == LaneState::Failed {
         return into.faults.push(Fault::LogFailed { lane: id, directory });

@@ -222,9 +222,10 @@ impl Parts {
         config.replicated = is_replicated;
         config.writes_paged_footers = allows_paged_footers(cx);
         // A single broker takes its first topic only when its first lanes have started.
-        config.must_exist = !cx.config.is_clustered()
+        let has_served_alone = !cx.config.is_clustered()
             && state.is_first_lane(id)
             && state.topics().values().next().is_some();
+        config.must_exist = has_served_alone || cx.is_inherited(id);
         let mut log = Log::new(config, Random::new(cx.random.next_u64()));
         log.pause_cleaning(self.space.is_cleaner_paused());
         let is_unusable = self.lanes.is_unusable(cx.config, directory);

@@ -5,7 +5,8 @@ use corelog_base::account::{Account, Ledger};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::memory::{Memory, Piece};
-use corelog_base::io::time::Now;
+use corelog_base::io::time::{Monotonic, Now};
+use corelog_controller::admission::AdmissionWait;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::Shard;
@@ -26,6 +27,15 @@ pub enum Intervention<'a> {
 }
 
 impl Shard {
+    /// The other brokers that wait with empty data directories, as the health sees them.
+    pub fn waiting_claims(&self, now: Monotonic) -> Vec<(BrokerId, AdmissionWait)> {
+        self.parts
+            .controller
+            .as_ref()
+            .map(|controller| controller.waiting_claims(now))
+            .unwrap_or_default()
+    }
+
     /// A step with an intervention in place of an event. Returns false if a message could not be sent.
     ///
     /// # Panics

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Now;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
 use corelog_health::disk_quotas::DiskQuotas;
 use corelog_log::{Io, OpIds};
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::config::ShardConfig;
 use super::counters::ShardCounters;
@@ -155,6 +156,12 @@ impl Cx<'_> {
     /// registration of this process; until then, a topic missing here may exist.
     pub fn is_view_caught_up(&self) -> bool {
         self.config.is_view_caught_up(self.view)
+    }
+
+    /// Whether former data directories of this broker had a replica of the lane. If the present ones have no files of it,
+    /// these count as lost, not as new.
+    pub fn is_inherited(&self, lane: LaneId) -> bool {
+        self.view.state().is_inherited(self.config.broker, lane) && !is_planted(Bug::EmptyDiskVotes)
     }
 }
 

@@ -74,6 +74,18 @@ fn corruption_loses_only_records_without_an_intact_replica() {
     assert!(damaged > 8 && lost > 0, "{damaged} bytes damaged, {lost} records lost");
 }
 
+#[test]
+fn empty_disks_lose_nothing_and_one_that_votes_is_caught() {
+    let mut admitted = 0;
+    for seed in FIRST + 300..FIRST + 304 {
+        let outcome = run_plan(Plan::empty_disk(seed, 3, length_default(3)), Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        admitted += outcome.counts.get("empty disks admitted");
+    }
+    assert!(admitted > 0);
+    assert!(seeds_until_caught(Bug::EmptyDiskVotes, 3, 1, 30).is_some());
+}
+
 /// `simulate --brokers 3 --planted` prints how many seeds they take, and `--plant` accepts all bugs.
 #[test]
 fn planted_bugs_are_caught() {

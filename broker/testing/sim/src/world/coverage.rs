@@ -150,6 +150,7 @@ const CLUSTER: &[&str] = &[
     "cluster looked at",
     "records of weaker levels that must stay",
     "leaders_balanced",
+    "empty disks admitted",
 ];
 
 /// Counters for a cluster with `--decay`. They replace the lists above.

@@ -123,6 +123,7 @@ impl World {
         self.check(checked);
         self.check_healed();
         self.ending.began = self.now;
+        self.return_needed_disks();
         self.heal();
         self.leave_broken();
         self.enter(Phase::Progress);
@@ -247,6 +248,7 @@ impl World {
             let checked = self.checks.answers.check_patience(self.now, ANSWER);
             self.check(checked);
         }
+        self.take_out_retired_disks();
         let phase = self.ending.phase;
         match phase {
             Phase::Progress => self.watch_progress(waited),
@@ -339,6 +341,7 @@ impl World {
 
     fn is_settled(&self) -> bool {
         self.machines.iter().all(|machine| machine.is_ready())
+            && self.are_swapped_disks_registered()
             && self.workloads().topics.are_grown(&self.plan)
             && self.checks.history.open() == 0
             && !self.checks.answers.has_waiting(self.now, WAITING)

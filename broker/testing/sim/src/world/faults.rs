@@ -30,6 +30,7 @@ impl World {
             FaultKind::LoseFiles { broker, loss, after_stop } => {
                 self.plan_file_loss(broker, loss, after_stop)
             }
+            FaultKind::SwapDisk { broker } => self.swap_disk(broker),
             FaultKind::CorruptEverywhere => self.corrupt_everywhere(),
             FaultKind::CorruptApart => self.corrupt_apart(),
             FaultKind::PowerCutAll { style, down } => {

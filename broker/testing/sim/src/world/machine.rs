@@ -19,6 +19,7 @@ use corelog_testkit::SimMemory;
 use super::lost_files::FileLoss;
 use super::plan::{CutStyle, DiskFault, Theme, rack_name};
 use super::security::security_config;
+use super::swapped_disks::OtherDisk;
 use super::{Action, World};
 use crate::disk::SimDisk;
 
@@ -89,6 +90,8 @@ impl DueCut {
 
 pub struct Machine {
     pub disk: SimDisk,
+    pub incarnation: Incarnation,
+    pub other_disk: Option<OtherDisk>,
     pub process: Option<Process>,
     pub is_on: bool,
     pub paused_until: Option<u64>,
@@ -126,9 +129,11 @@ pub struct DiskTrouble {
 }
 
 impl Machine {
-    pub fn new(wall_offset_ms: i64) -> Self {
+    pub fn new(broker: usize, wall_offset_ms: i64) -> Self {
         Self {
             disk: SimDisk::new(),
+            incarnation: incarnation(broker),
+            other_disk: None,
             process: None,
             is_on: true,
             paused_until: None,
@@ -217,8 +222,12 @@ impl World {
     }
 
     fn make_shard(&self, broker: usize, shard: u16, shards: u16, seed: u64) -> ShardSim {
-        let mut config =
-            ShardConfig::new(ShardId(shard), shards, ClusterId(77), incarnation(broker));
+        let mut config = ShardConfig::new(
+            ShardId(shard),
+            shards,
+            ClusterId(77),
+            self.machines[broker].incarnation,
+        );
         // A write that the disk has lost looks like an old copy of its file.
         config.accepts_lost_files = self.plan.theme == Theme::Medium;
         config.directories = self.plan.directories;

@@ -34,6 +34,7 @@ mod sectors;
 mod security;
 mod shards;
 mod streams;
+mod swapped_disks;
 
 use std::collections::VecDeque;
 
@@ -211,7 +212,7 @@ impl World {
             trace: Trace::new(keep_lines),
             counts: Counts::default(),
             checks: Checks::new(brokers, plan.replicas),
-            machines: (0..brokers).map(|_| Machine::new(WALL_START_MS)).collect(),
+            machines: (0..brokers).map(|broker| Machine::new(broker, WALL_START_MS)).collect(),
             network: Network::default(),
             aimed: Vec::new(),
             streams: Vec::new(),

@@ -45,6 +45,9 @@ impl World {
                 Ok(report) => {
                     self.line(|| format!("broker {} reports to {to}: {report:?}", from.0));
                     self.checks.readers.on_report(from.0, self.now, &report);
+                    if self.machines[from.0].life() == Some(from.1) {
+                        self.check(self.check_report_of_successor(from.0, &report));
+                    }
                     self.aim(aim::moment_of_report(&report), from.0, to);
                 }
                 Err(error) => self.cannot_be_read(from.0, kind, &format!("{error:?}")),

@@ -1,6 +1,7 @@
 //! Draws the sizes, the workload and the faults of a seed, for a single broker or a cluster. Small sizes, so that limits
 //! are reached soon.
 
+mod empty_disk;
 mod faults;
 mod growth;
 mod healing;
@@ -168,6 +169,10 @@ pub enum FaultKind {
         loss: Loss,
         after_stop: bool,
     },
+    /// The machine loses power, and starts with its other disk. The first time that one is empty.
+    SwapDisk {
+        broker: usize,
+    },
     /// Every copy of a committed batch is corrupted.
     CorruptEverywhere,
     /// Some committed batches are corrupted on each disk, different ones on each.
@@ -276,6 +281,7 @@ impl FaultKind {
             Self::CorruptApart => "fault rot on each disk",
             Self::CopyFiles { .. } => ".backups made",
             Self::LoseFiles { .. } => ".fault lost files planned",
+            Self::SwapDisk { .. } => "fault swapped disk",
             Self::Pause { .. } => "fault pause",
             Self::Restart { .. } => "fault restart",
             Self::StallDisk { .. } => "fault stalled disk",
@@ -491,6 +497,9 @@ impl Plan {
         }
         if seed % 16 == 14 {
             return Self::lost_files(seed, brokers, length);
+        }
+        if seed % 16 == 13 && brokers > 1 {
+            return Self::empty_disk(seed, brokers, length);
         }
         let mut random = Random::new(seed ^ 0x000f_1ee7 ^ ((brokers as u64) << 56));
         if brokers == 1 {

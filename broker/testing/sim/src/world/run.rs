@@ -59,6 +59,7 @@ pub fn seeds_until_caught(
     (0..bound).find_map(|count| {
         let draw = if Bug::GROWTH.contains(&bug) { Plan::growth } else { Plan::draw };
         let draw = if Bug::HEALING.contains(&bug) { Plan::healing } else { draw };
+        let draw = if Bug::EMPTY_DISKS.contains(&bug) { Plan::empty_disk } else { draw };
         let plan = draw(first + count, brokers, length_default(brokers));
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };

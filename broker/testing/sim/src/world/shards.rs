@@ -108,6 +108,7 @@ impl World {
         let checked = metadata.on_view(broker, state);
         let checked = checked.and_then(|()| commits.on_view(state, disks));
         self.check(checked);
+        self.upset_first_copy(broker);
         if self.plan.grows {
             self.watch_placement(broker, shard);
         }

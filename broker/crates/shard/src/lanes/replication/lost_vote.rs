@@ -8,6 +8,8 @@
 //! It also records the epoch as accepted, since it may have been. Then it keeps the entries that it took in that epoch,
 //! reports its unreadable entries with it, and does not begin to lead it a second time.
 //!
+//! A replica on empty data directories that have replaced lost ones is in the same position.
+//!
 //! Two kinds of logs get a vote this way without having lost one. A log that has come from another disk has made its last
 //! promise before the metadata switched to it. A log that had one copy has numbered its epochs itself, perhaps beyond the metadata.
 
@@ -33,7 +35,9 @@ impl Lane {
         }
 
         let is_outdated = |vote: Vote| self.log.is_vote_outdated(vote.promised, vote.accepted);
-        let is_new = self.log.next_lsn() == Lsn(0) && !is_outdated(Vote::default());
+        let is_new = self.log.next_lsn() == Lsn(0)
+            && !is_outdated(Vote::default())
+            && !cx.is_inherited(self.id);
         match *stored {
             StoredVote::Pending => context.vote.retry_creation(cx),
             StoredVote::Read(vote)

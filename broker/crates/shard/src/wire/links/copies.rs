@@ -4,10 +4,12 @@
 //! process still holds its link. So a new process is refused until that link ends, or the metadata registers it.
 //!
 //! The link of a host that has lost power ends within seconds. A process that is refused for longer is a copy. It gives
-//! up, since it would otherwise get in at the next restart of its original.
+//! up, since it would otherwise get in at the next restart of its original. So does an empty disk under the number of a
+//! running broker.
 
 use corelog_api::Refusal;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::admission::AdmissionWait;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
@@ -48,7 +50,8 @@ impl Links {
 
     /// Shard 0 of another broker has refused this one. Returns true once it is certain that this broker is a copy.
     pub fn count_refusal(&mut self, by: BrokerId, error: &ErrorReply) -> bool {
-        let is_as_copy = [OUTDATED, STILL_RUNNING].iter().any(|it| error.message == it.message);
+        let is_as_copy = [OUTDATED, STILL_RUNNING].iter().any(|it| error.message == it.message)
+            || error.message.contains(AdmissionWait::FormerRuns.reason());
         let Some(link) = self.links.get_mut(&(by, ShardId(0))).filter(|_| is_as_copy) else {
             return false;
         };

@@ -80,7 +80,7 @@ impl Links {
             Role::Client => None,
             Role::Peer { broker, shard } => {
                 let place = (broker, shard);
-                if self.incoming.get(&place) == Some(&conn) {
+                if self.incoming.get(&place).is_some_and(|incoming| incoming.conn == conn) {
                     self.incoming.remove(&place);
                 }
                 None
@@ -134,6 +134,7 @@ impl Connections {
             return;
         };
         let Some(conn) = conn else {
+            link.rejection = None;
             link.try_next_address();
             return self.links.schedule_redial(cx, place);
         };

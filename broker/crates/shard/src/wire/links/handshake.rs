@@ -1,31 +1,35 @@
 //! Handshake between brokers: both sides identify themselves before any other message.
 //!
-//! It keeps out brokers of other clusters, removed brokers, and brokers with a replaced or outdated disk. Such a disk
-//! may have lost votes, so the broker could vote twice. [`copies`](super::copies) keeps out a second process of a broker.
+//! It keeps out brokers of other clusters, removed brokers, and brokers whose disks are outdated, retired or not
+//! admitted yet. Such disks may lack votes, so the broker could vote twice. [`copies`](super::copies) keeps out a second process of a broker.
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_base::limits::{ADMISSIONS_VERSION, KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::admission::AdmissionWait;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{
-    PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation, common_peer_version,
+    PEER_VERSION, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation,
+    UNDECIDED_PEER_VERSION, common_peer_version,
 };
 
 use super::copies::{OUTDATED, STILL_RUNNING};
-use super::{LinkState, Links, PeerShard};
+use super::{Incoming, LinkState, Links, PeerShard};
+use crate::Cx;
 use crate::wire::Connections;
 use crate::wire::session::{Phase, Role};
-use crate::{Cx, ShardConfig};
 
 /// Maximum number of rejection reasons that a process logs.
 const REFUSALS_LOGGED_MAX: usize = 16;
 
-fn identity(config: &ShardConfig) -> PeerIdentity {
+fn identity(cx: &Cx<'_>) -> PeerIdentity {
+    let config = &*cx.config;
     PeerIdentity {
         cluster: config.cluster,
         broker: config.broker,
@@ -34,12 +38,13 @@ fn identity(config: &ShardConfig) -> PeerIdentity {
         shard: config.shard,
         shards: config.shards,
         age: config.age,
+        admitted_at: cx.view.state().admitted_at(config.broker, config.incarnation).unwrap_or(0),
     }
 }
 
 /// Whether the broker's disks are an old copy, by the age recorded in the metadata.
 pub(super) fn has_stale_disks(view: &View, from: &PeerIdentity) -> bool {
-    let known = view.broker(from.broker);
+    let known = view.broker(from.broker).filter(|known| known.incarnation == from.incarnation);
     known.is_some_and(|known| known.is_disk_rollback(from.life, from.age))
 }
 
@@ -62,12 +67,13 @@ impl Links {
         if from.broker == cx.config.broker {
             return refuse("the dialed broker has the same id");
         }
-        if is_gone {
+        if is_gone && from.admitted_at <= cx.view.version() {
             return Err(REMOVED);
         }
-        if self.known_incarnation(cx, from.broker).is_some_and(|known| known != from.incarnation) {
+        if self.has_other_disks(cx, from) {
             return refuse(
-                "this broker id is registered with another data directory: its disk was replaced",
+                "another data directory has the place of this broker: put that one back, or empty this one \
+                 so that it copies its data again. `corelogd recover` still accepts its files",
             );
         }
         if has_stale_disks(cx.view, from) {
@@ -78,9 +84,86 @@ impl Links {
         {
             return refuse("too many brokers");
         }
-        let before = self.known_identities.insert(from.broker, *from);
+
+        let before = self.known_identities.get(&from.broker).copied();
+        let before = before.filter(|before| before.incarnation == from.incarnation);
+        // A shard without a view reports no admission.
+        let admitted_at = before.map_or(0, |before| before.admitted_at).max(from.admitted_at);
+        self.known_identities.insert(from.broker, PeerIdentity { admitted_at, ..*from });
+        if admitted_at > cx.view.version() {
+            // Links to the former incarnation end, and a removed broker is dialed again.
+            self.invalidate_links();
+        }
+
         // Handshakes can arrive out of order. A lower age marks an older process.
         Ok(before.is_none_or(|before| before.life != from.life && before.age <= from.age))
+    }
+
+    /// The incarnation that this shard has met under this number, if the view is too old to have its admission.
+    ///
+    /// It is believed, because it may be the controller leader, from which alone this broker can get a newer view.
+    pub fn unknown_successor(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<&PeerIdentity> {
+        self.known_identities.get(&broker).filter(|met| met.admitted_at > cx.view.version())
+    }
+
+    /// Whether another incarnation than this one stands for the broker.
+    pub(super) fn has_other_disks(&self, cx: &Cx<'_>, from: &PeerIdentity) -> bool {
+        if let Some(met) = self.unknown_successor(cx, from.broker) {
+            return from.incarnation != met.incarnation && from.admitted_at <= met.admitted_at;
+        }
+        if from.admitted_at > cx.view.version() {
+            return false;
+        }
+
+        let state = cx.view.state();
+        let admitted_at = state
+            .incarnation_of(from.broker)
+            .and_then(|known| state.admitted_at(from.broker, known));
+        if admitted_at.is_some() && is_planted(Bug::RetiredDiskAccepted) {
+            return false;
+        }
+
+        // A claim that arrives very late can admit an incarnation again, after it has been filled and retired.
+        let is_admitted_twice =
+            from.admitted_at > 0 && admitted_at.is_some_and(|at| at != from.admitted_at);
+        is_admitted_twice
+            || self
+                .known_incarnation(cx, from.broker)
+                .is_some_and(|known| known != from.incarnation)
+    }
+
+    /// Whether the hello is from empty data directories of this cluster that cannot take part without an admission.
+    pub fn needs_admission(&self, cx: &Cx<'_>, hello: &PeerHello, is_gone: bool) -> bool {
+        let from = &hello.from;
+        let is_other_member = from.cluster == cx.config.cluster && from.broker != cx.config.broker;
+        matches!(hello.claim, PeerClaim::Empty | PeerClaim::EmptyAcceptingLoss)
+            && cx.config.is_clustered()
+            && is_other_member
+            && (is_gone || self.has_other_disks(cx, from))
+    }
+
+    /// Forgets an earlier handshake with other disks of this broker. For a shard that has counted no vote of them.
+    pub fn forget_other_disks(&mut self, from: &PeerIdentity) {
+        let met = self.known_identities.get(&from.broker);
+        if met.is_some_and(|met| met.incarnation != from.incarnation && met.admitted_at == 0) {
+            self.known_identities.remove(&from.broker);
+        }
+    }
+
+    /// Lets all further hellos ask for an admission, while this broker has no metadata. False if they do so already.
+    pub fn begin_claiming(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_claiming, true)
+    }
+
+    fn claim(&self, cx: &Cx<'_>) -> PeerClaim {
+        match (self.is_claiming && cx.view.version() == 0, cx.config.accepts_lost_files) {
+            (false, _) if cx.view.state().settings().version >= ADMISSIONS_VERSION => {
+                PeerClaim::HasData
+            }
+            (false, _) => PeerClaim::None,
+            (true, false) => PeerClaim::Empty,
+            (true, true) => PeerClaim::EmptyAcceptingLoss,
+        }
     }
 
     /// The incarnation that a broker must have, if known.
@@ -89,10 +172,10 @@ impl Links {
     /// still vote: the one from the first handshake with this process, since they may have voted. Brokers that are
     /// joining have not voted, so their disks may still be replaced.
     fn known_incarnation(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<Incarnation> {
-        if let Some(record) = cx.view.broker(broker) {
-            return Some(record.incarnation);
-        }
         let state = cx.view.state();
+        if let Some(incarnation) = state.incarnation_of(broker) {
+            return Some(incarnation);
+        }
         let mut listed = cx.config.cluster_brokers.iter();
         // All founders have registered before lanes exist.
         let begins = state.lanes().is_empty() && listed.any(|(id, _)| *id == broker);
@@ -110,18 +193,27 @@ impl Links {
                 %broker,
                 "the other broker is in another cluster of the same `cluster.id`, and the two \
                  take no part with each other: start the one that has nothing yet with an empty \
-                 data directory and `cluster.join = true`"
+                 data directory"
             );
         }
         can_share
     }
 
-    /// Logs why another broker rejected this one. Each reason once.
-    pub fn log_refusal(&mut self, by: BrokerId, error: &ErrorReply) {
-        let refusals = &mut self.refusals;
-        if refusals.len() < REFUSALS_LOGGED_MAX && refusals.insert(error.message.clone()) {
-            let reason = &error.message;
-            tracing::error!(%by, %reason, "another broker rejected this one");
+    /// Notes why another broker has rejected this one, and logs each reason once.
+    pub fn on_rejected(&mut self, place: PeerShard, error: &ErrorReply) {
+        let (by, reason) = (place.0, &error.message);
+        if let Some(link) = self.links.get_mut(&place) {
+            link.rejection = Some(reason.clone());
+        }
+
+        if self.refusals.len() >= REFUSALS_LOGGED_MAX || !self.refusals.insert(reason.clone()) {
+            return;
+        }
+        match error.code {
+            ErrorCode::Recovering => {
+                tracing::warn!(%by, %reason, "this broker is not admitted yet")
+            }
+            _ => tracing::error!(%by, %reason, "another broker rejected this one"),
         }
     }
 }
@@ -129,7 +221,8 @@ impl Links {
 impl Connections {
     /// Sends this broker's identity to the broker that was dialed.
     pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, conn: Conn) {
-        let hello = PeerHello { version: PEER_VERSION, from: identity(cx.config) };
+        let hello =
+            PeerHello { version: PEER_VERSION, from: identity(cx), claim: self.links.claim(cx) };
         self.send_bytes(cx, conn, &hello.encode_frame());
     }
 
@@ -156,6 +249,21 @@ impl Connections {
         self.close(cx, conn, true);
     }
 
+    /// Refuses a broker with empty data directories for now. That broker logs the reason, and dials again.
+    pub fn defer_claim(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        wait: AdmissionWait,
+    ) {
+        cx.counters.peer_hellos_refused += 1;
+        let reason = format!("the empty data directory waits {}: {}", wait.reason(), wait.advice());
+        let error = ErrorReply::new(ErrorCode::Recovering, ticket.tag, &reason);
+        self.send_error(cx, conn, ticket.number, &error);
+        self.close(cx, conn, true);
+    }
+
     /// An inbound connection claims to be from a broker of this cluster: accepts or refuses it. Returns whether it is
     /// from a new process of that broker. `is_gone`: the broker was removed, and its vote is not needed.
     pub fn on_peer_hello(
@@ -169,6 +277,7 @@ impl Connections {
     ) -> bool {
         let from = &hello.from;
         let is_second = from.cluster == cx.config.cluster
+            && from.admitted_at <= cx.view.version()
             && self.links.would_displace(cx, (from.broker, from.shard), from.life);
         let checked = match is_second {
             true => Err(STILL_RUNNING),
@@ -225,9 +334,9 @@ impl Connections {
         // Links to the broker's former process are dead, even if the network has not noticed yet.
         self.close_links_to_former_process(cx, from.broker, from.life);
         let place = (from.broker, from.shard);
-        if let Some(older) = self.links.incoming.insert(place, conn) {
+        if let Some(older) = self.links.incoming.insert(place, Incoming { conn, other: from }) {
             // Messages in flight on the older link must not arrive after messages on this one.
-            self.close(cx, older, false);
+            self.close(cx, older.conn, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
         self.forget_stranger(conn);
@@ -235,8 +344,11 @@ impl Connections {
             session.phase = Phase::Open;
         }
         let version = hello.version.min(PEER_VERSION);
-        let relation = if version == 1 { PeerRelation::Known } else { relation };
-        let reply = PeerHelloReply { version, from: identity(cx.config), relation };
+        let relation = match relation {
+            PeerRelation::Undecided if version < UNDECIDED_PEER_VERSION => PeerRelation::Joining,
+            relation => relation,
+        };
+        let reply = PeerHelloReply { version, from: identity(cx), relation };
         self.send_bytes(cx, conn, &reply.encode_frame());
     }
 
@@ -249,6 +361,7 @@ impl Connections {
         link.state = LinkState::Up { conn, other };
         link.was_up = false;
         link.refusals_as_copy = 0;
+        link.rejection = None;
         link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;

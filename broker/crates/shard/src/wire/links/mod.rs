@@ -36,7 +36,7 @@ pub(crate) struct Links {
     /// Outbound links, by destination.
     links: BTreeMap<PeerShard, Link>,
     /// Inbound links, by sender. Only the newest of each.
-    incoming: BTreeMap<PeerShard, Conn>,
+    incoming: BTreeMap<PeerShard, Incoming>,
     /// Identity that each broker gave in its last handshake with this process.
     known_identities: BTreeMap<BrokerId, PeerIdentity>,
     /// Version of the view from which `links` was computed. `None`: compute them again.
@@ -51,8 +51,16 @@ pub(crate) struct Links {
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this one. Each is logged once.
     refusals: BTreeSet<String>,
+    /// This broker has started with empty data directories, and was rejected: the cluster knows its number with former ones.
+    is_claiming: bool,
     /// The shards to which transactions have sent messages. They need not share a lane with this one.
     demanded: BTreeSet<PeerShard>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Incoming {
+    conn: Conn,
+    other: PeerIdentity,
 }
 
 #[derive(Debug)]
@@ -70,6 +78,8 @@ struct Link {
     is_refused: bool,
     /// How often the other broker has taken this one for a copy, since the link was last up.
     refusals_as_copy: u32,
+    /// Why the other broker has rejected the last attempt.
+    rejection: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,6 +112,7 @@ impl Default for Links {
             control: Vec::new(),
             announced_addresses: BTreeMap::new(),
             refusals: BTreeSet::new(),
+            is_claiming: false,
             demanded: BTreeSet::new(),
         }
     }
@@ -157,6 +168,11 @@ impl Links {
         let refused =
             self.links.iter().filter(|((_, shard), link)| *shard == ShardId(0) && link.is_refused);
         refused.map(|((broker, _), _)| *broker).collect()
+    }
+
+    /// A broker that rejects this one, and its reason.
+    pub fn rejection(&self) -> Option<(BrokerId, String)> {
+        self.links.iter().find_map(|((broker, _), link)| Some((*broker, link.rejection.clone()?)))
     }
 
     /// Number of established links.

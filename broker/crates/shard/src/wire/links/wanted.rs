@@ -9,6 +9,7 @@ use corelog_base::limits::REDIAL_MS_MIN;
 use corelog_controller::NO_ADDRESS;
 use corelog_controller::view::lane_shard;
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::peer::PeerIdentity;
 
 use super::handshake::has_stale_disks;
 use super::{Link, LinkState, Links, PeerShard};
@@ -81,16 +82,21 @@ impl Links {
         self.links.keys().filter(|place| !wanted.contains_key(place)).copied().collect()
     }
 
-    /// Connections to brokers that were removed, or whose disks turned out to be an old copy after their handshake.
+    /// Connections to brokers that were removed, or whose disks turned out to be retired or an old copy after their
+    /// handshake.
     pub fn outdated(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> Vec<Conn> {
-        let is_copy =
-            |id| self.known_identities.get(&id).is_some_and(|met| has_stale_disks(cx.view, met));
-        let inbound = self.incoming.iter().filter(|((id, _), _)| is_gone(*id) || is_copy(*id));
+        let is_outdated = |other: &PeerIdentity| {
+            has_stale_disks(cx.view, other) || self.has_other_disks(cx, other)
+        };
+        let inbound = self
+            .incoming
+            .values()
+            .filter(|incoming| is_gone(incoming.other.broker) || is_outdated(&incoming.other));
         let outbound = self.links.values().filter_map(|link| match &link.state {
-            LinkState::Up { conn, other } if has_stale_disks(cx.view, other) => Some(conn),
+            LinkState::Up { conn, other } if is_outdated(other) => Some(*conn),
             _ => None,
         });
-        inbound.map(|(_, conn)| conn).chain(outbound).copied().collect()
+        inbound.map(|incoming| incoming.conn).chain(outbound).collect()
     }
 
     /// Adds links that are missing, and updates the addresses of all.
@@ -105,6 +111,7 @@ impl Links {
                 was_up: false,
                 is_refused: false,
                 refusals_as_copy: 0,
+                rejection: None,
             };
             let link = self.links.entry(place).or_insert_with(new);
             if link.addresses != addresses {

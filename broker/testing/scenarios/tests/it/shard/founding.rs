@@ -1,4 +1,4 @@
-//! A single broker becomes a cluster when others join it. It rejects founders of a new cluster.
+//! A single broker becomes a cluster when others join it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -47,30 +47,18 @@ fn brokers_can_join_a_former_single_broker_that_lists_itself() {
 }
 
 #[test]
-fn former_single_broker_rejects_brokers_that_found_another_cluster() {
+fn brokers_set_up_to_found_a_cluster_with_a_former_single_broker_join_it() {
     let (mut story, settings) = alone();
     story.cluster.kill(0);
     settings.set(lists_three);
-    // The two new brokers are a majority of three, and found a cluster without the first one.
+    // The two new brokers are a majority of three, but wait for the answer of the first one.
     story.cluster.join(&[0]);
     story.cluster.join(&[0]);
     story.cluster.pass(Nanos::from_secs(5));
+    assert_eq!(story.cluster.metadata_leader(), None);
+
     story.cluster.restart(0);
     story.cluster.pass(Nanos::from_secs(5));
-    story.run_under_load(100);
-    for broker in 0..3 {
-        assert_eq!(story.cluster.links_up(broker, 0), usize::from(broker > 0) as u64);
-    }
-    assert_eq!(story.members(0), (ids(&[1]), vec![]));
-    story.check();
-
-    // The error message recommends this to both brokers. The first one keeps running.
-    settings.set(|_| {});
-    for joins in [1, 2] {
-        story.cluster.kill(joins);
-        story.cluster.restart_wiped(joins);
-    }
-    story.run_under_load(100);
     assert_eq!(story.members(0), (ids(&[1, 2, 3]), vec![]));
     story.cluster.kill(2);
     story.run_under_load(40);

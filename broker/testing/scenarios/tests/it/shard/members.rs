@@ -321,17 +321,13 @@ fn removed_broker_refuses_clients_and_cannot_return() {
             let again = story.ask(asked, remove.clone(), false);
             assert_eq!(again, Err(FailedPrecondition::UnknownBroker { broker }));
         }
-        // The removed broker returns with its disk and then with an empty one. It learns each time that it was removed.
+        // The removed broker returns with its disk, and learns again that it was removed.
         story.cluster.kill(goes);
         story.run_under_load(10);
         story.cluster.restart(goes);
         story.run_under_load(40);
         assert!(story.is_out(goes));
         assert_eq!(story.refusal_of(goes), Some(ErrorCode::BrokerRemoved));
-        story.cluster.kill(goes);
-        story.cluster.restart_wiped(goes);
-        story.run_under_load(40);
-        assert!(story.is_out(goes));
         assert_eq!(story.cluster.links_up(goes, 0), 0);
         for &asked in &stay {
             assert_eq!(story.status(asked).brokers.len(), 3);
@@ -362,39 +358,6 @@ fn dead_broker_is_replaced_by_a_broker_with_another_id() {
     story.cluster.kill(next);
     story.run_under_load(60);
     story.check();
-}
-
-#[test]
-fn wiped_broker_with_an_old_id_is_not_accepted() {
-    // Wipes a founder, which would found a cluster again, and a joined broker, which would join again.
-    for joined in [false, true] {
-        let mut story = Story::with_a_fourth(&[0, 1, 2]);
-        let controller_leader = story.metadata_leader();
-        let wiped = if joined { 3 } else { (0..3).find(|at| *at != controller_leader).unwrap() };
-        story.cluster.kill(wiped);
-        story.run_under_load(20);
-        let incarnation =
-            story.status(controller_leader).broker(number(wiped)).unwrap().incarnation;
-        story.cluster.restart_wiped(wiped);
-        story.run_under_load(60);
-        let reported = story.status(controller_leader);
-        let reported = reported.broker(number(wiped)).unwrap();
-        assert_eq!((reported.is_alive, reported.incarnation), (Some(false), incarnation));
-        assert_eq!(story.cluster.links_up(wiped, 0), 0);
-        assert_eq!(story.version(wiped), 0, "it knows nothing");
-        assert!(!story.is_out(wiped), "it was not removed");
-        if !joined {
-            // The metadata leader has only its own vote, since a wiped broker must not vote.
-            let other = (0..3).find(|at| *at != controller_leader && *at != wiped).unwrap();
-            story.cluster.kill(other);
-            story.cluster.pass(Nanos::from_secs(3));
-            let leads = |at: usize| story.cluster.shard(at).is_leading_metadata();
-            assert!(!leads(controller_leader) && !leads(wiped) && !leads(3));
-            story.cluster.restart(other);
-        }
-        story.run_under_load(60);
-        story.check();
-    }
 }
 
 #[test]

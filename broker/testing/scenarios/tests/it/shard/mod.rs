@@ -12,6 +12,7 @@ mod copies;
 mod data;
 mod dead_letters;
 mod delete_records;
+mod empty_disks;
 mod fetch_sessions;
 mod follower_fetch;
 mod forwarding;

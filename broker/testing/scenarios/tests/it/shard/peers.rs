@@ -7,7 +7,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::message::{ErrorReply, Hello, Status, StatusReply};
-use corelog_protocol::peer::{PEER_VERSION, PeerHello, PeerHelloReply, PeerIdentity};
+use corelog_protocol::peer::{PEER_VERSION, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity};
 use corelog_shard::event::Event;
 use corelog_shard::test_access::Intervention;
 use corelog_sim::cluster::{Cluster, Said, address, number};
@@ -201,8 +201,9 @@ fn hello(broker: u32) -> PeerHello {
         shard: ShardId(0),
         shards: 1,
         age: 0,
+        admitted_at: 0,
     };
-    PeerHello { version: PEER_VERSION, from }
+    PeerHello { version: PEER_VERSION, from, claim: PeerClaim::None }
 }
 
 fn lone_member() -> World {
@@ -237,7 +238,7 @@ fn invalid_broker_handshakes_are_refused() {
     let bad = |change: fn(&mut PeerHello)| {
         let mut hello = hello(2);
         change(&mut hello);
-        hello.encode_frame().to_vec()
+        hello.encode_frame()
     };
     let mut world = lone_member();
     let used = world.nodes[0].memory.used_bytes();
@@ -245,7 +246,6 @@ fn invalid_broker_handshakes_are_refused() {
     for (bytes, code) in [
         (bad(|hello| hello.version = PEER_VERSION + 2), ErrorCode::Unsupported),
         (bad(|hello| hello.from.cluster = ClusterId(1)), ErrorCode::WrongCluster),
-        (bad(|hello| hello.from.incarnation = Incarnation(51)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.broker = BrokerId(1)), ErrorCode::WrongCluster),
         (frame(FrameKind::PeerHello, 5, b"garbage", b""), ErrorCode::Malformed),
         (frame(FrameKind::PeerHello, 5, &[0; 48], b""), ErrorCode::Malformed),

@@ -1,0 +1,144 @@
+//! When empty data directories may take the place of a broker's former ones. Pure.
+//!
+//! A broker is a number, and each set of its data directories is one *incarnation* of that number. To *admit* a new
+//! incarnation *retires* the former one for good. So the former one must be silent, and no quorum may need it.
+//!
+//! ```text
+//! hello with a claim ─► admitted ─► registered ─► gets a snapshot with that registration, and votes on the metadata
+//!                                             └─► copies each lane, and then counts in that lane's elections
+//! ```
+//! Admission and registration are two commands. The entry of the second one tells each voter, durably, that the first
+//! one is committed. So a quorum rejects the former incarnation before the new one votes.
+
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::ADMISSIONS_VERSION;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{BrokerId, Incarnation};
+
+use super::command::Command;
+use super::lane::{LaneRecord, LaneReplica};
+use super::membership::member_id;
+use super::operation::LiveCluster;
+use super::state::{Outcome, State};
+use super::supervision::PROGRESS_VALID_FOR;
+
+/// How long the former incarnation must have been unreachable. No valid progress report is then from its time.
+const SILENCE_MIN: Nanos = Nanos::from_secs(5);
+
+const _: () = assert!(SILENCE_MIN.0 > PROGRESS_VALID_FOR.0);
+
+/// Why empty directories are not admitted yet, as far as any broker can tell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AdmissionWait {
+    OldClusterVersion,
+    FormerRuns,
+    NoMetadataQuorum,
+    NoLaneQuorum,
+    /// Only the controller leader knows whether anything is in the way.
+    Pending,
+}
+
+impl AdmissionWait {
+    /// `is_linked`: this broker has a link to the former incarnation. `has_leader`: it knows a controller leader.
+    pub fn of(state: &State, id: BrokerId, is_linked: bool, has_leader: bool) -> Self {
+        let needs_it = |lane: &LaneRecord| {
+            lane.replica(id).is_some() && (!lane.is_replicated() || lane.leader.is_none())
+        };
+        if is_linked {
+            Self::FormerRuns
+        } else if !has_leader {
+            Self::NoMetadataQuorum
+        } else if state.settings().version < ADMISSIONS_VERSION {
+            Self::OldClusterVersion
+        } else if state.lanes().iter().any(needs_it) {
+            Self::NoLaneQuorum
+        } else {
+            Self::Pending
+        }
+    }
+
+    /// Continues the words "the empty data directory waits".
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::OldClusterVersion => "for cluster version 3",
+            Self::FormerRuns => "while another broker with its number runs",
+            Self::NoMetadataQuorum => "because the metadata has no quorum without the former one",
+            Self::NoLaneQuorum => "because a lane has no quorum without the former one",
+            Self::Pending => {
+                "until the former one has been silent for 5 s, and the other replicas have caught up"
+            }
+        }
+    }
+
+    pub const fn advice(self) -> &'static str {
+        match self {
+            Self::OldClusterVersion => {
+                "run `corelog cluster upgrade`, or replace the broker by one with a new number"
+            }
+            Self::FormerRuns => "give this broker another number, or stop the other one",
+            Self::NoMetadataQuorum => {
+                "start the other brokers, or put the former disks back; if most are lost for good, see \
+                 `corelogd recover --help`"
+            }
+            Self::NoLaneQuorum => {
+                "start the other brokers, or put the former disk back; to give up the records that only \
+                 it had, start this broker once with --accept-lost-files"
+            }
+            Self::Pending => "keep the other brokers running: it then copies its data by itself",
+        }
+    }
+}
+
+/// Returns the command that admits this incarnation, if the controller leader finds that possible now.
+/// `accepts_loss`: the operator gives up the records that only the former one had.
+pub(super) fn command(
+    state: &State,
+    id: BrokerId,
+    incarnation: Incarnation,
+    accepts_loss: bool,
+    cluster: LiveCluster<'_>,
+) -> Result<Command, Outcome> {
+    // The broker repeats its claim until its hello is accepted.
+    if state.incarnation_of(id) == Some(incarnation) {
+        return Err(Outcome::Applied);
+    }
+
+    // The metadata has a quorum without the former incarnation if this command is committed while that one is silent.
+    let is_possible = if state.is_removed(id) {
+        !cluster.members.all().contains(&member_id(id))
+    } else {
+        let is_unneeded = |lane| has_quorum_without(lane, id, cluster);
+        let skips_lanes = accepts_loss || is_planted(Bug::DiskRetiredWithoutQuorum);
+        state.incarnation_of(id).is_some()
+            && cluster.failover.brokers.is_unreachable_for(id, SILENCE_MIN, cluster.now)
+            && (skips_lanes || state.lanes().iter().all(is_unneeded))
+    };
+    match is_possible && state.settings().version >= ADMISSIONS_VERSION {
+        true => Ok(Command::BrokerAdmit { id, incarnation }),
+        false => Err(Outcome::Invalid),
+    }
+}
+
+/// True if the broker counts in no quorum of the lane, or if a quorum of the other replicas has caught up.
+fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>) -> bool {
+    let LiveCluster { failover, now, .. } = cluster;
+    let previous = lane.previous_replicas.as_deref().unwrap_or_default();
+    if lane.replicas.iter().chain(previous).all(|replica| replica.broker != id) {
+        return true;
+    }
+    let Some(progress) = failover.progress(lane, now) else { return false };
+    // The former incarnation was silent by then, so it has acknowledged nothing above.
+    let Some(needed) = failover.earlier_end(lane.id) else { return false };
+
+    let has_caught_up = |replica: &&LaneReplica| {
+        let broker = replica.broker;
+        let follows = progress
+            .follower(broker)
+            .is_some_and(|follower| follower.is_caught_up && follower.durable >= needed);
+        broker != id
+            && failover.brokers.is_reachable(broker, now)
+            && (follows || lane.leader_id() == Some(broker))
+    };
+    previous.is_empty()
+        && lane.replicas.iter().filter(has_caught_up).count() > lane.replicas.len() / 2
+}

@@ -1,0 +1,319 @@
+//! Brokers start with empty disks under numbers that the cluster knows. They copy their data with no command, or wait.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_base::io::time::Nanos;
+use corelog_base::planted::{self, Bug};
+use corelog_controller::admission::AdmissionWait;
+use corelog_protocol::frame::FrameKind;
+use corelog_protocol::ids::BrokerId;
+use corelog_protocol::message::Operation;
+use corelog_shard::ShardConfig;
+use corelog_sim::cluster::{Backup, Cluster, address, number};
+
+use super::leadership_transfer::Story;
+use super::members::ids;
+
+/// More than an admission and the copy of a few records take.
+const ADMISSION: Nanos = Nanos::from_secs(9);
+
+impl Story {
+    fn with_records(cluster: Cluster, partitions: u32) -> Self {
+        let mut story = Self::with(cluster, partitions);
+        story.run_under_load(5);
+        story.cluster.pass(Nanos::from_secs(1));
+        story
+    }
+
+    /// Kills the broker and starts it with an empty disk. Returns the former one.
+    fn empty_disk_of(&mut self, broker: usize) -> Backup {
+        self.cluster.kill(broker);
+        let former = self.cluster.back_up(broker);
+        self.cluster.restart_wiped(broker);
+        former
+    }
+
+    fn put_back(&mut self, broker: usize, disk: &Backup) {
+        self.cluster.kill(broker);
+        self.cluster.restart_with(broker, disk);
+    }
+
+    /// Whether the broker has metadata with the registration of its process.
+    fn is_registered(&self, broker: usize) -> bool {
+        let shard = self.cluster.shard(broker);
+        shard.config().is_view_caught_up(shard.view())
+    }
+
+    /// The brokers that wait with empty disks, as the health of this broker sees them.
+    fn waiting(&self, asked: usize) -> Vec<(BrokerId, AdmissionWait)> {
+        self.cluster.shard(asked).waiting_claims(self.cluster.now())
+    }
+}
+
+#[test]
+fn every_disk_is_replaced_in_turn_and_no_record_is_lost() {
+    let mut story = Story::with_records(Cluster::with(&[1, 2, 1], |_| {}), 4);
+    for broker in [0, 1, 2, 0] {
+        story.empty_disk_of(broker);
+        story.cluster.pass(ADMISSION);
+        assert!(story.is_registered(broker), "broker {broker}");
+    }
+
+    // The disk that was replaced last is needed for every quorum.
+    story.cluster.kill(1);
+    story.cluster.pass(Nanos::from_secs(3));
+    story.check();
+}
+
+#[test]
+fn former_disk_returns_before_its_retirement() {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    let former = story.empty_disk_of(2);
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!(story.waiting(0), [(number(2), AdmissionWait::Pending)]);
+
+    story.put_back(2, &former);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(2));
+    assert_eq!(story.waiting(0), []);
+    story.check();
+}
+
+/// Returns the links that a retired disk gets.
+fn links_of_retired_disk() -> u64 {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    let former = story.empty_disk_of(2);
+    story.cluster.pass(ADMISSION);
+    story.put_back(2, &former);
+    story.cluster.pass(ADMISSION);
+    story.cluster.links_up(2, 0)
+}
+
+#[test]
+fn retired_disk_is_rejected_although_its_successor_is_down() {
+    assert_eq!(links_of_retired_disk(), 0);
+    assert_eq!(planted::with(Bug::RetiredDiskAccepted, links_of_retired_disk), 2);
+}
+
+/// Starts an empty disk under the number of the running broker 3, which is killed after `overlap`. Returns whether the
+/// empty disk takes its place.
+fn twin_takes_over(overlap: Nanos) -> bool {
+    // The fourth process has the number of the third, at an address of its own.
+    let cluster = Cluster::with(&[1, 1, 1], |config| {
+        if config.broker == number(3) {
+            config.broker = number(2);
+            config.cluster_brokers =
+                [(0, 0), (1, 1), (2, 3)].map(|(id, at)| (number(id), Some(address(at)))).into();
+        }
+    });
+    let mut story = Story::with_records(cluster, 3);
+    let twin = story.cluster.join(&[0, 1]);
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!(story.waiting(0), [(number(2), AdmissionWait::FormerRuns)]);
+
+    story.cluster.pass(overlap);
+    assert!(story.is_registered(2) && !story.is_registered(twin));
+    assert_eq!(story.cluster.links_up(2, 0), 2);
+
+    story.cluster.kill(2);
+    story.cluster.pass(ADMISSION);
+    story.is_registered(twin)
+}
+
+#[test]
+fn empty_disk_at_another_address_takes_over_once_the_former_broker_has_ended() {
+    assert!(twin_takes_over(Nanos(0)));
+}
+
+#[test]
+fn empty_disk_beside_a_running_broker_gives_up() {
+    assert!(!twin_takes_over(Nanos::from_secs(17)));
+}
+
+/// Two of three brokers lose their disks. Returns whether they have elected a controller leader.
+fn empty_majority_elects() -> bool {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    story.cluster.kill(0);
+    let former = story.empty_disk_of(1);
+    story.empty_disk_of(2);
+    story.cluster.pass(ADMISSION);
+    if story.cluster.metadata_leader().is_some() {
+        return true;
+    }
+
+    story.cluster.restart(0);
+    story.cluster.pass(ADMISSION);
+    let waiting = [1, 2].map(|broker| (number(broker), AdmissionWait::NoMetadataQuorum));
+    assert_eq!(story.waiting(0), waiting);
+    assert_eq!(story.cluster.metadata_leader(), None);
+
+    // One former disk makes a quorum, and the other broker then copies its data.
+    // It must accept that disk, although it has met an empty one under the same number.
+    story.cluster.cut(0, 2);
+    story.put_back(1, &former);
+    story.cluster.pass(Nanos::from_secs(12));
+    assert_eq!(story.cluster.links_up(1, 0), 2);
+
+    story.cluster.heal(0, 2);
+    story.cluster.pass(Nanos::from_secs(5));
+    assert!(story.is_registered(2));
+    story.check();
+    false
+}
+
+#[test]
+fn empty_majority_waits_and_does_not_start_afresh() {
+    assert!(!empty_majority_elects());
+    assert!(planted::with(Bug::EmptyDisksStartAfresh, empty_majority_elects));
+}
+
+#[test]
+fn empty_founders_do_not_start_afresh_beside_a_broker_that_they_do_not_list() {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    story.cluster.join(&[0]);
+    story.cluster.pass(Nanos::from_secs(3));
+
+    (0..3).for_each(|broker| story.cluster.kill(broker));
+    for broker in 0..3 {
+        story.cluster.restart_wiped(broker);
+        story.cluster.pass(Nanos::from_secs(2));
+    }
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!(story.cluster.metadata_leader(), None);
+}
+
+/// Of five brokers, two replicas of one lane lose their disks. Returns whether one of the empty disks is admitted.
+fn disk_needed_by_a_lane_is_retired() -> bool {
+    let mut story = Story::with_records(Cluster::new(5), 5);
+    let replicas = story.lane(story.partitions[0].1).replicas;
+    let [kept, first, second] = [0, 1, 2].map(|at| replicas[at].broker.0 as usize - 1);
+    let former = story.empty_disk_of(first);
+    story.empty_disk_of(second);
+    story.cluster.pass(Nanos::from_secs(15));
+    if story.is_registered(first) || story.is_registered(second) {
+        return true;
+    }
+    assert!(story.waiting(kept).contains(&(number(first), AdmissionWait::NoLaneQuorum)));
+
+    story.put_back(first, &former);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(second));
+    story.check();
+    false
+}
+
+#[test]
+fn disk_is_not_retired_while_a_lane_needs_it() {
+    assert!(!disk_needed_by_a_lane_is_retired());
+    assert!(planted::with(Bug::DiskRetiredWithoutQuorum, disk_needed_by_a_lane_is_retired));
+}
+
+/// The only complete replica of a lane dies while a new disk has copied nothing. Returns whether a leader is elected.
+fn empty_replica_elects() -> bool {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    let (lane, leader, other) = story.lane_away_from(2);
+    story.empty_disk_of(2);
+    story.cluster.withhold(|said| said.kind == FrameKind::PeerLane && said.to == 2);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(2));
+
+    // A restart does not make the replica look complete, although it has a manifest by then.
+    story.cluster.pass(Nanos::from_secs(6));
+    story.cluster.kill(2);
+    story.cluster.restart(2);
+    story.cluster.pass(Nanos::from_secs(2));
+
+    story.cluster.kill(leader);
+    story.cluster.pass(Nanos::from_secs(5));
+    assert!(story.cluster.metadata_leader().is_some(), "the new disk votes on the metadata");
+    if story.leader(lane) == Some(other) {
+        return true;
+    }
+
+    story.cluster.stop_withholding();
+    story.cluster.restart(leader);
+    story.cluster.pass(Nanos::from_secs(5));
+    story.check();
+    false
+}
+
+#[test]
+fn new_disk_counts_in_no_election_until_it_has_copied_the_lane() {
+    assert!(!empty_replica_elects());
+    assert!(planted::with(Bug::EmptyDiskVotes, empty_replica_elects));
+}
+
+#[test]
+fn lane_with_one_copy_waits_until_the_operator_gives_it_up() {
+    let accepts = Rc::new(Cell::new(false));
+    let of_start = Rc::clone(&accepts);
+    let cluster = Cluster::with(&[1, 1, 1], move |config| {
+        config.replicas_default = 1;
+        config.accepts_lost_files = of_start.get();
+    });
+    let mut story = Story::with_records(cluster, 3);
+    story.empty_disk_of(2);
+    story.cluster.pass(ADMISSION);
+    assert_eq!(story.waiting(0), [(number(2), AdmissionWait::NoLaneQuorum)]);
+
+    accepts.set(true);
+    story.cluster.kill(2);
+    story.cluster.restart(2);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(2));
+    story.run_under_load(1);
+    assert_eq!(story.refused, 0);
+}
+
+/// Only the brokers with new disks can tell the returning one about them.
+#[test]
+fn broker_that_missed_an_admission_follows_the_new_disk() {
+    let mut story =
+        Story::with_records(Cluster::with(&[1; 5], |config| config.replicas_default = 5), 5);
+    story.cluster.kill(0);
+    story.empty_disk_of(4);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(4));
+
+    // Every quorum now has brokers 1 and 5.
+    story.cluster.kill(1);
+    story.cluster.kill(2);
+    story.cluster.cut(0, 3);
+    story.cluster.restart(0);
+    story.cluster.pass(ADMISSION);
+    assert_eq!(story.cluster.metadata_leader(), Some(4));
+    assert!(story.is_registered(0));
+}
+
+/// As the pods of a StatefulSet: all have the same list, and none is told to join.
+fn lists_five_from_the_fourth_on(config: &mut ShardConfig) {
+    if config.broker > number(2) {
+        config.cluster_brokers = (0..5).map(|at| (number(at), Some(address(at)))).collect();
+        config.join = false;
+    }
+}
+
+#[test]
+fn cluster_grows_shrinks_and_grows_again_under_the_same_numbers() {
+    let mut story =
+        Story::with_records(Cluster::with(&[1, 1, 1], lists_five_from_the_fourth_on), 3);
+    let added = [story.cluster.join(&[0]), story.cluster.join(&[0])];
+    story.cluster.pass(Nanos::from_secs(5));
+    assert_eq!(story.members(0), (ids(&[1, 2, 3, 4, 5]), vec![]));
+
+    for broker in added {
+        story.operate(Operation::Remove { broker: number(broker) });
+        story.cluster.pass(Nanos::from_secs(3));
+    }
+    assert_eq!(story.members(0), (ids(&[1, 2, 3]), vec![]));
+
+    let [removed, _] = added.map(|broker| story.empty_disk_of(broker));
+    story.cluster.pass(ADMISSION);
+    assert_eq!(story.members(0), (ids(&[1, 2, 3, 4, 5]), vec![]));
+
+    story.put_back(added[0], &removed);
+    story.cluster.pass(ADMISSION);
+    assert_eq!(story.cluster.links_up(added[0], 0), 0, "the removed disk stays out");
+    story.check();
+}
