@@ -109,6 +109,8 @@ pub const BROKER_OPTIONS_VERSION: u16 = 3;
 pub const RELAYED_GROUPS_VERSION: u16 = 3;
 /// The first cluster version in which the controller heals the cluster, and an operator can pause that.
 pub const HEALING_VERSION: u16 = 3;
+/// The first cluster version in which the controller adds lanes for many partitions.
+pub const GROWING_LANES_VERSION: u16 = 3;
 /// The first cluster version in which empty data directories can take the place of a broker's former ones.
 pub const ADMISSIONS_VERSION: u16 = 3;
 

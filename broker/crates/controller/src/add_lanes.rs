@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::GROWING_LANES_VERSION;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::Operation;
 
@@ -57,16 +58,31 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
     Some(Operation::AddLanes { broker: broker.id, up_to })
 }
 
+/// Bounds of the lanes that are added for partitions. They are never removed, so they must fit for good.
+#[derive(Clone, Copy, Debug)]
+pub struct LaneLimits {
+    /// Mean number of lanes that a shard leads.
+    pub led_per_shard: usize,
+    /// Mean number of replicas on a shard.
+    pub replicas_per_shard: usize,
+    /// Free space that a broker needs for each new replica.
+    pub bytes_per_replica: u64,
+}
+
 /// The command that gives every shard one more lane to lead, if all lanes are full of partitions.
 ///
 /// A partition never leaves its lane. So only lanes that exist while partitions are created can carry them to the cores
-/// and brokers that come later. `per_shard_max` bounds the mean number of lanes that a shard leads.
+/// and brokers that come later.
 pub fn for_many_partitions(
     state: &State,
     observed: Observed<'_>,
-    per_shard_max: u16,
+    limits: LaneLimits,
 ) -> Option<Command> {
     let is_full = |lane: &LaneRecord| state.partition_count_of(lane.id) >= FULL_LANE_PARTITIONS;
+    // An older broker would not divide its memory anew, and a rollback could not remove the lanes.
+    if state.settings().version < GROWING_LANES_VERSION {
+        return None;
+    }
     if state.lanes().is_empty() || !state.lanes().iter().all(is_full) {
         return None;
     }
@@ -78,8 +94,15 @@ pub fn for_many_partitions(
         Some(_) => observed.candidates(state).filter(has_replicas).collect(),
         None => vec![observed.own],
     };
+    // A broker that is restarting would miss its lanes, and its rack their replicas.
+    if leaders.len() < state.brokers().filter(has_replicas).count() {
+        return None;
+    }
+
+    let per_shard_max =
+        limits.led_per_shard.min(limits.replicas_per_shard / replication_factor(state));
     let shards: usize = leaders.iter().map(|broker| usize::from(broker.shards)).sum();
-    let lanes_max = LANES_FOR_PARTITIONS_MAX.min(shards * usize::from(per_shard_max));
+    let lanes_max = LANES_FOR_PARTITIONS_MAX.min(shards * per_shard_max);
     if state.lanes().len() + shards > lanes_max {
         return None;
     }
@@ -87,7 +110,7 @@ pub fn for_many_partitions(
     // All brokers get their lanes in one command. Otherwise the next partitions would all go to the first of them.
     let first = LaneId(state.lanes().len() as u32 + 1);
     let mut grown = state.clone();
-    let mut lanes = Vec::new();
+    let mut lanes: Vec<Arc<[LaneReplica]>> = Vec::new();
     for leader in &leaders {
         let others: Vec<&BrokerRecord> =
             leaders.iter().copied().filter(|other| other.id != leader.id).collect();
@@ -97,7 +120,14 @@ pub fn for_many_partitions(
         lanes.extend(sets.iter().cloned());
         grown.apply(&Command::LanesAdd { first: LaneId(count + 1), lanes: sets });
     }
-    Some(Command::LanesAdd { first, lanes })
+
+    let has_room = |broker: &&BrokerRecord| {
+        let new = lanes.iter().filter(|set| set.iter().any(|replica| replica.broker == broker.id));
+        let needed = limits.bytes_per_replica.saturating_mul(new.count() as u64);
+        let disks = observed.usage.disks(state, broker);
+        disks.0.iter().map(|disk| disk.free_bytes).fold(0, u64::saturating_add) >= needed
+    };
+    leaders.iter().all(has_room).then_some(Command::LanesAdd { first, lanes })
 }
 
 /// Chooses replicas for all missing lanes through `up_to`, the leader first. `None` if there are too few other

@@ -19,6 +19,7 @@
 mod first_start;
 mod handler;
 mod healing;
+mod lane_growth;
 mod peers;
 mod raft_group;
 mod records;

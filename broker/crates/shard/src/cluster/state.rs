@@ -24,6 +24,7 @@ use corelog_protocol::ids::BrokerId;
 use corelog_replica::LaneReport;
 
 use super::first_start::{Claims, FirstStart};
+use super::lane_growth::LaneGrowth;
 use super::raft_group::{Group, GroupEvent};
 use super::registration::{Registration, own_record};
 use super::rejoin::Rejoin;
@@ -63,10 +64,7 @@ pub(crate) struct Controller {
     view_check: ViewCheck,
     /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
     with_proposed_topics: Option<State>,
-    /// The version of the state that was last checked for full lanes.
-    lanes_checked_version: u64,
-    /// The number of lanes to which a command in flight adds more.
-    lanes_growing_from: Option<usize>,
+    pub(super) lane_growth: LaneGrowth,
     /// Ticks of the group since the start.
     ticks: u64,
     /// The last controller leader other than this broker.
@@ -103,8 +101,7 @@ impl Controller {
             usage: Usage::default(),
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
-            lanes_checked_version: 0,
-            lanes_growing_from: None,
+            lane_growth: LaneGrowth::default(),
             ticks: 0,
             last_leader: None,
             members_changed: false,
@@ -362,7 +359,7 @@ impl Controller {
         Ok(self.place_behind_proposals(change).unwrap_or(command))
     }
 
-    fn observed<'a>(&'a self, own: &'a BrokerRecord) -> Observed<'a> {
+    pub(super) fn observed<'a>(&'a self, own: &'a BrokerRecord) -> Observed<'a> {
         let cluster = match (&self.supervisor, self.group.members()) {
             (Some(supervisor), Some(members)) => {
                 let failover = &supervisor.failover;
@@ -371,24 +368,6 @@ impl Controller {
             _ => None,
         };
         Observed { usage: &self.usage, own, cluster }
-    }
-
-    /// The command that adds lanes for many partitions, if it is due. It does not wait for other proposals: topics
-    /// are often created in one long run.
-    pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
-        let state = self.metadata.state();
-        let count = state.lanes().len();
-        let is_in_flight = self.group.has_proposals() && self.lanes_growing_from == Some(count);
-        if self.lanes_checked_version == state.version() || !self.is_leading() || is_in_flight {
-            return None;
-        }
-        self.lanes_checked_version = state.version();
-
-        let own = own_record(config);
-        let command =
-            add_lanes::for_many_partitions(state, self.observed(&own), config.lanes_per_shard_max)?;
-        self.lanes_growing_from = Some(count);
-        Some(command)
     }
 
     /// Builds the command for a new topic as if the creations in flight were committed. Otherwise all topics that are

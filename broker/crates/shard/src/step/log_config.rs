@@ -18,18 +18,14 @@ use super::config::ShardConfig;
 pub(crate) struct LaneCounts {
     /// Lanes with a replica on the shard.
     hosted: usize,
-    /// Hosted lanes that prefer this broker as their leader.
+    /// Its share of their leaderships. A transfer does not change it, so that no failover shrinks a table of producers.
     led: usize,
 }
 
 impl LaneCounts {
     pub fn of(shard: &ShardConfig, view: &View) -> Self {
-        let mut counts = Self::default();
-        for lane in view.lanes_of(shard.shard, shard.shards) {
-            counts.hosted += 1;
-            counts.led += usize::from(lane.preferred_leader() == shard.broker);
-        }
-        counts
+        let hosted = view.lanes_of(shard.shard, shard.shards).count();
+        Self { hosted, led: hosted / usize::from(view.state().new_topic_replicas()) }
     }
 }
 
