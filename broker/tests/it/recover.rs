@@ -56,6 +56,19 @@ fn recovery_needs_all_directories_and_one_that_it_gave_up_never_returns() {
 }
 
 #[test]
+fn recovered_broker_is_intact_and_can_be_recovered_again() {
+    let Some(root) = real_directory() else { return };
+    let config = small_config(root.path());
+    for topic in ["first", "second"] {
+        run(&config, |client| fill(client, topic));
+        let recovery = eventually(PATIENCE, || prepare(&config.data, false));
+        assert!(recovery.to_string().contains("no file is damaged"), "{recovery}");
+        recovery.carry_out().unwrap();
+    }
+    assert_eq!(run(&config, |client| count(client, "first") + count(client, "second")), 40);
+}
+
+#[test]
 fn new_topic_gets_no_records_of_one_that_the_recovered_metadata_lacks() {
     let Some(root) = real_directory() else { return };
     let (data, backup) = (root.path().join("data"), root.path().join("backup"));

@@ -274,7 +274,7 @@ fn list(
                 let header = read_header(&File::open(&path)?);
                 present
                     .push(sequence..=header.and_then(|it| it.replaces_through).unwrap_or(sequence));
-                let ours = (of.identity.cluster, of.identity.incarnation, of.lane, sequence);
+                let ours = (of.identity.files_cluster, of.identity.incarnation, of.lane, sequence);
                 match header {
                     Some(it) if (it.cluster, it.incarnation, it.lane, it.sequence) == ours => {
                         (header, Condition::Unused)
