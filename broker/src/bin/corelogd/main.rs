@@ -100,10 +100,14 @@ struct Arguments {
     /// old place, or if these files are outdated.
     #[arg(long)]
     moved: bool,
-    /// Goes on without files and data directories that are missing, empty or outdated. Records that no other broker has
+    /// Goes on without files that are missing, empty or outdated. Records that no other broker has
     /// are given up. A replicated lane gives their offsets to new records. Give it for one start only.
     #[arg(long)]
     accept_lost_files: bool,
+    /// Goes on without the disk of this number, although an empty directory takes its place or it had the metadata. The
+    /// refusal to start names the number. Gives up no record.
+    #[arg(long, value_name = "NUMBER")]
+    lost_disk: Vec<u8>,
     /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Defaults to one
     /// shard and small segments.
     #[arg(long)]
@@ -163,6 +167,9 @@ fn main() {
     };
     if let Some(count) = arguments.local_cluster {
         return run_local_cluster(&config, count, arguments.secure, signal, reload);
+    }
+    if config.is_moved {
+        tracing::warn!("a copy of the data would start too: leave out --moved at the next start");
     }
     let (broker, signal) = signal.during(|| Broker::start(config.clone()));
     let broker = broker.unwrap_or_else(|error| refuse_start(&config, &error));
@@ -361,6 +368,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     }
     config.is_moved = arguments.moved;
     config.accepts_lost_files = arguments.accept_lost_files;
+    config.lost_disks.clone_from(&arguments.lost_disk);
     if arguments.volatile {
         if !config.cluster.brokers.is_empty() {
             return Err(ConfigError(

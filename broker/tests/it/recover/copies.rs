@@ -240,6 +240,10 @@ fn two_survivors_of_four_brokers_have_all_lanes_together() {
     assert!(recovery.to_string().contains("No lane is missing"), "{recovery}");
     let id = recovery.cluster_id();
     recovery.carry_out().unwrap();
+    eventually(PATIENCE, || match prepare(&survivors[..1], false) {
+        Err(error) if error.to_string().contains("has begun with 2 brokers") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
 
     let (brokers, client) = start_all(&configs(&survivors, &id));
     assert_eq!(count(&client, TOPIC), RECORDS + 60);

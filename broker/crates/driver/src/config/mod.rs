@@ -80,9 +80,12 @@ pub struct Config {
     /// address. Its data directories would otherwise be refused as a copy.
     #[serde(skip)]
     pub is_moved: bool,
-    /// Applies to one start and is not read from the file: give up the records that only lost files or disks had.
+    /// Applies to one start and is not read from the file: give up the records that only lost files had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
+    /// Not read from the file: the numbers of data directories that are gone for good.
+    #[serde(skip)]
+    pub lost_disks: Vec<u8>,
     /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
     #[serde(skip)]
     pub is_volatile: bool,
@@ -215,6 +218,7 @@ impl Default for Config {
             runtime: RuntimeSettings::default(),
             is_moved: false,
             accepts_lost_files: false,
+            lost_disks: Vec::new(),
             is_volatile: false,
         }
     }

@@ -74,7 +74,9 @@ pub struct Expected {
     pub address: u32,
     /// The operator says that the broker has moved to other disks or another address, and does not run at its old place.
     pub is_moved: bool,
-    /// The operator gives up a directory that is missing, and the newer state of one that is outdated.
+    /// The disks that the operator says are gone for good.
+    pub lost_disks: DirectorySet,
+    /// The operator gives up the newer state of an outdated directory.
     pub accepts_lost_files: bool,
     /// The other brokers are a quorum, so they can send the metadata.
     pub may_copy_metadata: bool,
@@ -144,8 +146,14 @@ pub fn establish(
         .unwrap_or_default();
     let age = newest_age.max(1);
     // Directories are updated one after the other, so a difference of one is normal.
-    let age_min = if expected.accepts_lost_files { 0 } else { newest_age.saturating_sub(1) };
-    listed.iter().try_for_each(|directory| check_directory(directory, &last, age_min))?;
+    let age_min = newest_age.saturating_sub(1);
+    for directory in &listed {
+        // With outdated metadata the broker would vote although it has forgotten its promises.
+        let has_metadata =
+            directory.identity.is_some_and(|it| it.directory_index == last.metadata_directory.0);
+        let may_be_outdated = expected.accepts_lost_files && !has_metadata;
+        check_directory(directory, &last, if may_be_outdated { 0 } else { age_min })?;
+    }
     // A recovery has given up the directories that it was not shown. Their lanes have started empty elsewhere.
     for Listed { path, identity } in &listed {
         if let Some(old) = identity.filter(|identity| identity.cluster != last.cluster) {
@@ -329,9 +337,11 @@ fn assign_numbers(
         return Err(ConfigError(sentence).into());
     }
     let directories = Directories(by_number);
-    let gone = directories.missing().find(|id| last.in_use.contains(id.0));
+    let gone = directories
+        .missing()
+        .find(|id| last.in_use.contains(id.0) && !expected.lost_disks.contains(id.0));
     match (gone, listed.iter().find(|directory| directory.identity.is_none())) {
-        (Some(DirectoryId(disk)), Some(empty)) if !expected.accepts_lost_files => {
+        (Some(DirectoryId(disk)), Some(empty)) => {
             Err(StartError::DiskReplaced { path: empty.path.to_owned(), disk })
         }
         _ => Ok((directories, numbers)),
@@ -353,7 +363,9 @@ fn bring_metadata(
         }
         Some(holder) if holder == first => return Ok(()),
         Some(holder) => copy_metadata(holder, first),
-        None if expected.accepts_lost_files && expected.may_copy_metadata => {
+        None if expected.lost_disks.contains(last.metadata_directory.0)
+            && expected.may_copy_metadata =>
+        {
             mark_metadata_lost(first, last)
         }
         None => return Err(StartError::MetadataDiskMissing { disk: last.metadata_directory.0 }),

@@ -140,6 +140,14 @@ impl DirectorySet {
     }
 }
 
+impl FromIterator<u8> for DirectorySet {
+    fn from_iter<I: IntoIterator<Item = u8>>(numbers: I) -> Self {
+        let mut set = Self::default();
+        numbers.into_iter().for_each(|number| set.insert(number.into()));
+        set
+    }
+}
+
 /// Stands for a broker without a cluster. Such a broker can later only become broker 1 of a cluster.
 pub const STANDALONE: u32 = u32::MAX;
 

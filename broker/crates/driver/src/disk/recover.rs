@@ -71,6 +71,7 @@ impl Recovery {
     /// The surveys lack a survivor of this host, are outdated, or are not those of one cluster.
     pub fn prepare(mut survivors: Survivors, mut surveys: Vec<Survey>) -> Result<Self, StartError> {
         if surveys.is_empty() {
+            survivors.check_none_is_left_out()?;
             surveys = survivors.iter().map(|survivor| survivor.survey.clone()).collect();
         } else {
             survivors.adopt(&surveys)?;

@@ -115,6 +115,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         number: config.cluster.broker,
         address: config.cluster.own_address()?.map_or(0, |text| crc32c::crc32c(text.as_bytes())),
         is_moved: config.is_moved,
+        lost_disks: config.lost_disks.iter().copied().collect(),
         accepts_lost_files: config.accepts_lost_files,
         may_copy_metadata: config.cluster.brokers.len() >= 3,
         has_key: keyring.is_some(),

@@ -67,13 +67,13 @@ pub enum StartError {
     #[error(
         "Data directory {path} is outdated: this broker's other directories are newer. Take it \
          out of `data`, so that its replicas are rebuilt. If it has the last copy of a lane, \
-         start once with --accept-lost-files."
+         start once with --accept-lost-files; if it has the metadata, see `corelogd recover`."
     )]
     OutdatedCopy { path: PathBuf },
     /// An empty directory may be the mount point of the missing disk.
     #[error(
         "Disk {disk} of this broker is missing, and data directory {path} is empty: mount the \
-         disk. If the directory replaces it, start once with --accept-lost-files."
+         disk. If the directory replaces it, start once with --lost-disk {disk}."
     )]
     DiskReplaced { path: PathBuf, disk: u16 },
     /// The configuration still names the cluster that a recovery has left.
@@ -88,7 +88,7 @@ pub enum StartError {
     #[error(
         "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start \
          once with it at the end of `data`. If it is lost, start a broker whose `cluster.brokers` \
-         lists three or more once with --accept-lost-files."
+         lists three or more once with --lost-disk {disk}."
     )]
     MetadataDiskMissing { disk: u16 },
     #[error("`corelogd recover` was interrupted in {path}: run it again.")]

@@ -44,6 +44,14 @@ impl Parts {
         if self.lifecycle.is_ready() || !self.lifecycle.is_started() {
             return;
         }
+
+        // The driver deletes the recovered metadata when the broker is ready.
+        let is_stored = cx.config.recovered_metadata.is_none()
+            || self.controller.as_ref().is_none_or(Controller::is_durable);
+        if !is_stored {
+            return;
+        }
+
         if cx.config.is_clustered() {
             // In a cluster, brokers must be able to connect before a leader exists, and thus before there is a view.
             let is_recovered = |lane: &Lane| lane.state() != LaneState::Recovering;
@@ -58,10 +66,7 @@ impl Parts {
         }
         let is_known = self.lifecycle.are_lanes_created() || cx.view.is_incomplete();
         let is_recovered = self.lanes.iter().all(|lane| lane.state() != LaneState::Recovering);
-        // The driver deletes the recovered metadata when the broker is ready.
-        let is_stored = cx.config.recovered_metadata.is_none()
-            || self.controller.as_ref().is_none_or(Controller::is_durable);
-        if is_known && is_recovered && is_stored {
+        if is_known && is_recovered {
             self.lifecycle.on_ready();
             cx.effects.push(Effect::Ready);
         }

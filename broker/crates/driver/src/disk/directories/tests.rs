@@ -175,9 +175,11 @@ fn foreign_repeated_and_emptied_directories_are_refused() {
 #[test]
 fn directories_keep_their_numbers_when_others_come_and_go() {
     let (_root, paths) = folders(4);
-    let start = |list: &[usize], accepts_lost_files| {
+    let start = |list: &[usize], is_lost: bool| {
         let list: Vec<PathBuf> = list.iter().map(|at| paths[*at].clone()).collect();
-        let expected = Expected { accepts_lost_files, ..Expected::default() };
+        // The number of another disk does not give disk 1 up.
+        let lost_disks = [if is_lost { 1 } else { 9 }].into_iter().collect();
+        let expected = Expected { lost_disks, ..Expected::default() };
         establish(&list, expected, numbers()).map(|(_, directories)| directories)
     };
     let with = |list: &[Option<usize>]| {

@@ -1,7 +1,7 @@
 //! The new cluster that some surveys lead to. A plan depends on nothing else, so every host finds the same one.
 //!
-//! The newest metadata is kept. Each lane stays on the survivor that has its longest log, as Raft compares logs. That log
-//! has every committed entry of the others.
+//! The newest metadata is kept. Each lane stays on the survivor that has its longest intact log, as Raft compares logs.
+//! That log has every committed entry of the other intact ones. A damaged log is kept only if no whole one exists.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -116,13 +116,28 @@ impl Plan {
             let lanes = if lanes.is_empty() { "none".into() } else { lanes.join(", ") };
             writeln!(f, "Broker {} becomes broker {number}. Its lanes: {lanes}.", survey.number)?;
         }
-        writeln!(f, "Each lane keeps its newest copy. The brokers delete the other ones.")
+        writeln!(f, "Each lane keeps its newest intact copy. The brokers delete the other ones.")
     }
 
     /// Returns whether every lane is whole.
     fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
         let mut is_whole = true;
         for Choice { lane, copy, .. } in &self.choices {
+            let is_longer =
+                |other: &LaneCopy| copy.is_some_and(|kept| other.position > kept.position);
+            let passed_over =
+                self.surveys.iter().find(|it| it.copy_of(*lane).is_some_and(is_longer));
+            if let Some(Survey { number, .. }) = passed_over {
+                is_whole = false;
+                writeln!(
+                    f,
+                    "Lane {lane} has newer records on broker {number}, whose copy is damaged or \
+                     incomplete. They are given up, so first save them with `corelogd inspect \
+                     --export`: {}.",
+                    self.partitions_in(*lane)
+                )?;
+            }
+
             let flaw = match copy {
                 None => "is on no survivor. It starts empty, at offset 0",
                 Some(copy) if copy.is_damaged => {
@@ -145,7 +160,7 @@ impl Plan {
 fn choose(surveys: &[Survey], lane: LaneId, earlier: &[Choice]) -> Option<Choice> {
     let rank = |(broker, survey): &(BrokerId, &Survey)| {
         let copy = survey.copy_of(lane);
-        let quality = copy.map(|copy| (copy.position, !copy.is_damaged, copy.is_complete));
+        let quality = copy.map(|copy| (copy.is_complete && !copy.is_damaged, copy.position));
         let load = earlier.iter().filter(|choice| choice.replica.broker == *broker).count();
         (Reverse(quality), load)
     };
@@ -251,7 +266,10 @@ mod tests {
         assert_eq!(leaders(&Plan::new(surveys.clone()).unwrap()), [1, 2, 1, 2]);
 
         surveys[0].lanes[0].is_damaged = true;
-        assert_eq!(leaders(&Plan::new(surveys).unwrap()), [2, 1, 1, 2]);
+        surveys[0].lanes[0].position.end = Lsn(6);
+        let plan = Plan::new(surveys).unwrap();
+        assert_eq!(leaders(&plan), [2, 1, 1, 2]);
+        assert!(plan.to_string().contains("Lane 1 has newer records on broker 1"), "{plan}");
     }
 
     #[test]

@@ -63,7 +63,9 @@ impl Survivors {
 
         let mut files = Vec::new();
         for Survivor { survey, .. } in &self.0 {
-            let file = folder.join(format!("broker-{}.survey", survey.number));
+            // A broker whose disk was replaced may survive twice.
+            let name = format!("broker-{}-{:016x}.survey", survey.number, survey.incarnation.0);
+            let file = folder.join(name);
             survey.write(&file)?;
             files.push(file);
         }
@@ -72,6 +74,21 @@ impl Survivors {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Survivor> {
         self.0.iter()
+    }
+
+    /// Refuses to repeat a recovery with fewer brokers than it began with. The others would wait for these in vain.
+    pub(super) fn check_none_is_left_out(&self) -> Result<(), ConfigError> {
+        for Survivor { holder, inspection, .. } in &self.0 {
+            let planned = inspection.metadata().brokers().count();
+            if is_pending(holder) && planned > self.0.len() {
+                return Err(ConfigError(format!(
+                    "The recovery in {} has begun with {planned} brokers: name the same \
+                     directories and --surveys again.",
+                    holder.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The survivor that this survey describes, if it is on this host.
