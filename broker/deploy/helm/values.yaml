@@ -1,0 +1,54 @@
+# Number of brokers: 3 or more. Raise it at any time. Before you lower it, run `corelog cluster remove` for the highest numbers.
+replicas: 3
+
+image:
+  # Build it from broker/deploy/Dockerfile, and push it to your registry.
+  repository: corelog
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The Secret whose entry `cluster.key` is the file from `corelogd init`. Empty: RELEASE-key.
+keySecret: ""
+# 32 hexadecimal digits. Empty: derived from the namespace and the release. Never change it: the volumes belong to this id.
+clusterId: ""
+
+# Cores of each broker, and so its shards. They are also the container's CPU limit.
+cores: 2
+memory: 2Gi
+# The pod's request for CPU. Empty: all its cores. A kubelet with `cpuManagerPolicy: static` then reserves them, and each
+# shard is pinned to one. On other nodes, and with a lower request such as 500m, the shards are not pinned.
+cpuRequest: ""
+
+ioUring:
+  # false: the brokers use threads, which need no change on the nodes.
+  # true: each node needs the profile below, and `LimitMEMLOCK=infinity` in the unit of its container runtime.
+  enabled: false
+  # Where broker/deploy/seccomp.json lies on the nodes, below /var/lib/kubelet/seccomp.
+  seccompProfile: corelog.json
+
+storage:
+  size: 100Gi
+  # It must provide ext4 or XFS. Empty: the default class.
+  className: ""
+
+# Further settings, by the names of their environment variables: for example CORELOG_KAFKA_AUTO_CREATE_TOPICS: "false".
+# Write each value as a string. A change restarts the brokers, one after the other.
+env: {}
+
+# A pod that is told to stop waits this long at most, while a quorum still needs its broker.
+stopWaitSeconds: 900
+
+# true: no two brokers run on one node. Set it to false only for a trial.
+oneBrokerPerNode: true
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+networkPolicy:
+  # A second barrier beside the login: only pods of this namespace and of those below may connect.
+  enabled: false
+  namespaces: []
+
+clusterDomain: cluster.local
