@@ -220,6 +220,8 @@ fn exit_of(error: &Error) -> Exit {
         )
         | Error::NoPlan(NoPlan::UnknownBroker { .. }) => Exit::NotFound,
         _ if error.code() == Some(ErrorCode::UnknownTopic) => Exit::NotFound,
+        // The address leads to no member of the cluster. Exit code 1 would claim that the cluster has refused.
+        _ if error.code() == Some(ErrorCode::BrokerRemoved) => Exit::Unreachable,
         _ if !error.is_definite() => Exit::Unknown,
         Error::QuorumLost { .. } | Error::Unreachable(_) | Error::DeadlineExceeded { .. } => {
             Exit::Unreachable
