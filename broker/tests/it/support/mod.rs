@@ -25,6 +25,8 @@ pub fn small_config(directory: &Path) -> Config {
     config.shards = 1;
     config.free_bytes_min = 0;
     config.log.segment_bytes = 4 << 20;
+    // Tests count on their lanes, however many partitions they create.
+    config.log.lanes_per_shard_max = 1;
     config
 }
 
