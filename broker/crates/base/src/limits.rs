@@ -113,6 +113,8 @@ pub const HEALING_VERSION: u16 = 3;
 pub const GROWING_LANES_VERSION: u16 = 3;
 /// The first cluster version in which empty data directories can take the place of a broker's former ones.
 pub const ADMISSIONS_VERSION: u16 = 3;
+/// The cluster version from which a bucket can be attached.
+pub const BUCKET_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;

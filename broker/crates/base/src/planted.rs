@@ -387,6 +387,48 @@ pub enum Bug {
     RetryOfAbortedAcknowledged,
     /// The client reports a commit as aborted if its last attempt has failed for certain, although an earlier answer was lost.
     RetryForgetsLostAnswer,
+    /// A leader uploads entries that no quorum has.
+    UploadsUncommitted,
+    /// Records leave the disks although no root lists them.
+    EvictsBeforeRoot,
+    /// A catalog does not learn of a transaction that is aborted after it was written.
+    CatalogBeforeOutcome,
+    /// Tombstones and aborted ranges are dropped before the bucket has them.
+    PurgeIgnoresBucket,
+    /// A restore point lacks records that have expired after its cut.
+    GapNewerThanPoint,
+    /// A tombstone is dropped while an older value of its key is only in the bucket.
+    TombstoneAboveBucket,
+    /// A restore point uses a backup that has missed tombstones while the bucket was detached.
+    PointAfterDrop,
+    /// A restore point counts although a journal of transactions has changed during its cut.
+    JournalChangeIgnored,
+    /// A failed read from the bucket is reported as corrupt offsets, which queues skip.
+    BucketErrorIsCorruption,
+    /// Retention by size counts the bytes that are both on the disk and in the bucket twice.
+    BytesCountedTwice,
+    /// A cluster deletes objects although another one has claimed the bucket.
+    SweepIgnoresClaim,
+    /// A restore point of an earlier generation decides which objects are deleted.
+    SweepByForeignPoint,
+    /// The packs of an unreadable catalog are deleted as unused.
+    SweepAfterFailedRead,
+    /// Objects that are newer than the oldest restore point are deleted as unused.
+    SweepsUnfinishedUpload,
+    /// Restore points expire by their age alone.
+    PointsExpireByClock,
+    /// A cluster that was recovered from copied directories goes on writing to the bucket.
+    RollbackKeepsGeneration,
+    /// A cluster attaches the bucket of another one.
+    EmptyClusterAdoptsBucket,
+    /// A restore claims the bucket of a running cluster without `--take-over`.
+    RestoreBesideLiveCluster,
+    /// A restore does not check that the objects of its point exist.
+    RestoreTrustsPoint,
+    /// A transactional producer from before a restore can go on with its transaction.
+    RestoreKeepsProducer,
+    /// A restored lane drops tombstones before the values that the restore has brought back.
+    RestoreDropsTombstonesEarly,
 }
 
 impl Bug {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::TransactionOutcome;
-use corelog_protocol::ids::{Offset, ProducerId};
+use corelog_protocol::ids::{ClusterId, Offset, ProducerId};
 use corelog_protocol::message::{
-    Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus, Operation, QueueSettings,
-    SlowOutcome, SlowRequest, TopicChanges,
+    AbortedRange, Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus, Operation,
+    QueueSettings, SlowOutcome, SlowRequest, TopicChanges,
 };
 
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
@@ -51,6 +51,7 @@ variants!(Operation {
     60 => PauseHealing { is_paused },
 });
 fields!(HealingStatus { state, replicas_lost, wait_ms });
+fields!(AbortedRange { producer, first(read_offset), last(read_offset) });
 
 values! {
     CleanupPolicy: |writer, policy| writer.u8(*policy as u8), |reader| Self::from_wire(reader.u8()?).ok_or(DecodeError);
@@ -62,6 +63,8 @@ values! {
         |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     SlowOutcome: |writer, outcome| writer.u8(*outcome as u8),
         |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
+    ClusterId: |writer, id| writer.items(&[(id.0 >> 64) as u64, id.0 as u64]),
+        |reader| Ok(Self(u128::from(reader.u64()?) << 64 | u128::from(reader.u64()?)));
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);

@@ -3,6 +3,7 @@
 //! The driver and the simulator provide these; the log, the replica and the shard use them. Nothing here does
 //! I/O by itself.
 
+pub mod bucket;
 pub mod connection;
 pub mod disk;
 pub mod jobs;

@@ -1,0 +1,127 @@
+//! Orders that a shard gives to the *bucket*, an object store, and their results. This module holds the vocabulary only.
+//!
+//! Every order is answered exactly once, within [`ORDER_SECONDS_MAX`]. After a failure the order may still have taken
+//! effect, or take effect later.
+
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+/// Longest time that an order takes with all its retries.
+pub const ORDER_SECONDS_MAX: u64 = 60;
+/// The same for a read. A client waits for it, and Kafka's clients give up after 30 s.
+pub const READ_SECONDS_MAX: u64 = 10;
+/// Largest object that is written or read, in bytes.
+pub const OBJECT_BYTES_MAX: u32 = 128 << 20;
+
+/// An order to the bucket. Names are relative to the bucket's URL, with `/` between folders.
+#[derive(Clone, PartialEq, Eq)]
+pub enum BucketOrder {
+    /// Durably stores the parts, one after the other, as one object.
+    Put { name: Box<str>, parts: Vec<Bytes> },
+    /// As `Put`, but fails with [`BucketErrorKind::Exists`] if the name is taken.
+    Create { name: Box<str>, content: Bytes },
+    /// Reads a range of an object, or all of it.
+    Get { name: Box<str>, range: Option<Range<u32>> },
+    /// Lists the objects directly in a folder, in any order. A folder that does not exist is empty.
+    List { folder: Box<str> },
+    /// Deletes objects. A missing one is no error.
+    Delete { names: Vec<Box<str>> },
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub enum BucketDone {
+    Done,
+    Read(Bytes),
+    Listed(Vec<ListedObject>),
+}
+
+pub type BucketResult = Result<BucketDone, BucketError>;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedObject {
+    /// The name without the folder.
+    pub name: Box<str>,
+    pub bytes: u64,
+    /// When the object was written, by the bucket's clock, in ms since the Unix epoch.
+    pub written_at: i64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BucketError {
+    pub kind: BucketErrorKind,
+    /// The object or folder.
+    pub name: Box<str>,
+    /// One line for the operator, without credentials. May be empty.
+    pub cause: Box<str>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BucketErrorKind {
+    Missing,
+    Exists,
+    /// The bytes fail their checksum, or are not the expected ones.
+    Damaged,
+    /// The bucket is unreachable, too slow, or refuses the request. That says nothing about the object.
+    Unavailable,
+}
+
+impl BucketOrder {
+    /// The object or folder that an error names.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Put { name, .. } | Self::Create { name, .. } | Self::Get { name, .. } => name,
+            Self::List { folder } => folder,
+            Self::Delete { names } => names.first().map_or("", |name| name),
+        }
+    }
+}
+
+impl BucketError {
+    pub fn new(kind: BucketErrorKind, name: &str, cause: impl fmt::Display) -> Self {
+        Self { kind, name: name.into(), cause: cause.to_string().into() }
+    }
+
+    pub fn damaged(name: &str) -> Self {
+        Self::new(BucketErrorKind::Damaged, name, "")
+    }
+}
+
+impl fmt::Display for BucketError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match self.kind {
+            BucketErrorKind::Missing => write!(f, "the object {name} is missing")?,
+            BucketErrorKind::Exists => write!(f, "the object {name} exists already")?,
+            BucketErrorKind::Damaged => write!(f, "the object {name} is damaged")?,
+            BucketErrorKind::Unavailable => write!(f, "the request for {name} has failed")?,
+        }
+        if self.cause.is_empty() { Ok(()) } else { write!(f, ": {}", self.cause) }
+    }
+}
+
+impl std::error::Error for BucketError {}
+
+/// Leaves out the contents, which are users' records.
+impl fmt::Debug for BucketOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put { name, .. } => write!(f, "Put {name}"),
+            Self::Create { name, .. } => write!(f, "Create {name}"),
+            Self::Get { name, range } => write!(f, "Get {name} {range:?}"),
+            Self::List { folder } => write!(f, "List {folder}"),
+            Self::Delete { names } => write!(f, "Delete {names:?}"),
+        }
+    }
+}
+
+impl fmt::Debug for BucketDone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done => write!(f, "Done"),
+            Self::Read(bytes) => write!(f, "Read {} bytes", bytes.len()),
+            Self::Listed(objects) => write!(f, "Listed {} objects", objects.len()),
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! [`Bucket`]: turns the calls of futures into orders, and their results into return values.
+//!
+//! Reads of one object that are ordered together, and lie close to each other, become one request. So a consumer of all
+//! partitions of a lane causes about as many requests as a consumer of one, and no caller has to plan for that.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{BucketDone, BucketError, BucketOrder, BucketResult, ListedObject};
+use corelog_base::io::disk::OpId;
+
+use crate::semaphore::{Permit, Semaphore};
+
+/// Unwanted bytes between two reads that cost less than a second request.
+const HOLE_BYTES_MAX: u32 = 64 << 10;
+/// Reads are not merged beyond this size, since several requests are faster than one large one.
+const MERGED_BYTES_MAX: u32 = 2 << 20;
+
+/// A shard's way to a bucket. Clones share their orders and bounds.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    url: Arc<str>,
+    calls: Rc<RefCell<Calls>>,
+    uploads: Rc<Semaphore>,
+    read_memory: Rc<Semaphore>,
+}
+
+/// An order for the driver. [`Bucket::on_done`] takes its result.
+#[derive(Debug)]
+pub struct PendingOrder {
+    pub op: OpId,
+    pub url: Arc<str>,
+    pub order: BucketOrder,
+}
+
+/// The orders that were given so far, without the retries of the driver.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BucketCounts {
+    pub puts: u64,
+    pub gets: u64,
+    pub lists: u64,
+    pub deleted_objects: u64,
+    pub put_bytes: u64,
+    pub get_bytes: u64,
+    pub failures: u64,
+}
+
+#[derive(Debug, Default)]
+struct Calls {
+    queued: Vec<Call>,
+    in_flight: BTreeMap<OpId, Request>,
+    issued: u64,
+    counts: BucketCounts,
+}
+
+/// Receives the result of a call. A caller that is dropped lets go of it.
+type Answer = Rc<RefCell<Option<BucketResult>>>;
+
+#[derive(Debug)]
+struct Call {
+    url: Arc<str>,
+    order: BucketOrder,
+    answer: Answer,
+}
+
+/// An order in flight.
+#[derive(Debug)]
+enum Request {
+    Single(Answer),
+    Ranges { name: Box<str>, whole: Range<u32>, readers: Vec<(Range<u32>, Answer)> },
+}
+
+impl Bucket {
+    /// A bucket without a URL. `read_bytes_max` bounds the memory of the records that are read for consumers.
+    pub fn new(read_bytes_max: usize) -> Self {
+        Self {
+            url: "".into(),
+            calls: Rc::default(),
+            uploads: Semaphore::new(1),
+            read_memory: Semaphore::new(read_bytes_max),
+        }
+    }
+
+    /// A clone whose orders go to this URL.
+    pub fn at(&self, url: &str) -> Self {
+        Self { url: url.into(), ..self.clone() }
+    }
+
+    pub fn counts(&self) -> BucketCounts {
+        self.calls.borrow().counts
+    }
+
+    /// Waits until no other lane of the shard uploads. That bounds the memory of packs.
+    pub fn upload_turn(&self) -> impl Future<Output = Permit> + use<> {
+        Rc::clone(&self.uploads).acquire(1)
+    }
+
+    pub fn is_uploading(&self) -> bool {
+        self.uploads.used() > 0
+    }
+
+    /// Waits for memory for records that are read.
+    pub fn reserve_for_read(&self, bytes: usize) -> impl Future<Output = Permit> + use<> {
+        Rc::clone(&self.read_memory).acquire(bytes)
+    }
+
+    pub fn read_bytes(&self) -> usize {
+        self.read_memory.used()
+    }
+
+    pub fn read_bytes_max(&self) -> usize {
+        self.read_memory.amount_max()
+    }
+
+    pub fn is_read_memory_awaited(&self) -> bool {
+        self.read_memory.is_awaited()
+    }
+
+    /// Whether jobs that wait for a turn or for memory have to be polled again.
+    #[inline]
+    pub fn has_wake(&self) -> bool {
+        self.uploads.has_change() || self.read_memory.has_change()
+    }
+
+    /// As [`Self::has_wake`], but true only once.
+    #[inline]
+    pub fn take_wake(&self) -> bool {
+        self.uploads.take_change() | self.read_memory.take_change()
+    }
+
+    async fn call(&self, order: BucketOrder) -> BucketResult {
+        let answer = Answer::default();
+        let call = Call { url: Arc::clone(&self.url), order, answer: Rc::clone(&answer) };
+        self.calls.borrow_mut().queued.push(call);
+
+        poll_fn(|_| answer.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    pub(crate) async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), BucketError> {
+        self.call(BucketOrder::Put { name: name.into(), parts }).await.map(drop)
+    }
+
+    pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
+        self.call(BucketOrder::Create { name: name.into(), content }).await.map(drop)
+    }
+
+    /// Creates an object. Returns false if another writer has taken the name.
+    ///
+    /// Stores report a lost answer and a conflict in many ways, and a retry conflicts with its own first attempt. So only
+    /// the content of the object decides.
+    pub(crate) async fn create_or_compare(
+        &self,
+        name: &str,
+        content: Bytes,
+    ) -> Result<bool, BucketError> {
+        let Err(error) = self.create(name, content.clone()).await else { return Ok(true) };
+
+        let stored = self.get(name, None).await.map_err(|_| error)?;
+        Ok(stored == content)
+    }
+
+    /// Reads a range of an object, or all of it. A range has its full length.
+    pub(crate) async fn get(
+        &self,
+        name: &str,
+        range: Option<Range<u32>>,
+    ) -> Result<Bytes, BucketError> {
+        match self.call(BucketOrder::Get { name: name.into(), range }).await? {
+            BucketDone::Read(bytes) => Ok(bytes),
+            _ => Err(BucketError::damaged(name)),
+        }
+    }
+
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ListedObject>, BucketError> {
+        match self.call(BucketOrder::List { folder: folder.into() }).await? {
+            BucketDone::Listed(objects) => Ok(objects),
+            _ => Err(BucketError::damaged(folder)),
+        }
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<Box<str>>) -> Result<(), BucketError> {
+        self.call(BucketOrder::Delete { names }).await.map(drop)
+    }
+
+    pub fn has_orders(&self) -> bool {
+        !self.calls.borrow().queued.is_empty()
+    }
+
+    /// Returns the orders for the calls since the last time.
+    pub fn take_orders(&self) -> Vec<PendingOrder> {
+        let calls = &mut *self.calls.borrow_mut();
+        let mut orders = Vec::new();
+        let mut ranges = BTreeMap::<_, Vec<_>>::new();
+
+        for Call { url, order, answer } in std::mem::take(&mut calls.queued) {
+            match order {
+                _ if Rc::strong_count(&answer) == 1 => {}
+                BucketOrder::Get { name, range: Some(range) } => {
+                    ranges.entry((url, name)).or_default().push((range, answer));
+                }
+                order => orders.push(calls.issue(url, order, Request::Single(answer))),
+            }
+        }
+
+        for ((url, name), readers) in ranges {
+            for (whole, readers) in merge(readers) {
+                let order = BucketOrder::Get { name: name.clone(), range: Some(whole.clone()) };
+                let request = Request::Ranges { name: name.clone(), whole, readers };
+                orders.push(calls.issue(Arc::clone(&url), order, request));
+            }
+        }
+        orders
+    }
+
+    /// Takes the result of an order. The jobs see it at their next poll.
+    pub fn on_done(&self, op: OpId, result: BucketResult) {
+        let calls = &mut *self.calls.borrow_mut();
+        match &result {
+            Ok(BucketDone::Read(bytes)) => calls.counts.get_bytes += bytes.len() as u64,
+            Ok(_) => {}
+            Err(_) => calls.counts.failures += 1,
+        }
+
+        match calls.in_flight.remove(&op) {
+            Some(Request::Single(answer)) => *answer.borrow_mut() = Some(result),
+            Some(Request::Ranges { name, whole, readers }) => {
+                for (range, answer) in readers {
+                    *answer.borrow_mut() = Some(part_of(&name, &result, &whole, &range));
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Runs a future to its end, outside a shard. `execute` returns the results of the orders, in their sequence.
+    ///
+    /// # Panics
+    /// If the future waits for anything but the bucket.
+    pub fn run<T>(
+        &self,
+        future: impl Future<Output = T>,
+        mut execute: impl FnMut(Vec<PendingOrder>) -> Vec<BucketResult>,
+    ) -> T {
+        let mut future = pin!(future);
+        loop {
+            if let Poll::Ready(result) =
+                future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            {
+                return result;
+            }
+
+            let orders = self.take_orders();
+            assert!(!orders.is_empty(), "the future waits only for the bucket");
+            let ops: Vec<OpId> = orders.iter().map(|order| order.op).collect();
+            for (op, result) in ops.into_iter().zip(execute(orders)) {
+                self.on_done(op, result);
+            }
+        }
+    }
+}
+
+impl Calls {
+    fn issue(&mut self, url: Arc<str>, order: BucketOrder, request: Request) -> PendingOrder {
+        let counts = &mut self.counts;
+        match &order {
+            BucketOrder::Put { parts, .. } => {
+                counts.puts += 1;
+                counts.put_bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
+            }
+            BucketOrder::Create { content, .. } => {
+                counts.puts += 1;
+                counts.put_bytes += content.len() as u64;
+            }
+            BucketOrder::Get { .. } => counts.gets += 1,
+            BucketOrder::List { .. } => counts.lists += 1,
+            BucketOrder::Delete { names } => counts.deleted_objects += names.len() as u64,
+        }
+
+        self.issued += 1;
+        let op = OpId(self.issued);
+        self.in_flight.insert(op, request);
+        PendingOrder { op, url, order }
+    }
+}
+
+type Readers = Vec<(Range<u32>, Answer)>;
+
+/// Divides the reads of one object into requests.
+fn merge(mut readers: Readers) -> Vec<(Range<u32>, Readers)> {
+    readers.sort_by_key(|(range, _)| range.start);
+
+    let mut requests = Vec::<(Range<u32>, Readers)>::new();
+    for (range, answer) in readers {
+        let joins = |whole: &Range<u32>| {
+            let is_near = range.start <= whole.end.saturating_add(HOLE_BYTES_MAX);
+            range.end <= whole.end || is_near && range.end - whole.start <= MERGED_BYTES_MAX
+        };
+        match requests.last_mut().filter(|(whole, _)| joins(whole)) {
+            Some((whole, members)) => {
+                whole.end = whole.end.max(range.end);
+                members.push((range, answer));
+            }
+            None => requests.push((range.clone(), vec![(range, answer)])),
+        }
+    }
+    requests
+}
+
+/// One reader's share of the result of a merged read.
+fn part_of(
+    name: &str,
+    result: &BucketResult,
+    whole: &Range<u32>,
+    range: &Range<u32>,
+) -> BucketResult {
+    match result {
+        Ok(BucketDone::Read(bytes)) if bytes.len() == whole.len() => {
+            let start = (range.start - whole.start) as usize;
+            // A slice would keep the whole answer in memory.
+            let part = if range == whole {
+                bytes.clone()
+            } else {
+                Bytes::copy_from_slice(&bytes[start..start + range.len()])
+            };
+            Ok(BucketDone::Read(part))
+        }
+        Ok(_) => Err(BucketError::damaged(name)),
+        Err(error) => Err(error.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::bucket::BucketErrorKind;
+
+    use super::*;
+    use crate::try_join_all;
+
+    #[test]
+    fn near_reads_share_a_request_and_each_gets_its_own_bytes() {
+        let object = Bytes::from_iter((0..1 << 20).map(|at: u32| (at % 251) as u8));
+        let ranges = [10..20, 900_000..900_010, 0..15, 40_000..40_001];
+        let bucket = Bucket::new(0);
+
+        let reads = ranges.iter().map(|range| bucket.get("pack", Some(range.clone())));
+        let serve = |pending: PendingOrder| match pending.order {
+            BucketOrder::Get { range: Some(range), .. } => {
+                Ok(BucketDone::Read(object.slice(range.start as usize..range.end as usize)))
+            }
+            order => panic!("{order:?}"),
+        };
+        let read =
+            bucket.run(try_join_all(reads), |orders| orders.into_iter().map(serve).collect());
+
+        let expected = ranges.map(|range| object.slice(range.start as usize..range.end as usize));
+        assert_eq!(read.unwrap(), expected);
+        assert_eq!(bucket.counts().gets, 2);
+    }
+
+    #[test]
+    fn short_answer_is_damage() {
+        let bucket = Bucket::new(0);
+        let short = |_| vec![Ok(BucketDone::Read(Bytes::from_static(b"abc")))];
+
+        let error = bucket.run(bucket.get("pack", Some(0..4)), short).unwrap_err();
+        assert_eq!(error.kind, BucketErrorKind::Damaged);
+    }
+}

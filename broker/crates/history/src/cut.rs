@@ -1,0 +1,90 @@
+//! The messages with which the controller cuts all lanes for a restore point.
+//!
+//! The controller begins a step when every lane has done the one before:
+//!
+//! | step | the lane's leader |
+//! | --- | --- |
+//! | `Prepare` | uploads until little is left |
+//! | `Hold` | notes the ends of its journals of transactions, and holds their appends back for a moment |
+//! | `Take` | takes a checkpoint at the end of its log: the cut |
+//! | `Store` | checks that the journals have not changed, uploads up to the cut, and commits the root |
+//!
+//! So no coordinator has decided anything between the first cut and the last. To the transactions, the point is then like
+//! a power loss with lost messages. Only the check makes it safe: holding just lets it pass more often.
+//!
+//! One leadership must do all steps. Its commit of the root proves that no other leader had changed a journal meanwhile.
+//! Any message may be lost or repeated. `broker/testing/model/RESTORE.md` has the model.
+
+use corelog_base::codec::{self, DecodeError, fields, variants};
+use corelog_protocol::ids::{BrokerId, LaneId};
+
+use crate::point::LanePoint;
+
+const FORMAT: u8 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum CutStep {
+    Prepare,
+    Hold,
+    Take,
+    Store,
+}
+
+/// Says which attempt and which lane a message is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CutAddress {
+    /// The broker that takes the point, and gets the answers.
+    pub controller: BrokerId,
+    /// Random.
+    pub attempt: u64,
+    pub generation: u64,
+    pub lane: LaneId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CutMessage {
+    /// A lane that has not finished the step does not answer, and is asked again.
+    Do(CutStep),
+    /// Answers all steps but the last.
+    Done(CutStep),
+    Stored(LanePoint),
+    /// The attempt has failed in this lane.
+    Void,
+}
+
+fields!(CutAddress { controller, attempt, generation, lane });
+variants!(CutStep {
+    0 => Prepare,
+    1 => Hold,
+    2 => Take,
+    3 => Store,
+});
+variants!(CutMessage {
+    1 => Do(step),
+    2 => Done(step),
+    3 => Stored(lane),
+    4 => Void,
+});
+
+impl CutStep {
+    pub fn next(self) -> Option<Self> {
+        match self {
+            Self::Prepare => Some(Self::Hold),
+            Self::Hold => Some(Self::Take),
+            Self::Take => Some(Self::Store),
+            Self::Store => None,
+        }
+    }
+}
+
+impl CutMessage {
+    pub fn encode(&self, address: &CutAddress) -> Vec<u8> {
+        codec::encode(FORMAT, address, self)
+    }
+
+    /// # Errors
+    /// If `encode` cannot have written this.
+    pub fn decode(bytes: &[u8]) -> Result<(CutAddress, Self), DecodeError> {
+        codec::decode(FORMAT, bytes)
+    }
+}

@@ -1,0 +1,217 @@
+//! Packs: batches of one lane as the log stores them, sorted by partition. A pack has no index and no header of its own.
+//! Its catalog lists its extents, and every entry has its checksums.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::codec::{OFFSET_MAX, fields, read_offset};
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::Wall;
+use corelog_protocol::batch::highest_timestamp;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use crate::{Bucket, LaneFolder, ObjectKind, ObjectRef};
+
+/// An extent takes no further batch beyond this size. A reader may have to skip so many bytes in front of its offset.
+const EXTENT_BYTES: usize = 128 << 10;
+/// An extent spans at most this many ms of append time, since its batches expire together.
+const EXTENT_MS: u64 = 60_000;
+/// A pack is full at this number of extents, whatever its size.
+const EXTENTS_MAX: usize = 16_384;
+
+/// Consecutive batches of one partition in a pack, without a jump in their offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Extent {
+    pub first: Offset,
+    pub next: Offset,
+    /// Index of the pack in its catalog.
+    pub pack: u16,
+    pub position: u32,
+    pub bytes: u32,
+    pub latest: Times,
+}
+
+/// The latest times of some batches, in ms since the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Times {
+    pub append_time: Wall,
+    /// As the producers have set it.
+    pub timestamp: Wall,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PackRef {
+    pub object: ObjectRef,
+    /// All batches of the pack lie from the first LSN up to the second.
+    pub first_lsn: Lsn,
+    pub end_lsn: Lsn,
+}
+
+/// A pack that is in the bucket, and in no catalog yet.
+#[derive(Debug)]
+pub struct StoredPack {
+    pub(crate) pack: PackRef,
+    pub(crate) extents: Vec<(PartitionId, Extent)>,
+}
+
+fields!(Times { append_time, timestamp });
+fields!(Extent {
+    first(read_offset), next(read_offset), pack, position, bytes, latest
+} if |extent| extent.first < extent.next && extent.bytes > 0);
+fields!(PackRef { object, first_lsn, end_lsn } if |pack| {
+    pack.first_lsn < pack.end_lsn && pack.end_lsn.0 <= OFFSET_MAX
+});
+
+impl Times {
+    /// The times of no batch.
+    pub(crate) const NONE: Self = Self { append_time: Wall(i64::MIN), timestamp: Wall(i64::MIN) };
+
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self {
+            append_time: self.append_time.max(other.append_time),
+            timestamp: self.timestamp.max(other.timestamp),
+        }
+    }
+}
+
+impl PackRef {
+    pub fn lsns(&self) -> Range<Lsn> {
+        self.first_lsn..self.end_lsn
+    }
+
+    /// Reads the entries of an extent of this pack, and verifies them.
+    ///
+    /// # Errors
+    /// The bucket fails, or its bytes are not those of the extent.
+    pub async fn read(
+        &self,
+        bucket: &Bucket,
+        folder: LaneFolder,
+        partition: PartitionId,
+        extent: &Extent,
+    ) -> Result<Bytes, BucketError> {
+        let name = folder.name(self.object.id, ObjectKind::Pack);
+        let end = extent.position.saturating_add(extent.bytes);
+        let bytes = bucket.get(&name, Some(extent.position..end)).await?;
+
+        let is_intact = self.has_entries(folder.lane, partition, extent, &bytes);
+        if is_intact { Ok(bytes) } else { Err(BucketError::damaged(&name)) }
+    }
+
+    /// Whether these bytes are the intact entries of the extent.
+    pub fn has_entries(
+        &self,
+        lane: LaneId,
+        partition: PartitionId,
+        extent: &Extent,
+        bytes: &[u8],
+    ) -> bool {
+        let mut next = extent.first;
+        let mut checked_bytes = 0;
+
+        for (header, entry) in entries(bytes) {
+            let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+            let is_expected = header.kind == EntryKind::Batch
+                && (header.lane, header.partition, header.base_offset) == (lane, partition, next)
+                && self.lsns().contains(&header.lsn);
+            if !is_expected || header.check_body(body).is_err() && !header.is_lost(body) {
+                return false;
+            }
+            next = header.next_offset();
+            checked_bytes += entry.len();
+        }
+        next == extent.next && checked_bytes == bytes.len()
+    }
+}
+
+/// Each entry in these bytes, with its header. Ends at the first one that is incomplete. Bodies are not checked.
+pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
+    std::iter::from_fn(move || {
+        let header = EntryHeader::decode(bytes).ok()?;
+        Some((header, bytes.split_off(..header.entry_bytes())?))
+    })
+}
+
+/// A pack that takes batches.
+#[derive(Debug, Default)]
+pub struct PackBuilder {
+    extents: BTreeMap<PartitionId, Vec<OpenExtent>>,
+    extent_count: usize,
+    bytes: usize,
+    /// `None` while the pack is empty.
+    lsns: Option<Range<Lsn>>,
+}
+
+#[derive(Debug)]
+struct OpenExtent {
+    offsets: Range<Offset>,
+    first_append_time: i64,
+    latest: Times,
+    entries: Vec<u8>,
+}
+
+impl PackBuilder {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    pub fn is_index_full(&self) -> bool {
+        self.extent_count >= EXTENTS_MAX
+    }
+
+    /// Copies a batch. The batches of each partition must come in the order of their offsets.
+    pub fn push(&mut self, header: &EntryHeader, entry: &[u8]) {
+        let extents = self.extents.entry(header.partition).or_default();
+        let continues = |last: &OpenExtent| {
+            last.offsets.end == header.base_offset
+                && last.entries.len() + entry.len() <= EXTENT_BYTES
+                && last.first_append_time.abs_diff(header.append_time) <= EXTENT_MS
+        };
+        if !extents.last().is_some_and(continues) {
+            self.extent_count += 1;
+            extents.push(OpenExtent {
+                offsets: header.base_offset..header.base_offset,
+                first_append_time: header.append_time,
+                latest: Times::NONE,
+                entries: Vec::new(),
+            });
+        }
+
+        let extent = extents.last_mut().expect("added above");
+        let timestamp = highest_timestamp(&entry[ENTRY_HEADER_BYTES..]).unwrap_or(i64::MIN);
+        let times = Times { append_time: Wall(header.append_time), timestamp: Wall(timestamp) };
+        extent.offsets.end = header.next_offset();
+        extent.latest = extent.latest.max(times);
+        extent.entries.extend_from_slice(entry);
+
+        let lsns = self.lsns.get_or_insert(header.lsns());
+        *lsns = lsns.start.min(header.lsn)..lsns.end.max(header.next_lsn());
+        self.bytes += entry.len();
+    }
+
+    /// Returns the pack as it is once it is stored as `object`, and its content.
+    pub(crate) fn finish(self, object: ObjectRef) -> (StoredPack, Vec<Bytes>) {
+        let mut extents = Vec::with_capacity(self.extent_count);
+        let mut parts = Vec::with_capacity(self.extent_count);
+        let mut position = 0;
+
+        for (partition, of_partition) in self.extents {
+            for OpenExtent { offsets, latest, entries, .. } in of_partition {
+                let (first, next, bytes) = (offsets.start, offsets.end, entries.len() as u32);
+                extents.push((partition, Extent { first, next, pack: 0, position, bytes, latest }));
+                parts.push(entries.into());
+                position += bytes;
+            }
+        }
+
+        let lsns = self.lsns.expect("an empty pack is not stored");
+        let pack = PackRef { object, first_lsn: lsns.start, end_lsn: lsns.end };
+        (StoredPack { pack, extents }, parts)
+    }
+}

@@ -1,0 +1,105 @@
+//! Restore points: `points/<generation>-<number>`. One small object names the state of every lane, and has the metadata.
+
+use bytes::Bytes;
+use corelog_base::codec::{DecodeError, fields};
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::Wall;
+
+use crate::names::{decode, encode};
+use crate::{Bucket, LaneFolder, ObjectRef};
+
+const FOLDER: &str = "points";
+const POINT_TAG: u8 = 5;
+
+/// Within a generation, a point with a higher number has later roots.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PointId {
+    pub generation: u64,
+    pub number: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestorePoint {
+    pub id: PointId,
+    /// When the cut began. The point has all that was acknowledged as durable before.
+    pub time: Wall,
+    /// In the order of the lanes.
+    pub lanes: Vec<LanePoint>,
+    /// An image of the metadata from after the cut.
+    pub metadata: Bytes,
+}
+
+/// A lane at the cut of a restore point.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LanePoint {
+    pub folder: LaneFolder,
+    pub root: ObjectRef,
+    /// The lane's checkpoint.
+    pub state: ObjectRef,
+    /// Number of the last erasure that the root has completed. 0: none.
+    pub erased: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ListedPoint {
+    pub id: PointId,
+    /// By the bucket's clock.
+    pub written_at: Wall,
+}
+
+fields!(PointId { generation, number });
+fields!(LanePoint { folder, root, state, erased });
+fields!(RestorePoint { id, time, lanes, metadata });
+
+impl PointId {
+    pub(crate) fn name(self) -> String {
+        format!("{FOLDER}/{:08}-{:012}", self.generation, self.number)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (generation, number) = name.split_once('-')?;
+        let id = Self { generation: generation.parse().ok()?, number: number.parse().ok()? };
+        (id.name() == format!("{FOLDER}/{name}")).then_some(id)
+    }
+}
+
+impl RestorePoint {
+    /// # Errors
+    /// The bytes are not those of this point.
+    pub fn decode(id: PointId, bytes: &[u8]) -> Result<Self, DecodeError> {
+        let point: Self = decode(POINT_TAG, id.number, bytes)?;
+        if point.id == id { Ok(point) } else { Err(DecodeError) }
+    }
+
+    /// Stores the point. Returns false if another writer has stored one under its id.
+    ///
+    /// # Errors
+    /// The bucket fails. The point may exist nevertheless.
+    pub async fn create(&self, bucket: &Bucket) -> Result<bool, BucketError> {
+        let content = encode(POINT_TAG, self.id.number, self);
+        bucket.create_or_compare(&self.id.name(), content.into()).await
+    }
+}
+
+/// # Errors
+/// The point is missing or damaged, or the bucket fails.
+pub async fn read(bucket: &Bucket, id: PointId) -> Result<RestorePoint, BucketError> {
+    let name = id.name();
+    let bytes = bucket.get(&name, None).await?;
+    RestorePoint::decode(id, &bytes).map_err(|_| BucketError::damaged(&name))
+}
+
+/// All points, the oldest first.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn list(bucket: &Bucket) -> Result<Vec<ListedPoint>, BucketError> {
+    let mut points = Vec::new();
+    for object in bucket.list(FOLDER).await? {
+        let written_at = Wall(object.written_at);
+        points.extend(PointId::parse(&object.name).map(|id| ListedPoint { id, written_at }));
+    }
+
+    points.sort_by_key(|point| point.id);
+    Ok(points)
+}

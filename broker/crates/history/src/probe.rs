@@ -1,0 +1,66 @@
+//! Before a bucket is attached, each broker proves that it can use it, and leaves a marker: `probes/<attempt>/<broker>`.
+//! The controller waits until it sees the markers of all brokers. So they all have the same bucket.
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_protocol::ids::{BrokerId, ClusterId};
+
+use crate::Bucket;
+
+/// The markers of one attempt to attach a bucket.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    bucket: Bucket,
+    folder: String,
+}
+
+impl Probe {
+    pub fn new(bucket: Bucket, cluster: ClusterId, attempt: u64) -> Self {
+        Self { bucket, folder: format!("probes/{:032x}-{attempt}", cluster.0) }
+    }
+
+    /// Tries every kind of order on an object of its own, and then leaves the broker's marker.
+    ///
+    /// # Errors
+    /// The first order that has failed, or whose effect was wrong.
+    pub async fn run(self, broker: BrokerId, nonce: u64) -> Result<(), BucketError> {
+        let Self { bucket, folder } = &self;
+        let name = format!("{folder}/test-{nonce:016x}");
+        let content = Bytes::from(name.clone());
+        let wrong = |cause: &str| Err(BucketError::new(BucketErrorKind::Unavailable, &name, cause));
+
+        bucket.create_or_compare(&name, content.clone()).await?;
+        if bucket.create(&name, Bytes::from_static(b"second")).await.is_ok() {
+            return wrong("the store ignores the condition `If-None-Match`, which claims need");
+        }
+        if bucket.get(&name, Some(1..5)).await? != content[1..5] {
+            return wrong("the store returns other bytes than were written");
+        }
+
+        bucket.delete(vec![name.as_str().into()]).await?;
+        let listed = bucket.list(folder).await?;
+        if listed.iter().any(|object| name.ends_with(&format!("/{}", object.name))) {
+            return wrong("the store still lists the object after its deletion");
+        }
+
+        bucket.put(&format!("{folder}/{broker}"), vec![content]).await
+    }
+
+    /// Those of the brokers that have left no marker yet.
+    ///
+    /// # Errors
+    /// The bucket fails.
+    pub async fn missing(&self, mut brokers: Vec<BrokerId>) -> Result<Vec<BrokerId>, BucketError> {
+        let markers = self.bucket.list(&self.folder).await?;
+        brokers.retain(|broker| markers.iter().all(|marker| *marker.name != broker.to_string()));
+        Ok(brokers)
+    }
+
+    /// # Errors
+    /// The bucket fails.
+    pub async fn remove_markers(&self) -> Result<(), BucketError> {
+        let markers = self.bucket.list(&self.folder).await?;
+        let names = markers.iter().map(|marker| format!("{}/{}", self.folder, marker.name).into());
+        self.bucket.delete(names.collect()).await
+    }
+}

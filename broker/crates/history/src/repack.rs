@@ -1,0 +1,155 @@
+//! Gives back the space of dead records in a lane's history, wherever they lie.
+//!
+//! A catalog without live records leaves the root. One that is at most half alive is written again with new packs. So the
+//! history takes at most about twice its live bytes. A partition counts as alive in a catalog until its last record there
+//! is dead. Under a common retention a catalog thus dies at once, and nothing is copied.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::BucketError;
+use corelog_protocol::ids::PartitionId;
+
+use crate::{
+    Bucket, Catalog, CatalogRef, Extent, LaneFolder, LogStarts, PackBuilder, PackRef, Table,
+    Upload, entries, try_join_all,
+};
+
+/// Tables that one call looks at, besides the oldest ones. An erasure looks at all.
+const TABLES_MAX: usize = 8;
+/// Bytes that are read and checked in one step, unless a single extent is larger.
+const STEP_BYTES: u32 = 1 << 20;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Repacked {
+    pub has_changed: bool,
+    /// The catalog at which the next call goes on. `None`: this one has reached the end of the history.
+    pub next: Option<usize>,
+}
+
+/// Drops dead catalogs, and repacks at most one. Looks at the oldest catalogs, and at some from the index `from` on.
+/// `is_erasure`: a catalog with any batch of a deleted partition is repacked too.
+///
+/// # Errors
+/// An object is missing or damaged, or the bucket fails.
+pub async fn repack(
+    upload: &mut Upload,
+    history: &mut Vec<CatalogRef>,
+    from: usize,
+    starts: &LogStarts,
+    is_erasure: bool,
+    pack_bytes: usize,
+) -> Result<Repacked, BucketError> {
+    let (bucket, folder) = (upload.bucket.clone(), upload.folder);
+    let count_before = history.len();
+
+    let mut at = from;
+    while let Some(oldest) = history.first()
+        && live_bytes(&Table::load(&bucket, folder, oldest).await?, starts) == 0
+    {
+        history.remove(0);
+        at = at.saturating_sub(1);
+    }
+
+    let mut is_rewritten = false;
+    for _ in 0..if is_erasure { usize::MAX } else { TABLES_MAX } {
+        let Some(&catalog) = history.get(at) else { break };
+        let table = Table::load(&bucket, folder, &catalog).await?;
+        let live_bytes = live_bytes(&table, starts);
+        if live_bytes == 0 {
+            history.remove(at);
+            continue;
+        }
+
+        let mut parts = table.parts.iter();
+        let is_erased =
+            is_erasure && parts.any(|part| part.bytes > 0 && starts.is_deleted(part.partition));
+        at += 1;
+        if is_erased || 2 * live_bytes <= catalog.pack_bytes {
+            history[at - 1] = rewrite(upload, &catalog, starts, pack_bytes).await?;
+            is_rewritten = true;
+            break;
+        }
+    }
+
+    let has_changed = is_rewritten || history.len() < count_before;
+    Ok(Repacked { has_changed, next: (at < history.len()).then_some(at) })
+}
+
+fn live_bytes(table: &Table, starts: &LogStarts) -> u64 {
+    let live = table.parts.iter().filter(|part| !starts.is_dead(part.partition, part.next));
+    live.fold(0u64, |sum, part| sum.saturating_add(part.bytes)).min(1 << 62)
+}
+
+async fn rewrite(
+    upload: &mut Upload,
+    stored: &CatalogRef,
+    starts: &LogStarts,
+    pack_bytes: usize,
+) -> Result<CatalogRef, BucketError> {
+    let (bucket, folder) = (upload.bucket.clone(), upload.folder);
+    let old = Catalog::load(&bucket, folder, stored).await?;
+    let mut new = old.replacement(starts);
+    let live: Vec<PartitionId> = new.parts().map(|part| part.partition).collect();
+
+    // A new pack ends only with an old one. So the new catalog has no more packs than the old.
+    let mut builder = PackBuilder::default();
+    for (pack, mut extents) in old.packs().iter().zip(old.extents_by_pack()) {
+        extents.retain(|(partition, _)| live.binary_search(partition).is_ok());
+        let copy =
+            |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
+        pack.read_all(&bucket, folder, &extents, copy).await?;
+
+        if 2 * builder.bytes() >= pack_bytes {
+            new.add(upload.put_pack(std::mem::take(&mut builder)).await?);
+        }
+    }
+    if !builder.is_empty() {
+        new.add(upload.put_pack(builder).await?);
+    }
+
+    for partition in live {
+        new.add_aborted(partition, old.aborted(partition));
+    }
+    upload.put_catalog(&new).await
+}
+
+impl PackRef {
+    /// Reads and verifies extents of this pack, a few at a time, and visits them in order.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_all(
+        &self,
+        bucket: &Bucket,
+        folder: LaneFolder,
+        extents: &[(PartitionId, Extent)],
+        mut visit: impl FnMut(Bytes),
+    ) -> Result<(), BucketError> {
+        for group in groups(extents) {
+            let reads = extents[group].iter();
+            let reads =
+                reads.map(|(partition, extent)| self.read(bucket, folder, *partition, extent));
+            try_join_all(reads).await?.into_iter().for_each(&mut visit);
+        }
+        Ok(())
+    }
+}
+
+/// Divides extents into groups of about [`STEP_BYTES`].
+fn groups(extents: &[(PartitionId, Extent)]) -> Vec<Range<usize>> {
+    let mut groups = Vec::<Range<usize>>::new();
+    let mut bytes = 0u32;
+
+    for (at, (_, extent)) in extents.iter().enumerate() {
+        match groups.last_mut().filter(|_| bytes < STEP_BYTES) {
+            Some(group) => group.end = at + 1,
+            None => {
+                groups.push(at..at + 1);
+                bytes = 0;
+            }
+        }
+        bytes = bytes.saturating_add(extent.bytes);
+    }
+    groups
+}

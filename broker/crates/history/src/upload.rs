@@ -1,0 +1,204 @@
+//! Writes the objects for a lane's next root: packs first, then the catalogs that list them, and the root last.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::random::Random;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::AbortedRange;
+
+use crate::{
+    Bucket, Catalog, CatalogRef, LaneFolder, ObjectId, ObjectKind, ObjectRef, PackBuilder, Root,
+    StoredPack, Table, claim,
+};
+
+pub type AbortedRanges = BTreeMap<PartitionId, Vec<AbortedRange>>;
+
+/// Says which records a new root may leave out.
+#[derive(Clone, Debug)]
+pub enum LogStarts {
+    /// The root is for a restore point, whose cut may lie before the present log starts.
+    KeepAll,
+    /// A partition that is not listed is deleted.
+    Of(BTreeMap<PartitionId, Offset>),
+}
+
+impl LogStarts {
+    /// Whether all records of a partition below this offset are dead.
+    pub fn is_dead(&self, partition: PartitionId, end: Offset) -> bool {
+        match self {
+            Self::KeepAll => false,
+            Self::Of(starts) => starts.get(&partition).is_none_or(|start| end <= *start),
+        }
+    }
+
+    pub(crate) fn is_deleted(&self, partition: PartitionId) -> bool {
+        self.is_dead(partition, Offset(u64::MAX))
+    }
+}
+
+/// One upload. All its objects have the number of the root with which it ends.
+#[derive(Debug)]
+pub struct Upload {
+    pub(crate) bucket: Bucket,
+    pub(crate) folder: LaneFolder,
+    number: u64,
+    random: Random,
+}
+
+impl Upload {
+    pub fn new(bucket: Bucket, folder: LaneFolder, number: u64, random: Random) -> Self {
+        Self { bucket, folder, number, random }
+    }
+
+    fn next_id(&mut self) -> ObjectId {
+        ObjectId { number: self.number, nonce: self.random.next_u64() }
+    }
+
+    /// Reads the previous root.
+    ///
+    /// # Errors
+    /// Also if the bucket lacks the cluster's claim. This broker then sees another bucket than the others, such as a
+    /// directory that is not mounted, and no root may list its packs.
+    pub async fn load_root(
+        &self,
+        root: Option<ObjectRef>,
+        generation: u64,
+    ) -> Result<Root, BucketError> {
+        claim::read(&self.bucket, generation).await?;
+        Root::load(&self.bucket, self.folder, root).await
+    }
+
+    /// Stores a pack that is not empty.
+    pub fn put_pack(
+        &mut self,
+        pack: PackBuilder,
+    ) -> impl Future<Output = Result<StoredPack, BucketError>> + use<> {
+        let object = ObjectRef { id: self.next_id(), bytes: pack.bytes() as u32 };
+        let (bucket, name) = (self.bucket.clone(), self.folder.name(object.id, ObjectKind::Pack));
+        let (stored, parts) = pack.finish(object);
+
+        async move { bucket.put(&name, parts).await.map(|()| stored) }
+    }
+
+    /// Adds packs and aborted ranges to a list of catalogs. Each catalog that changes is stored as a new object.
+    ///
+    /// # Errors
+    /// The bucket fails, or lacks a catalog.
+    pub async fn extend(
+        &mut self,
+        catalogs: &mut Vec<CatalogRef>,
+        packs: Vec<StoredPack>,
+        aborted: &AbortedRanges,
+        starts: &LogStarts,
+    ) -> Result<(), BucketError> {
+        let mut changed = Vec::new();
+        if !packs.is_empty() {
+            let mut open = self.take_open_catalog(catalogs, starts).await?;
+            for pack in packs {
+                if open.is_full() {
+                    let next = Catalog::after(open.parts(), starts);
+                    changed.push(std::mem::replace(&mut open, next));
+                }
+                open.add(pack);
+            }
+            changed.push(open);
+        }
+
+        if !aborted.is_empty() && !is_planted(Bug::CatalogBeforeOutcome) {
+            self.add_to_earlier(catalogs, aborted).await?;
+        }
+
+        for mut catalog in changed {
+            add_aborted(&mut catalog, aborted);
+            catalogs.push(self.put_catalog(&catalog).await?);
+        }
+        Ok(())
+    }
+
+    /// Takes the last catalog off the list if it has room. Otherwise begins the next one.
+    async fn take_open_catalog(
+        &self,
+        catalogs: &mut Vec<CatalogRef>,
+        starts: &LogStarts,
+    ) -> Result<Catalog, BucketError> {
+        if let Some(open) = catalogs.pop_if(|last| !last.is_full) {
+            return Catalog::load(&self.bucket, self.folder, &open).await;
+        }
+        let Some(full) = catalogs.last() else { return Ok(Catalog::default()) };
+
+        let table = Table::load(&self.bucket, self.folder, full).await?;
+        Ok(Catalog::after(table.parts.into_iter(), starts))
+    }
+
+    /// Tells stored catalogs of the transactions that were still open when they were written.
+    async fn add_to_earlier(
+        &mut self,
+        catalogs: &mut [CatalogRef],
+        aborted: &AbortedRanges,
+    ) -> Result<(), BucketError> {
+        for stored in catalogs.iter_mut().rev() {
+            let table = Table::load(&self.bucket, self.folder, stored).await?;
+            let reaches_back = aborted.iter().any(|(partition, ranges)| {
+                let next = table.part(*partition).map(|part| part.next);
+                next.is_some_and(|next| ranges.iter().any(|range| range.first < next))
+            });
+            if !reaches_back {
+                break;
+            }
+
+            let mut catalog = Catalog::load(&self.bucket, self.folder, stored).await?;
+            if add_aborted(&mut catalog, aborted) {
+                *stored = self.put_catalog(&catalog).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn put_catalog(
+        &mut self,
+        catalog: &Catalog,
+    ) -> Result<CatalogRef, BucketError> {
+        let (stored, parts) = catalog.encode(self.next_id());
+        self.bucket.put(&stored.name(self.folder), parts).await?;
+        Ok(stored)
+    }
+
+    /// # Errors
+    /// The bucket fails.
+    pub async fn put_root(&mut self, root: &Root) -> Result<ObjectRef, BucketError> {
+        let id = self.next_id();
+        self.put(id, ObjectKind::Root, root.encode(id).into()).await
+    }
+
+    /// Stores the body of a checkpoint.
+    ///
+    /// # Errors
+    /// The bucket fails.
+    pub async fn put_state(&mut self, body: Vec<u8>) -> Result<ObjectRef, BucketError> {
+        let id = self.next_id();
+        self.put(id, ObjectKind::State, body.into()).await
+    }
+
+    async fn put(
+        &self,
+        id: ObjectId,
+        kind: ObjectKind,
+        content: Bytes,
+    ) -> Result<ObjectRef, BucketError> {
+        let object = ObjectRef { id, bytes: content.len() as u32 };
+        self.bucket.put(&self.folder.name(id, kind), vec![content]).await?;
+        Ok(object)
+    }
+}
+
+/// Returns whether the catalog has changed.
+fn add_aborted(catalog: &mut Catalog, aborted: &AbortedRanges) -> bool {
+    let mut has_changed = false;
+    for (partition, ranges) in aborted {
+        has_changed |= catalog.add_aborted(*partition, ranges);
+    }
+    has_changed
+}
