@@ -148,5 +148,7 @@ frame_kinds! {
         PeerRelay = 138;
         /// A message between the coordinator of a transaction and a lane.
         PeerTransaction = 139;
+        /// A step of the cut for a restore point, or a lane's answer to it.
+        PeerCut = 140;
     }
 }

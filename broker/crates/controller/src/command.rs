@@ -36,6 +36,7 @@
 //! tag 50 SetCertificateNaming: naming                          from cluster version 3 on
 //! tag 55 BrokerAdmit:       broker u32, incarnation u64        from cluster version 3 on
 //! tag 60 PauseHealing:      is_paused u8                        from cluster version 3 on
+//! tag 65 Bucket:            a change, see `bucket.rs`           from cluster version 3 on
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -65,6 +66,7 @@ use corelog_protocol::message::{
 
 use super::access::CertificateNaming;
 use super::broker::BrokerRecord;
+use super::bucket::BucketChange;
 use super::config::{ConfigEdit, TopicConfigs};
 use super::group_configs::GroupConfigEdit;
 use super::lane::{LaneReplica, is_valid_replica_set};
@@ -234,6 +236,9 @@ pub enum Command {
     PauseHealing {
         is_paused: bool,
     },
+    Bucket {
+        change: BucketChange,
+    },
     /// Raises the cluster version. Refused while a registered broker does not support it.
     Upgrade {
         version: u16,
@@ -331,6 +336,7 @@ variants!(Command {
     50 => SetCertificateNaming { naming },
     55 => BrokerAdmit { id, incarnation },
     60 => PauseHealing { is_paused },
+    65 => Bucket { change },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
@@ -431,6 +437,7 @@ mod tests {
             Command::SetReplicas { count: 3 },
             Command::SetCopyRate { bytes_per_second: 1 << 20 },
             Command::PauseHealing { is_paused: true },
+            Command::Bucket { change: BucketChange::Hold { is_held: true } },
             Command::Upgrade { version: 2 },
             Command::SetCertificateNaming { naming: "RULE:(.*)/$1/L,DEFAULT".parse().unwrap() },
             Command::LaneFence { lane, epoch },

@@ -18,6 +18,7 @@ pub mod admission;
 pub mod balance;
 pub mod boot;
 mod broker;
+pub mod bucket;
 mod change;
 pub mod command;
 mod config;
@@ -55,7 +56,7 @@ pub use operation::{LiveCluster, Observed};
 pub use settings::{ClusterSettings, replicas_possible};
 pub use state::{Outcome, State};
 pub use topic::{
-    KeyConflict, LaneAssignment, PartitionRange, RecordLimits, TimestampType, Topic, TopicChanges,
-    TopicSettings,
+    KeyConflict, LaneAssignment, LocalRetention, PartitionRange, RecordLimits, TimestampType,
+    Topic, TopicChanges, TopicSettings,
 };
 pub use view::View;

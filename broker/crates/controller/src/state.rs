@@ -15,7 +15,7 @@ mod shares;
 
 use std::sync::Arc;
 
-use corelog_base::limits::{CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
+use corelog_base::limits::{BUCKET_VERSION, CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
@@ -26,6 +26,7 @@ use self::shares::{Holders, Item};
 pub use self::shares::{Resource, Share};
 use super::access::{AccessError, AccessTable};
 use super::broker::BrokerRecord;
+use super::bucket::{BucketChange, BucketRecord};
 use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
 use super::group_configs::{GroupConfigEdit, GroupConfigs};
@@ -86,6 +87,7 @@ pub struct State {
     first_lanes: u32,
     settings: ClusterSettings,
     is_healing_paused: bool,
+    bucket: Option<Arc<BucketRecord>>,
     /// Registered brokers that should not lead any lane, sorted.
     draining: Vec<BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
@@ -126,6 +128,10 @@ impl State {
     }
     pub fn is_healing_paused(&self) -> bool {
         self.is_healing_paused
+    }
+    /// `None` if no operator has ever tried to attach a bucket.
+    pub fn bucket(&self) -> Option<&BucketRecord> {
+        self.bucket.as_deref()
     }
     /// True if the cluster began with this lane.
     pub fn is_first_lane(&self, id: LaneId) -> bool {
@@ -431,6 +437,7 @@ impl State {
                 self.is_healing_paused = is_paused;
                 Outcome::Applied
             }
+            Command::Bucket { change } => self.change_bucket(change),
             Command::Upgrade { version } => self.upgrade(*version),
             Command::FirstAdmin { name, verifiers } => {
                 self.set_access(self.access.with_first_admin(name, verifiers))
@@ -445,6 +452,15 @@ impl State {
             return Outcome::Invalid;
         }
         self.settings = settings;
+        Outcome::Applied
+    }
+
+    fn change_bucket(&mut self, change: &BucketChange) -> Outcome {
+        let changed = BucketRecord::changed(self.bucket(), change, self.version);
+        let Some(record) = changed.filter(|_| self.settings.version >= BUCKET_VERSION) else {
+            return Outcome::Invalid;
+        };
+        self.bucket = Some(Arc::new(record));
         Outcome::Applied
     }
 

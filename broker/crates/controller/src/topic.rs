@@ -175,6 +175,15 @@ pub enum KeyConflict {
     AlreadyMoved,
 }
 
+/// Kafka's `local.retention.ms` and `local.retention.bytes`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LocalRetention {
+    /// `None`: as the bucket's settings say.
+    pub age_ms: Option<u64>,
+    /// `None`: no limit.
+    pub bytes: Option<u64>,
+}
+
 impl Topic {
     /// The part of `CONFIG_BYTES_MAX` that this topic takes.
     pub(crate) fn config_bytes(&self) -> usize {
@@ -222,6 +231,19 @@ impl Topic {
         let ratio: f64 =
             self.configs.value(ConfigKey::MIN_CLEANABLE_DIRTY_RATIO).parse().unwrap_or(0.5);
         (ratio * 1_000.0).round() as u16
+    }
+
+    /// How much of each partition stays on the disks if the cluster has a bucket. `None`: all of it.
+    pub fn local_retention(&self) -> Option<LocalRetention> {
+        if self.configs.get(ConfigKey::REMOTE_STORAGE_ENABLE) == Some("false") {
+            return None;
+        }
+        let age_ms = match self.configs.integer(ConfigKey::LOCAL_RETENTION_MS) {
+            -2 => None,
+            ms => Some(u64::try_from(ms).unwrap_or(u64::MAX)),
+        };
+        let bytes = u64::try_from(self.configs.integer(ConfigKey::LOCAL_RETENTION_BYTES)).ok();
+        Some(LocalRetention { age_ms, bytes })
     }
 
     /// Whether the deletion of the topic is refused.

@@ -338,6 +338,7 @@ impl Machine for TestMachine {
             | Event::HealthReported { .. }
             | Event::HealthEvaluated { .. }
             | Event::Offloaded
+            | Event::Bucket { .. }
             | Event::Verified { .. }
             | Event::CoreSampled(_)
             | Event::DriverCounted { .. }

@@ -9,6 +9,8 @@ use corelog_base::limits::{
 };
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 
+use crate::BucketAccess;
+
 /// How long, and how much of, a partition is kept. By size, up to a segment more may stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
@@ -58,6 +60,8 @@ pub struct LogConfig {
     pub must_exist: bool,
     /// False while the cluster version allows only footers of the old format. Both formats are always read.
     pub writes_paged_footers: bool,
+    /// `None` if the cluster has no bucket.
+    pub bucket: Option<BucketAccess>,
     /// Owner in the numbers of this log's disk orders ([`super::OpIds`]). Unique among the logs of a shard.
     pub owner: u16,
     /// Size of a segment file once the sizes have grown, in bytes.
@@ -146,6 +150,7 @@ impl LogConfig {
             accepts_lost_files: false,
             must_exist: false,
             writes_paged_footers: true,
+            bucket: None,
             owner,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             segment_bytes_first: 4 << 20,

@@ -94,4 +94,9 @@ counters! {
     gaps_copied,
     /// Jumps of the wall clock that a leader has recorded.
     clock_steps,
+    /// Roots in the bucket that a leader has named in a lane checkpoint, and uploads that it has given up.
+    uploads,
+    uploads_failed,
+    /// Reads of a partition that were served from the bucket.
+    reads_bucket,
 }

@@ -127,10 +127,10 @@ pub enum Read {
         from: Offset,
         to: Offset,
     },
-    /// Too many reads wait for the disk. [`LogEvent::ReadRoom`] says when to try again.
+    /// Too many reads wait for the disk, or the batches are on their way from the bucket. [`LogEvent::ReadRoom`] says when to try again.
     Busy,
     UnknownPartition,
-    /// The disk failed to read, which says nothing about the data; or the log was never recovered, or is closing.
+    /// The disk or the bucket failed to read, which says nothing about the data; or the log was never recovered, or is closing.
     Failed,
 }
 

@@ -30,6 +30,7 @@
 //! | replication | `replica` (leader and follower, committed entries), `epochs` |
 //! | idempotent producers and transactions | `producers`, `transactions` |
 //! | corruption | `damage` (what is corrupt), `scrub` (finds it), `repair` (fetches the entries from another replica) |
+//! | the bucket | `tier` (uploads, eviction, reads below the local start, restore) |
 //! | bytes on disk | `format`, and `FORMAT.md` of this crate |
 
 #![forbid(unsafe_code)]
@@ -77,6 +78,7 @@ mod snapshot;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod transactions;
 mod upkeep;
 mod writer;
@@ -119,6 +121,10 @@ use replica::ReplicaState;
 use segments::Segments;
 pub use snapshot::LaneSnapshot;
 use tail::Tail;
+use tier::Tier;
+pub use tier::{
+    BucketAccess, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus, Tiering,
+};
 pub use transactions::{AtomicHistory, Transactions};
 use upkeep::Upkeep;
 use writer::Writer;
@@ -156,6 +162,7 @@ pub struct Log {
     reads: Reads,
     damage: Damage,
     upkeep: Upkeep,
+    tier: Tier,
     manifest: ManifestFile,
     /// The last copy to another disk that was begun.
     copy: Option<Box<DiskCopy>>,
@@ -186,6 +193,7 @@ impl Log {
             reads: Reads::default(),
             damage: Damage::default(),
             upkeep: Upkeep::default(),
+            tier: Tier::default(),
             manifest: ManifestFile::new(),
             copy: None,
             lost_file: None,
@@ -283,6 +291,7 @@ impl Log {
         let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
         self.report = Some(recovered.report);
         self.upkeep.on_recovered(&self.common.config, now);
+        self.on_tier_recovered();
         if self.common.config.replicated {
             self.on_replica_recovered(recovered.resume);
         } else {
@@ -458,6 +467,7 @@ impl Log {
         }
         let scrub = self.damage.scrub.deadline(&self.common, &self.segments);
         let has_data = !self.segments.sealed.is_empty()
+            || self.common.config.bucket.is_some()
             || self.segments.active.as_ref().is_some_and(|active| active.has_batches());
         let is_kept_up = self.state == State::Running || !self.common.config.replicated;
         let deadlines = [
@@ -467,6 +477,7 @@ impl Log {
             self.segments.preparer.backoff_until(),
             (has_data && is_kept_up).then(|| self.upkeep.deadline()),
             scrub.filter(|_| self.state == State::Running),
+            self.tier.deadline(),
         ];
         // Each step asks each lane. `flatten` and `min` would take three times the instructions.
         let earliest = deadlines
@@ -487,6 +498,9 @@ impl Log {
             }
         }
         self.reads.expire(io.memory, io.now.monotonic);
+        if self.common.config.bucket.is_some() {
+            self.advance_tier(io);
+        }
         if self.refused.take_retry(&self.common, &self.segments, self.is_writer_ready()) {
             self.common.events.push_back(LogEvent::Room);
             if self.upkeep.retention.has_wanted() {
@@ -528,10 +542,13 @@ impl Log {
         let is_new = self.partitions.find(partition).is_none();
         let floor = self.partitions.offset_floor;
         let partition = self.partitions.ensure(partition);
-        partition.retention = Some(retention);
+        let former = partition.retention.replace(retention);
         if is_new {
             partition.next_offset = floor;
             partition.committed_end = floor;
+        }
+        if former.is_some_and(|former| former != retention) {
+            self.on_retention_changed();
         }
     }
 

@@ -9,6 +9,7 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::config::Retention;
 use super::event::PartitionBounds;
+use super::tier::Tiering;
 
 /// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +83,11 @@ pub struct Partition {
     pub log_start: Offset,
     /// Log start in the latest log start entry, which may not be committed yet.
     pub log_start_announced: Offset,
+    pub tiering: Tiering,
+    /// Records below this offset may leave the disk, since the bucket has them.
+    pub local_start: Offset,
+    /// Local start in the latest lane checkpoint, which may not be committed yet.
+    pub local_start_announced: Offset,
     pub next_offset: Offset,
     pub committed_end: Offset,
     /// Used by recovery: LSN of the last entry found for this partition.
@@ -103,6 +109,9 @@ impl Partition {
             holds_state: id == id.queue_state(),
             log_start: Offset(0),
             log_start_announced: Offset(0),
+            tiering: Tiering::Backup,
+            local_start: Offset(0),
+            local_start_announced: Offset(0),
             next_offset: Offset(0),
             committed_end: Offset(0),
             seen_lsn: Lsn(0),
@@ -118,14 +127,25 @@ impl Partition {
         self.deleted && self.bytes == 0
     }
 
-    /// No consumer may read below this offset any more.
+    /// Whether a read of this offset goes to the bucket.
+    #[inline]
+    pub fn is_in_bucket(&self, offset: Offset) -> bool {
+        offset < self.local_start_announced && offset >= self.log_start
+    }
+
+    /// The first offset that is read from the disk.
+    pub fn disk_start(&self) -> Offset {
+        self.log_start.max(self.local_start_announced)
+    }
+
+    /// The disk need not keep the records below this offset: they have expired, or are evicted.
     pub fn expired_end(&self) -> u64 {
         match self.deleted {
             true => u64::MAX,
             false if is_planted(Bug::CleanedBeforeCommit) => {
                 self.log_start.max(self.log_start_announced).0
             }
-            false => self.log_start.0,
+            false => self.log_start.max(self.local_start).0,
         }
     }
 

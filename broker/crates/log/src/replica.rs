@@ -150,7 +150,7 @@ impl Log {
         let lsn = Lsn(self.tail.next_lsn.0.saturating_sub(1));
         for (at, partition) in (0..).zip(&mut self.partitions.list) {
             let next = partition.next_offset;
-            partition.committed_end = partition.log_start;
+            partition.committed_end = partition.log_start.max(partition.local_start);
             if next > partition.log_start {
                 let bytes = u32::MAX;
                 self.replica.uncommitted.push_back(Uncommitted { lsn, at, next, bytes });
@@ -205,7 +205,8 @@ impl Log {
         );
         self.tail.transactions.on_committed(end);
         let may_clean_more = self.upkeep.awaited_checkpoint.take_if(|lsn| *lsn < end).is_some();
-        if self.common.counters.log_starts_moved > moved || may_clean_more {
+        let has_evicted = self.commit_eviction(end);
+        if self.common.counters.log_starts_moved > moved || may_clean_more || has_evicted {
             self.upkeep.tick_before(Monotonic(0));
         }
     }

@@ -3,6 +3,8 @@
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::FRAME_BYTES_HARD;
+use corelog_history::entries;
+use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
@@ -51,6 +53,9 @@ impl Log {
         let Some(at) = self.partitions.find_existing(partition, partition_at) else {
             return Read::UnknownPartition;
         };
+        if self.partitions.list[at as usize].is_in_bucket(offset) {
+            return self.read_bucket(io, at, offset, bytes_max, pieces);
+        }
         let (reads, _, mut cx) = self.reading(io);
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
@@ -117,19 +122,31 @@ impl Log {
         let Some(at) = self.partitions.find_existing(partition, 0) else {
             return Lookup::UnknownPartition;
         };
+        let in_bucket = self.find_time_in_bucket(io, at, start, time);
+        if in_bucket != Lookup::Found(None) {
+            return in_bucket;
+        }
+
         let (reads, _, mut cx) = self.reading(io);
         reads.find_time(&mut cx, at, start, time)
     }
 
     /// Finds an offset below which no record passes the filter, by the index alone. The caller reads on from there, and
     /// checks the records. `Found(None)`: no record passes.
-    pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, filter: TimestampFilter) -> Lookup {
+    pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, mut filter: TimestampFilter) -> Lookup {
         if !self.is_recovered || self.is_closing() {
             return Lookup::Failed;
         }
         let Some(at) = self.partitions.find_existing(filter.partition, 0) else {
             return Lookup::UnknownPartition;
         };
+        let in_bucket = self.skip_in_bucket(io, at, &filter);
+        if in_bucket != Lookup::Found(None) {
+            return in_bucket;
+        }
+
+        let local_start = self.partitions.list[at as usize].local_start_announced;
+        filter.offsets.start = filter.offsets.start.max(local_start);
         let (reads, _, mut cx) = self.reading(io);
         reads.skip_by_timestamp(&mut cx, at, filter)
     }
@@ -202,6 +219,9 @@ impl Log {
         {
             scan.on_read(&mut cx, answer, pieces);
         }
+        if cx.tail.upkeep.tier.is_some() {
+            refuse_if_evicted(&mut cx, read);
+        }
 
         match outcome {
             None => {}
@@ -209,7 +229,7 @@ impl Log {
                 self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
             }
             Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
-                // The cleaner, the scrub and replication all read the lane. Only the last one is the shard's business.
+                // The cleaner, the scrub, uploads and replication all read the lane. Only the last one is the shard's business.
                 let (cleaner, mut cx) = self.cleaning(io);
                 if let Some(rewrite) =
                     cleaner.rewrite.as_mut().filter(|rewrite| rewrite.is_reading(read))
@@ -233,7 +253,7 @@ impl Log {
                         answer,
                         io.now.monotonic,
                     );
-                } else {
+                } else if let Some(pieces) = self.on_scan_read(io, read, answer, pieces) {
                     let event = LogEvent::LaneReadDone { read, from, answer, pieces };
                     self.common.events.push_back(event);
                 }
@@ -400,6 +420,27 @@ impl Log {
             self.damage.abandon_repair(io.memory);
         }
         self.advance(io);
+    }
+}
+
+/// Fails a read whose transactional batches were evicted while it waited for the disk. The lane may have dropped their
+/// aborted ranges by now, so its reader must get them from the bucket.
+fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
+    for event in &mut cx.common.events {
+        let LogEvent::ReadDone { read, answer, pieces } = event else { continue };
+        let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
+            let partition = cx.partitions.get(header.partition);
+            BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()
+                && partition
+                    .is_some_and(|partition| header.base_offset < partition.local_start_announced)
+        };
+
+        if *read == id
+            && pieces.iter().flat_map(|piece| entries(cx.io.memory.piece(*piece))).any(is_evicted)
+        {
+            *answer = Read::Failed;
+            pieces.drain(..).for_each(|piece| cx.io.memory.release(piece.slot));
+        }
     }
 }
 

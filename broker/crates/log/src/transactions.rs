@@ -103,7 +103,7 @@ impl Transactions {
     }
 
     /// The aborted transaction to which the batch at this offset belongs, with its marker. `head`: the batch's beginning.
-    pub fn aborted_range(
+    pub(super) fn aborted_range(
         &self,
         partition: PartitionId,
         offset: Offset,
@@ -121,8 +121,7 @@ impl Transactions {
             owner: Account::Unknown,
         };
         let next = self.aborted.range(from..).next().filter(|next| next.partition == partition)?;
-        let range = AbortedRange { producer: next.producer, first: next.first, last: next.last };
-        range.contains(producer, offset).then_some(range)
+        Some(next.range()).filter(|range| range.contains(producer, offset))
     }
 
     pub fn has_aborted(&self, partition: PartitionId) -> bool {
@@ -337,7 +336,7 @@ impl Transactions {
         }
     }
 
-    /// Drops the ranges that no consumer can read any more.
+    /// Drops the ranges that no consumer can read from the disk any more. Catalogs have those of evicted records.
     pub(super) fn drop_expired(&mut self, partitions: &Partitions) {
         let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
         self.aborted.retain(|range| {

@@ -97,25 +97,38 @@ impl Log {
         }
     }
 
-    /// The log starts of a leader that serves, for [`Self::adopt_log_starts`].
+    /// The log starts of a leader that serves, for [`Self::adopt_log_starts`]. With a bucket, its local starts follow.
     pub fn committed_log_starts(&self) -> Vec<u8> {
-        log_start::encode(
-            self.partitions()
-                .map(|(id, bounds)| (id, bounds.log_start))
-                .filter(|(_, start)| start.0 > 0),
-        )
+        let encode = |start_of: fn(&Partition) -> Offset| {
+            let existing = self.partitions.list.iter().filter(|partition| !partition.deleted);
+            let starts = existing.map(|partition| (partition.id, start_of(partition)));
+            log_start::encode(starts.filter(|(_, start)| start.0 > 0))
+        };
+
+        let mut body = encode(|partition| partition.log_start);
+        if self.tail.upkeep.tier.is_some() {
+            body.extend(encode(|partition| partition.local_start));
+        }
+        body
     }
 
     /// Applies a leader's committed log starts and [`Self::cleanable_end`] ahead of their entries. A restart may forget
     /// them. That is safe: this replica neither leads nor serves until it has those entries.
     pub fn adopt_log_starts(&mut self, body: &[u8], cleanable_end: Lsn) {
         self.upkeep.adopted_end = self.upkeep.adopted_end.max(cleanable_end);
-        for (id, start) in log_start::decode(body).into_iter().flatten() {
-            if let Some(at) = self.partitions.find(id) {
+        let mut adopt = |body, start_of: fn(&mut Partition) -> &mut Offset| {
+            for (id, start) in log_start::decode(body).into_iter().flatten() {
+                let Some(at) = self.partitions.find(id) else { continue };
                 let partition = &mut self.partitions.list[at as usize];
-                partition.log_start = partition.log_start.max(start.min(partition.committed_end));
+                let start = start.min(partition.committed_end);
+                let own = start_of(partition);
+                *own = start.max(*own);
             }
-        }
+        };
+
+        let (log_starts, local_starts) = log_start::split_first(body);
+        adopt(log_starts, |partition| &mut partition.log_start);
+        adopt(local_starts, |partition| &mut partition.local_start);
     }
 
     /// A follower keeps its leader's time, so that it notices a different clock of its own when it takes over.
@@ -179,7 +192,7 @@ impl Log {
         partitions.map(|partition| (partition.id, self.live_bytes(partition)))
     }
 
-    fn live_bytes(&self, partition: &Partition) -> u64 {
+    pub(super) fn live_bytes(&self, partition: &Partition) -> u64 {
         if partition.expired_end() >= partition.next_offset.0 {
             return 0;
         }
@@ -271,6 +284,7 @@ impl Log {
     }
 
     fn tick(&mut self, io: &mut Io<'_>) {
+        self.on_bucket(io);
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
@@ -333,7 +347,8 @@ impl Log {
             self.upkeep.retention.on_appended(&mut self.partitions, appended.lsn, starts);
         }
 
-        let is_urgent = self.is_state_checkpoint_due();
+        self.yield_upload_to_purges(now);
+        let is_urgent = self.is_state_checkpoint_due() || self.is_root_urgent();
         if now < self.upkeep.checkpoint_at && !is_urgent {
             return;
         }
@@ -344,6 +359,8 @@ impl Log {
             self.tail.transactions.drop_expired(&self.partitions);
         }
 
+        let tier = self.next_tier_image(time);
+        let bucket = self.bucket_needs(tier.as_deref());
         let image = &self.tail.upkeep;
         let transactions = &self.tail.transactions;
         let at = RoundTime {
@@ -352,6 +369,7 @@ impl Log {
             now,
             transactions,
             is_crowded: is_crowded(transactions),
+            bucket,
         };
         let points =
             self.upkeep.compactor.next_points(&self.common.config, image, &self.partitions, at);
@@ -364,6 +382,7 @@ impl Log {
             || uncovered
                 .any(|sealed| !is_full || sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes)
             || points != image.compactions
+            || tier != image.tier
             // Each replica seals its last tainted segment at a time of its own.
             || !is_full && self.upkeep.cleaner.erasure.is_some()
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
@@ -371,8 +390,11 @@ impl Log {
         if is_due && self.may_have_room_for_checkpoint(io) {
             self.tail.transactions.drop_expired(&self.partitions);
             let mut image = self.checkpoint_image();
-            compact::move_points(&mut image, points);
-            self.append_lane_checkpoint(io, image, None);
+            compact::move_points(&mut image, points, bucket);
+            image.upkeep.tier = tier;
+            if let Some(lsn) = self.append_lane_checkpoint(io, image, None) {
+                self.on_root_appended(lsn);
+            }
         }
     }
 
@@ -389,7 +411,10 @@ impl Log {
             ClockStep { lsn: self.tail.next_lsn.0, time: wall, jump_ms: wall.saturating_sub(time) };
         let mut image = self.checkpoint_image();
         image.shift_times(step.jump_ms);
-        image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > self.segments.first_lsn());
+        // The records in a bucket are older than the first segment, and need their steps too.
+        if image.upkeep.tier.is_none() {
+            image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > self.segments.first_lsn());
+        }
         clock::push_step(&mut image.upkeep.clock_steps, step);
         self.append_lane_checkpoint(io, image, Some(step));
         self.tail.clock.read(io.now, self.tail.append_time)
@@ -404,24 +429,24 @@ impl Log {
         still_refused.is_none()
     }
 
-    /// Appends a lane checkpoint, if there is room. `step`: the lane's clock jumps with it.
+    /// Appends a lane checkpoint, if there is room, and returns its LSN. `step`: the lane's clock jumps with it.
     fn append_lane_checkpoint(
         &mut self,
         io: &mut Io<'_>,
         mut image: CheckpointImage,
         step: Option<ClockStep>,
-    ) {
+    ) -> Option<Lsn> {
         image.upkeep.checkpoint_end = self.tail.next_lsn.0 + 1;
         let body = checkpoint::encode(&image);
 
         // A change of segments writes a local checkpoint, which must still have the old time.
         let bytes = entry_bytes(body.len());
         if body.len() > BODY_BYTES_HARD {
-            return;
+            return None;
         }
         if self.make_room(io, bytes, bytes, ReserveAccess::All).is_err() {
             self.upkeep.refused_checkpoint_bytes = Some(bytes);
-            return;
+            return None;
         }
 
         if let Some(ClockStep { time, jump_ms, .. }) = step {
@@ -443,10 +468,12 @@ impl Log {
         self.on_lane_checkpoint(appended.lsn);
         self.tail.transactions.load(&image.transactions);
         self.tail.upkeep = image.upkeep;
+        self.on_tier_image(appended.lsn);
 
         // Large checkpoints are rarer: 64 KiB per tick, but at least one in 60 ticks.
         let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
         self.upkeep.checkpoint_at = io.now.monotonic + self.common.config.ticks(ticks);
+        Some(appended.lsn)
     }
 
     fn on_lane_checkpoint(&mut self, lsn: Lsn) {
@@ -473,5 +500,6 @@ impl Log {
             }
         }
         self.upkeep.retention.on_appended(&mut self.partitions, lsn, starts);
+        self.on_tier_image(lsn);
     }
 }

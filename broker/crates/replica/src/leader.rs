@@ -210,6 +210,10 @@ impl Leader {
         with_room < self.voter_count / 2 && reachable().any(|follower| follower.disk.is_full())
     }
 
+    pub fn has_full_follower(&self) -> bool {
+        self.followers.iter().any(|follower| follower.disk.is_full())
+    }
+
     /// Whether too few followers are left to commit the state of groups and queues, even with their reserves.
     pub fn quorum_lacks_reserve(&self) -> bool {
         let takes_state = |follower: &&Progress| match follower.disk {

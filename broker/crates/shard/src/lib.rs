@@ -163,7 +163,7 @@ impl Shard {
 
     /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
-        self.parts.is_idle() && self.held_bytes() == 0
+        self.parts.is_idle() && self.held_bytes() == self.parts.bucket_bytes()
     }
 }
 

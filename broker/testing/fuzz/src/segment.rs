@@ -4,7 +4,8 @@
 //! The input changes a directory that a log has written. Its first byte selects whether checksums are corrected
 //! afterwards. No accident would do that, but it reaches the code behind the checks.
 
-use std::sync::{Arc, OnceLock};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use corelog_log::Retention;
 use corelog_protocol::checksum::{Crc, crc32c};
@@ -27,9 +28,11 @@ struct Base {
     surveyor: Surveyor,
 }
 
-fn base() -> &'static Base {
-    static BASE: OnceLock<Base> = OnceLock::new();
-    BASE.get_or_init(|| build().expect("an honest life of a log"))
+fn base() -> Rc<Base> {
+    thread_local! {
+        static BASE: Rc<Base> = Rc::new(build().expect("an honest life of a log"));
+    }
+    BASE.with(Rc::clone)
 }
 
 fn build() -> Result<Base, String> {

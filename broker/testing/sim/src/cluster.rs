@@ -21,6 +21,7 @@ use corelog_protocol::message::{Message, TopicCreateReply, TopicInfo};
 use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
 
+use super::bucket::SimBucket;
 use super::kafka::endpoint;
 use super::scene::{Client, Dial, Files, Frame, World, frame, topic_create};
 use super::wiretap::Wiretap;
@@ -166,6 +167,7 @@ impl Cluster {
         };
 
         for broker in 0..cluster.brokers.len() {
+            cluster.brokers[broker].world.bucket = cluster.bucket();
             cluster.brokers[broker].world.start();
         }
         cluster.run();
@@ -179,6 +181,7 @@ impl Cluster {
         let mut member = Member::new(at, 1, listed, true, Rc::clone(&self.config));
         let now = self.now();
         member.world.advance(now - member.world.now.monotonic);
+        member.world.bucket = self.bucket();
         member.world.start();
         self.brokers.push(member);
         self.run();
@@ -215,6 +218,7 @@ impl Cluster {
                 Member::new(at, backup.shards, listed.clone(), false, Rc::new(as_original));
             copy.age.set(backup.age);
             copy.incarnation.set(backup.incarnation);
+            copy.world.bucket = self.bucket();
             copy.world.crash();
             copy.world.files.clone_from(&backup.files);
             copy.world.advance(self.now() - copy.world.now.monotonic);
@@ -227,6 +231,11 @@ impl Cluster {
 
     pub fn world(&mut self, broker: usize) -> &mut World {
         &mut self.brokers[broker].world
+    }
+
+    /// The bucket that all brokers share.
+    pub fn bucket(&self) -> SimBucket {
+        self.brokers[0].world.bucket.clone()
     }
 
     /// Shard 0 of a broker.

@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bucket;
 pub mod check;
 pub mod cluster;
 pub mod counts;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::FailedPrecondition;
 
@@ -113,6 +114,13 @@ impl State {
         (state.removed_brokers, state.draining) = Default::default();
         state.admissions.clear();
         state.first_lanes = 0;
+
+        // The old cluster may still run, and each would delete the objects of the other.
+        if let Some(bucket) =
+            state.bucket.as_mut().filter(|_| !is_planted(Bug::RollbackKeepsGeneration))
+        {
+            Arc::make_mut(bucket).give_up("this cluster was made from a copy of its owner");
+        }
         state
     }
 

@@ -1,7 +1,7 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -11,6 +11,7 @@
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
+//! the record of `bucket.rs`                                      only with a bucket
 //! users, roles and rules, see `access/image.rs`                  only with access
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
@@ -47,6 +48,8 @@ const WITH_HOLDERS: u8 = 4;
 const HEALING_PAUSED: u8 = 8;
 /// Added to the tag if empty data directories have taken the place of a broker's former ones. That needs cluster version 3.
 const WITH_ADMISSIONS: u8 = 16;
+/// Added to the tag if the cluster has a bucket. That needs cluster version 3.
+const WITH_BUCKET: u8 = 32;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -63,7 +66,8 @@ impl State {
             + u8::from(has_groups) * WITH_GROUPS
             + u8::from(has_holders) * WITH_HOLDERS
             + u8::from(self.is_healing_paused) * HEALING_PAUSED
-            + u8::from(has_admissions) * WITH_ADMISSIONS;
+            + u8::from(has_admissions) * WITH_ADMISSIONS
+            + u8::from(self.bucket.is_some()) * WITH_BUCKET;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
 
         writer.u64(self.version);
@@ -111,6 +115,9 @@ impl State {
         if has_holders {
             self.holders.write(&mut writer);
         }
+        if let Some(bucket) = self.bucket() {
+            writer.put(bucket);
+        }
         if has_access {
             writer.put(&self.access);
         }
@@ -121,7 +128,7 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts > WITH_ACCESS + WITH_GROUPS + WITH_HOLDERS + HEALING_PAUSED + WITH_ADMISSIONS {
+        if parts >= 2 * WITH_BUCKET {
             return Err(DecodeError);
         }
 
@@ -200,6 +207,9 @@ impl State {
         }
         if state.config_bytes > CONFIG_BYTES_MAX {
             return Err(DecodeError);
+        }
+        if parts & WITH_BUCKET != 0 {
+            state.bucket = Some(Arc::new(reader.get()?));
         }
         if parts & WITH_ACCESS != 0 {
             state.access = reader.get()?;

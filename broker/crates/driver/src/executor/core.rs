@@ -294,6 +294,13 @@ impl Inner {
             },
             Effect::Audit(event) => self.audit.record(*event),
             Effect::Disk { op, order } => self.disks.push(now.monotonic, op, order),
+            Effect::Bucket(pending) => {
+                use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+                let error =
+                    BucketError::new(BucketErrorKind::Unavailable, pending.order.name(), "");
+                self.pending
+                    .push_back(Event::Bucket { op: pending.op, result: Box::new(Err(error)) });
+            }
             Effect::Offload(task) => {
                 if let Some(helper) = &self.helper {
                     helper.send(task).expect("the helper thread outlives its sender");

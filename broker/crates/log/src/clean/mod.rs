@@ -4,7 +4,7 @@
 //! before   │ 0 1 2 3 │ 4 5 6 7 │ 8 9 │ 10 = lane checkpoint …        only 2 and 8 are alive
 //! after    │ gap 0..2, 2, gap 3..8, 8, gap 9..10 │ 10 …
 //! ```
-//! The cleaner never decides that a record is dead. Committed log starts, deleted topics and compaction points do. It
+//! The cleaner never decides that a record is dead. Committed log starts and local starts, deleted topics and compaction points do. It
 //! drops the oldest segment if nothing in it is alive, and rewrites other segments below the latest lane checkpoint.
 //!
 //! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files.
@@ -23,6 +23,7 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
+pub use output::Output;
 use plan::{Candidate, Readiness, choose_run};
 use removal::Removals;
 pub use rewrite::Rewrite;
@@ -232,7 +233,8 @@ impl Cleaner {
         for spare in cx.segments.preparer.take_spares(until) {
             cx.common.discard_spare(cx.io, spare);
         }
-        let has_more = cx.segments.preparer.has_spares() || cx.segments.sealed.len() > 1;
+        let has_more = cx.segments.preparer.has_spares()
+            || cx.segments.sealed.len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
             && (has_more || self.is_space_low)
             && !cx.common.has_order(Purpose::Space)

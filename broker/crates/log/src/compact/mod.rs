@@ -24,7 +24,7 @@ use std::ops::Range;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::{Lsn, PartitionId};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 use scan::{Findings, Scan, ScanState};
 
@@ -34,6 +34,7 @@ use super::read::{ReadContext, Reads};
 use super::segment::SealedSegment;
 use super::{Compaction, LogConfig, ReadId, Thinning};
 use crate::format::checkpoint::CheckpointImage;
+use crate::tier::BucketNeeds;
 use crate::transactions::Transactions;
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
@@ -87,6 +88,7 @@ pub struct RoundTime<'a> {
     pub transactions: &'a Transactions,
     /// The lane needs to drop aborted ranges.
     pub is_crowded: bool,
+    pub bucket: BucketNeeds<'a>,
 }
 
 impl RoundTime<'_> {
@@ -121,7 +123,11 @@ impl RoundTime<'_> {
 }
 
 /// Puts new points into a lane checkpoint, and drops the aborted ranges of each purge that has ended with them.
-pub fn move_points(image: &mut CheckpointImage, points: Vec<CompactionPoint>) {
+pub fn move_points(
+    image: &mut CheckpointImage,
+    points: Vec<CompactionPoint>,
+    bucket: BucketNeeds<'_>,
+) {
     let old = UpkeepImage {
         compactions: std::mem::replace(&mut image.upkeep.compactions, points),
         ..Default::default()
@@ -131,7 +137,7 @@ pub fn move_points(image: &mut CheckpointImage, points: Vec<CompactionPoint>) {
             |points: &UpkeepImage| points.compaction(range.partition).map(|point| point.tombstones);
         match stage(&old) {
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.upkeep) => {
-                range.last.0 >= end
+                range.last.0 >= end || bucket.needs_range(range)
             }
             _ => true,
         }
@@ -339,7 +345,11 @@ impl Compactor {
         let waits_for_followers = config.replicated
             && !is_planted(Bug::TombstoneDroppedBeforeFollowers)
             && !is_planted(Bug::RangeDroppedBeforeFollowers);
-        let by_followers = if waits_for_followers { self.purged_by_followers } else { u64::MAX };
+        let by_followers = match (at.bucket.is_uploading(), waits_for_followers) {
+            (true, _) => 0,
+            (false, true) => self.purged_by_followers,
+            (false, false) => u64::MAX,
+        };
 
         let existing = |id: PartitionId| partitions.get(id).filter(|partition| !partition.deleted);
         let mut ids: BTreeSet<_> = self.partitions.keys().copied().collect();
@@ -457,7 +467,8 @@ impl Progress {
                 }
             }
             Tombstones::InGrace { end, since }
-                if at.time >= since.saturating_add_unsigned(grace_ms) =>
+                if at.time >= since.saturating_add_unsigned(grace_ms)
+                    && !at.bucket.needs_tombstones(partition, Offset(end)) =>
             {
                 point.tombstone_end = point.tombstone_end.max(end);
                 point.tombstones = Tombstones::None;

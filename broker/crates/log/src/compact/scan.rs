@@ -225,7 +225,7 @@ impl Scan {
             // A snapshot has replaced the unread records, and ends behind the old end.
             *end = None;
         }
-        self.next = self.next.max(bounds.log_start);
+        self.next = self.next.max(cx.partitions.list[at as usize].disk_start());
 
         if let Goal::AbortedRecords(ranges) = &mut self.goal {
             let ranges = ranges.get_or_insert_with(|| {

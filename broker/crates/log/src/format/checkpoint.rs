@@ -3,7 +3,9 @@
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
 //! Version 6 has a length u32 and the lane's transactions in front of the image. Version 7 has another length and the
-//! owners behind the transactions.
+//! owners behind the transactions. Version 8 has a third length and the state of the bucket.
+
+use std::sync::Arc;
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::checksum::{is_body_intact, seal_body};
@@ -12,6 +14,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::owners::OwnersImage;
 use super::producers::ProducersImage;
+use super::tier::TierImage;
 use super::transactions::TransactionsImage;
 use super::upkeep::{Tombstones, UpkeepImage};
 use super::{POSITION_MAX, u32_at};
@@ -21,6 +24,8 @@ const VERSION: u32 = 5;
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
 /// A lane that knows an owner writes this version. It learns of none before cluster version 3.
 const VERSION_WITH_OWNERS: u32 = 7;
+/// A lane that has had a bucket writes this version. That needs cluster version 3.
+const VERSION_WITH_TIER: u32 = 8;
 /// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
@@ -103,7 +108,12 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
         producers: image.producers.owners.clone(),
         transactions: image.transactions.owners(),
     };
-    if owners != OwnersImage::default() && !is_planted(Bug::OwnersMissingInCheckpoint) {
+    if let Some(tier) = &image.upkeep.tier {
+        body.extend_from_slice(&VERSION_WITH_TIER.to_le_bytes());
+        put_section(&mut body, &image.transactions.encode());
+        put_section(&mut body, &owners.encode());
+        put_section(&mut body, &tier.encode());
+    } else if owners != OwnersImage::default() && !is_planted(Bug::OwnersMissingInCheckpoint) {
         body.extend_from_slice(&VERSION_WITH_OWNERS.to_le_bytes());
         put_section(&mut body, &image.transactions.encode());
         put_section(&mut body, &owners.encode());
@@ -140,14 +150,18 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     let mut rest = &body[8..];
     let transactions = match version {
         VERSION => TransactionsImage::default(),
-        VERSION_WITH_TRANSACTIONS | VERSION_WITH_OWNERS => {
+        VERSION_WITH_TRANSACTIONS..=VERSION_WITH_TIER => {
             TransactionsImage::decode(take_section(&mut rest)?).ok()?
         }
         _ => return None,
     };
     let owners = match version {
-        VERSION_WITH_OWNERS => OwnersImage::decode(take_section(&mut rest)?).ok()?,
+        VERSION_WITH_OWNERS.. => OwnersImage::decode(take_section(&mut rest)?).ok()?,
         _ => OwnersImage::default(),
+    };
+    let tier = match version {
+        VERSION_WITH_TIER => Some(Arc::new(TierImage::decode(take_section(&mut rest)?).ok()?)),
+        _ => None,
     };
 
     let mut bytes = AlignedVec::<16>::with_capacity(rest.len());
@@ -155,6 +169,7 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     let mut image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
     image.transactions = transactions.with_owners(&owners.transactions);
     image.producers.owners = owners.producers;
+    image.upkeep.tier = tier;
 
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.is_possible()

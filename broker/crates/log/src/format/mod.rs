@@ -13,6 +13,7 @@ pub mod owners;
 pub mod pages;
 pub mod producers;
 pub mod segment_header;
+pub mod tier;
 pub mod transactions;
 pub mod upkeep;
 

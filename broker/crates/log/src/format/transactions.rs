@@ -11,6 +11,7 @@ use corelog_base::io::time::Wall;
 use corelog_base::producer::{ProducerEpoch, read_owner, write_owner};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::message::AbortedRange;
 
 use super::owners::{OwnerList, PairOwner};
 
@@ -93,6 +94,12 @@ pub struct TransactionsImage {
     /// By home: the highest `decided_end` of any `End`.
     pub decided_ends: Vec<(u32, Offset)>,
     pub atomic_outcomes: Vec<(ProducerId, AtomicOutcome)>,
+}
+
+impl StoredRange {
+    pub fn range(&self) -> AbortedRange {
+        AbortedRange { producer: self.producer, first: self.first, last: self.last }
+    }
 }
 
 impl TransactionEntry {

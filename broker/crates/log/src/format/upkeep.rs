@@ -1,9 +1,12 @@
-//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time and compaction.
+//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time, compaction and the bucket.
+
+use std::sync::Arc;
 
 use corelog_protocol::ids::{Lsn, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::POSITION_MAX;
+use super::tier::TierImage;
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct UpkeepImage {
@@ -13,6 +16,9 @@ pub struct UpkeepImage {
     pub clock_steps: Vec<ClockStep>,
     /// Sorted by partition.
     pub compactions: Vec<CompactionPoint>,
+    /// `None` if the lane has never had a bucket.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub tier: Option<Arc<TierImage>>,
 }
 
 /// A jump of the append times, because the leader's clock was set.
@@ -73,6 +79,7 @@ impl UpkeepImage {
     pub fn list_bytes(&self) -> usize {
         self.clock_steps.len() * size_of::<ArchivedClockStep>()
             + self.compactions.len() * size_of::<ArchivedCompactionPoint>()
+            + self.tier.as_deref().map_or(0, TierImage::bytes_bound)
     }
 
     pub fn is_possible(&self) -> bool {

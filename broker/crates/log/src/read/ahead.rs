@@ -63,7 +63,7 @@ struct Group {
 /// True if the batch with this offset is readable, but only from the disk.
 pub fn is_cold(partition: &Partition, offset: Offset) -> bool {
     partition.cached.front().is_none_or(|oldest| offset < oldest.base)
-        && (partition.log_start..partition.committed_end).contains(&offset)
+        && (partition.disk_start()..partition.committed_end).contains(&offset)
 }
 
 impl Reads {

@@ -311,6 +311,11 @@ impl Reads {
                     unreachable!("only a search goes on")
                 };
                 let partition = cx.partitions.get(selection.partition());
+                // The next segment may be evicted by now. The caller asks again, and so searches the bucket.
+                if partition.is_some_and(|partition| partition.is_in_bucket(from)) {
+                    self.finish_lookup(cx, at, Lookup::Busy);
+                    return None;
+                }
                 match partition.and_then(|partition| {
                     locate_time(cx.segments, partition, from.max(partition.log_start), time, lsn)
                 }) {

@@ -280,7 +280,7 @@ impl Reads {
         let steps = &cx.tail.upkeep.clock_steps;
         let from = clock::first_lsn_at(steps, time);
         let Some((segment, selection)) =
-            locate_time(cx.segments, partition, start.max(partition.log_start), time, from)
+            locate_time(cx.segments, partition, start.max(partition.disk_start()), time, from)
         else {
             return Lookup::Found(None);
         };

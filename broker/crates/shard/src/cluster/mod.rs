@@ -7,7 +7,7 @@
 //! [`state`] has the controller itself, [`requests`] the changes that wait for something, and [`registration`] how
 //! brokers join. `first_start` decides between a new cluster and an existing one.
 //! `rejoin` brings back a broker that has lost its metadata. `rollout` waits until all brokers have a
-//! change of users or rules. `healing` runs the healer.
+//! change of users or rules. `healing` runs the healer. [`bucket`] takes restore points.
 //! [`handler`] connects it to clients and to the log of lane 0, which stores the records of the Raft
 //! group, and `peers` to other brokers. `steps` has what the controller does at a start, a tick and an end.
 //! `parts/controller.rs` calls them, and passes new views to the shards. What the cluster needs is decided in
@@ -16,6 +16,7 @@
 //! A broker without a cluster is a group of one: a command is committed once it is durable here, and a start needs no
 //! election.
 
+mod bucket;
 mod first_start;
 mod handler;
 mod healing;

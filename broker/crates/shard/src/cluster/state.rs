@@ -23,6 +23,7 @@ use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
 use corelog_replica::LaneReport;
 
+use super::bucket::Keeper;
 use super::first_start::{Claims, FirstStart};
 use super::lane_growth::LaneGrowth;
 use super::raft_group::{Group, GroupEvent};
@@ -65,6 +66,7 @@ pub(crate) struct Controller {
     /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
     with_proposed_topics: Option<State>,
     pub(super) lane_growth: LaneGrowth,
+    pub(super) keeper: Keeper,
     /// Ticks of the group since the start.
     ticks: u64,
     /// The last controller leader other than this broker.
@@ -102,6 +104,7 @@ impl Controller {
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
             lane_growth: LaneGrowth::default(),
+            keeper: Keeper::default(),
             ticks: 0,
             last_leader: None,
             members_changed: false,

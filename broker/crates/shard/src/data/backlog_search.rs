@@ -7,7 +7,7 @@
 //! The records of open transactions count, since they may be committed. `offsets.rs` runs the reads.
 
 use corelog_base::io::memory::Piece;
-use corelog_log::{Read, Transactions};
+use corelog_log::{Log, Read};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{Entries, EntryHeader};
 use corelog_protocol::ids::Offset;
@@ -60,7 +60,7 @@ impl BacklogSearch {
         &mut self,
         cx: &mut Cx<'_>,
         bounds: &OffsetsAnswer,
-        transactions: &Transactions,
+        log: &Log,
         read: Read,
         pieces: &[Piece],
     ) {
@@ -70,7 +70,7 @@ impl BacklogSearch {
                 let before = self.next;
                 let entries = pieces.iter().flat_map(|piece| Entries::new(cx.memory.piece(*piece)));
                 for (entry, body) in entries.map_while(Result::ok) {
-                    self.count_batch(bounds, transactions, &entry, body);
+                    self.count_batch(bounds, log, &entry, body);
                 }
                 cx.work.add(cost::copy(bytes.into()));
                 self.read_bytes += u64::from(bytes);
@@ -83,21 +83,14 @@ impl BacklogSearch {
         }
     }
 
-    fn count_batch(
-        &mut self,
-        bounds: &OffsetsAnswer,
-        transactions: &Transactions,
-        entry: &EntryHeader,
-        body: &[u8],
-    ) {
+    fn count_batch(&mut self, bounds: &OffsetsAnswer, log: &Log, entry: &EntryHeader, body: &[u8]) {
         let first = entry.base_offset.max(self.next);
         self.next = entry.next_offset().min(bounds.committed_end).max(self.next);
         let offset_count = self.next.0.saturating_sub(first.0);
 
         // Behind the last stable offset all offsets count, so that clients can tell when a group waits for a transaction.
         let header = BatchHeader::decode(body).ok().filter(|_| first < bounds.stable_end);
-        let is_aborted =
-            transactions.aborted_range(bounds.partition, entry.base_offset, body).is_some();
+        let is_aborted = log.aborted_range(bounds.partition, entry.base_offset, body).is_some();
         let record_count = match header {
             Some(header) if header.flags.is_control() || is_aborted => 0,
             Some(header) => offset_count.min(header.record_count.into()),

@@ -3,6 +3,7 @@
 pub mod acks;
 pub mod assignment;
 mod backlog_search;
+pub mod cuts;
 pub mod delete_records;
 pub mod fetch;
 mod forwarded;

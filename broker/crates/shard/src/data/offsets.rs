@@ -132,7 +132,7 @@ impl OffsetsJobs {
         if let Some(OffsetsJob { searching: Some(searching), .. }) = self.jobs.get_mut(id)
             && let Search::Backlog(search) = &mut searching.search
         {
-            search.on_read(cx, &searching.answer, lane.log().transactions(), read, &pieces);
+            search.on_read(cx, &searching.answer, lane.log(), read, &pieces);
             self.ready.push_back(id);
         }
 
@@ -273,7 +273,7 @@ impl Searching {
     fn new(lane: &Lane, query: OffsetsQuery) -> Result<Self, ErrorCode> {
         let OffsetsQuery { partition, search, search_start: start } = query;
         let bounds = lane.log().partition(partition).ok_or(ErrorCode::UnknownPartition)?;
-        let answer = OffsetsAnswer {
+        let mut answer = OffsetsAnswer {
             partition,
             error: None,
             log_start: bounds.log_start,
@@ -298,7 +298,11 @@ impl Searching {
             Some(OffsetSearch::Backlog) => {
                 let start = start.max(bounds.log_start);
                 let is_far = bounds.committed_end.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
-                if is_far && !lane.log().transactions().has_aborted(partition) {
+                if is_far && lane.log().is_in_bucket((partition, 0), start) {
+                    // Monitors ask often, and must neither wait for the bucket nor pay for its requests.
+                    answer.offset_at = Some(start);
+                    Search::Done
+                } else if is_far && !lane.log().has_aborted(partition) {
                     Search::BacklogStart(start)
                 } else {
                     Search::Backlog(BacklogSearch::new(start))
@@ -373,7 +377,7 @@ impl Searching {
                 };
                 let (bytes_max, mut pieces) = (backlog_search::READ_BYTES, Vec::new());
                 let read = log.read(&mut cx.io(), (partition, 0), start, bytes_max, &mut pieces);
-                search.on_read(cx, &self.answer, log.transactions(), read, &pieces);
+                search.on_read(cx, &self.answer, log, read, &pieces);
                 pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
                 return match read {
                     Read::Waiting(read) => Progress::Waits(read),

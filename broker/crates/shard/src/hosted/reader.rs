@@ -5,6 +5,7 @@ use std::ops::Range;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::{Read, ReadId};
+use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Cx;
@@ -20,6 +21,7 @@ pub enum Reader {
     #[default]
     Idle,
     Reading {
+        partition: PartitionId,
         from: Offset,
         id: ReadId,
     },
@@ -34,7 +36,8 @@ pub enum Reader {
 #[derive(Debug)]
 pub enum Found {
     /// Whole entries. Compaction has removed the offsets from `from` on that they skip.
-    Entries { from: Offset, bytes: Vec<u8> },
+    /// `aborted` has the first offsets of the batches that were aborted at the time of the read. The log may forget that.
+    Entries { from: Offset, bytes: Vec<u8>, aborted: Vec<Offset> },
     /// No replica can read these offsets.
     Lost(Range<Offset>),
 }
@@ -64,7 +67,7 @@ impl Reader {
         if let Read::Waiting(id) = read {
             lane.await_read(id, owner);
         }
-        *self = Self::after(cx, lane, from, read, &pieces);
+        *self = Self::after(cx, lane, partition, from, read, &pieces);
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
@@ -82,22 +85,36 @@ impl Reader {
         read: Read,
         pieces: &[Piece],
     ) {
-        if let Self::Reading { from, id } = *self
+        if let Self::Reading { partition, from, id } = *self
             && id == done
         {
-            *self = Self::after(cx, lane, from, read, pieces);
+            *self = Self::after(cx, lane, partition, from, read, pieces);
         }
     }
 
     /// The state after the log has answered a read.
-    fn after(cx: &Cx<'_>, lane: &Lane, from: Offset, read: Read, pieces: &[Piece]) -> Self {
+    fn after(
+        cx: &Cx<'_>,
+        lane: &Lane,
+        partition: PartitionId,
+        from: Offset,
+        read: Read,
+        pieces: &[Piece],
+    ) -> Self {
         match read {
             Read::Ready { bytes: 1.. } => {
                 let bytes =
                     pieces.iter().map(|piece| cx.memory.piece(*piece)).collect::<Vec<_>>().concat();
-                Self::Done(Found::Entries { from, bytes })
+                let entries = Entries::new(&bytes).map_while(Result::ok);
+                let aborted = entries
+                    .filter(|(entry, body)| {
+                        lane.log().aborted_range(partition, entry.base_offset, body).is_some()
+                    })
+                    .map(|(entry, _)| entry.base_offset)
+                    .collect();
+                Self::Done(Found::Entries { from, bytes, aborted })
             }
-            Read::Waiting(id) => Self::Reading { from, id },
+            Read::Waiting(id) => Self::Reading { partition, from, id },
             // Without another replica there is no repair to wait for.
             Read::Corrupt { .. } if lane.is_replicated() => Self::Damaged,
             Read::Corrupt { to, .. } | Read::MarkedLost { to, .. } => {

@@ -15,7 +15,7 @@ use corelog_base::planted::Bug;
 use corelog_controller::view::View;
 use corelog_coordinator::group::WallWatch;
 use corelog_coordinator::transaction::{Answer, Context, Coordinator, Counts, Journal, Record};
-use corelog_log::{Read, ReadId};
+use corelog_log::{Log, Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
@@ -100,6 +100,8 @@ struct Home {
     parked: VecDeque<Parked>,
     /// The high watermark at the last run. `None`: a request or a message has come since.
     seen_end: Option<Offset>,
+    /// Until then the journal is not appended, since the lanes are being cut for a restore point.
+    held_until: Monotonic,
 }
 
 #[derive(Debug)]
@@ -135,6 +137,19 @@ impl Coordinators {
     #[inline]
     pub fn has_work(&self, now: Monotonic) -> bool {
         self.is_busy || self.next_tick().is_some_and(|at| at <= now)
+    }
+
+    /// The number of records that were ever appended to the journals in this log.
+    pub fn journal_records(&self, log: &Log) -> u64 {
+        let bounds = self.partitions.iter().filter_map(|partition| log.partition(*partition));
+        bounds.map(|bounds| bounds.next_offset.0).sum()
+    }
+
+    /// Lets the homes in this lane append nothing before this time.
+    pub fn hold_journals(&mut self, lane: LaneIndex, until: Monotonic) {
+        for home in self.homes.values_mut().filter(|home| home.host.leadership().lane == lane) {
+            home.held_until = until;
+        }
     }
 
     /// Heap bytes that count against the shard's budget.
@@ -352,7 +367,10 @@ impl CoordinatorsHandler<'_> {
         }
         *tick_at = homes
             .values()
-            .filter_map(|home| home.host.next_deadline(now))
+            .flat_map(|home| {
+                [home.host.next_deadline(now), Some(home.held_until).filter(|at| *at > now)]
+            })
+            .flatten()
             .fold(*tick_at, Monotonic::min);
 
         let bytes = homes
@@ -395,7 +413,10 @@ impl CoordinatorsHandler<'_> {
             });
         }
 
-        if let Some(home) = self.coordinators.homes.get_mut(&partition) {
+        let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
+        if cx.now.monotonic < home.held_until {
+            home.host.send_replies(cx, self.connections, &self.lanes[lane]);
+        } else {
             home.host.advance(cx, self.connections, &mut self.lanes[lane]);
         }
     }
@@ -432,7 +453,10 @@ impl CoordinatorsHandler<'_> {
         }
         if let Some(leadership) = leadership {
             let host = Host::new(partition, leadership, ReadOwner::Transactions(partition));
-            homes.insert(partition, Home { host, parked: VecDeque::new(), seen_end: None });
+            homes.insert(
+                partition,
+                Home { host, parked: VecDeque::new(), seen_end: None, held_until: Monotonic(0) },
+            );
         }
     }
 }

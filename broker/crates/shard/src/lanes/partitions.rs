@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use corelog_base::io::jobs::JobId;
-use corelog_controller::{Topic, TopicSettings};
-use corelog_log::{Compaction, Log, Retention, Thinning};
+use corelog_controller::{LocalRetention, Topic, TopicSettings};
+use corelog_log::{Compaction, Log, Retention, Thinning, Tiering};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Cleanup, CleanupPolicy, is_state_topic};
 use corelog_replica::Traffic;
@@ -283,6 +283,13 @@ pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) 
         CleanupPolicy::Queue => Some(Thinning::FinishedJobs),
     };
     log.set_thinning(partition, thinning);
+
+    let tiering = match topic.local_retention() {
+        _ if policy != CleanupPolicy::Delete || is_state_topic(&topic.name) => Tiering::Backup,
+        Some(LocalRetention { age_ms, bytes }) => Tiering::Evicted { age_ms, bytes },
+        None => Tiering::Copied,
+    };
+    log.set_tiering(partition, tiering);
 }
 
 #[cfg(test)]

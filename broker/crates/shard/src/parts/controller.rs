@@ -93,7 +93,7 @@ impl Parts {
         }
     }
 
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         cx: &mut Cx<'_>,
         proposer: Proposer,

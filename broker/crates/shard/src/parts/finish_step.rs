@@ -26,6 +26,9 @@ impl Parts {
         if self.connections.runnable_exchange_count() > 0 {
             self.run_exchanges(cx);
         }
+        if cx.bucket.take_wake() {
+            self.poll_bucket_work(cx);
+        }
         // The event of one lane can cause an event of an earlier one, as when a directory fails.
         while self.handle_log_events(cx) {}
         let mut has_read = self.watches.has_work(&self.partitions, cx.now.monotonic);
@@ -75,6 +78,9 @@ impl Parts {
         }
         self.progress_stop(cx);
         self.connections.flush_dirty(cx);
+        if cx.view.state().bucket().is_some() {
+            self.order_bucket(cx);
+        }
         self.lanes.trim_caches(cx);
         self.connections.grant_freed_memory(cx);
         self.recorder.on_step_end(cx, &self.lanes, self.connections.is_memory_awaited());
@@ -318,6 +324,7 @@ impl Parts {
     fn order_turn(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
         let has_paced_work = self.connections.has_paced_work(cx);
+        let has_bucket_work = cx.bucket.has_wake();
         self.timers.order_turn(cx, || {
             self.connections.ready_count() > 0
                 || self.connections.runnable_exchange_count() > 0
@@ -330,6 +337,7 @@ impl Parts {
                 || self.inspector.wants_turn()
                 || self.groups.wants_turn()
                 || has_paced_work
+                || has_bucket_work
                 || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
         });
     }
@@ -350,6 +358,8 @@ impl Parts {
         self.timers.schedule(Tick::Placement, now, || {
             self.placement.is_unsettled() && !is_stopping && self.lifecycle.are_lanes_created()
         });
+        let wants_bucket_ticks = !is_stopping && self.wants_bucket_ticks(cx);
+        self.timers.schedule(Tick::Bucket, now, || wants_bucket_ticks);
 
         let mut earliest = Monotonic::NEVER;
         let mut include = |deadline: Option<Monotonic>| {

@@ -17,6 +17,7 @@ use corelog_controller::view::View;
 use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::Parts;
+use super::bucket::bucket_access;
 use super::placement::allows_paged_footers;
 use crate::Cx;
 use crate::cluster::Controller;
@@ -92,7 +93,11 @@ impl Parts {
             cx.counters.age_registered = u64::from(own.age);
         }
         for lane in self.lanes.data_lanes() {
-            self.lanes[lane].log_mut().set_paged_footers(allows_paged_footers(cx));
+            let log = self.lanes[lane].log_mut();
+            log.set_paged_footers(allows_paged_footers(cx));
+            if let Some(access) = bucket_access(cx) {
+                log.set_bucket(access);
+            }
         }
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {
             self.place_lanes(cx);

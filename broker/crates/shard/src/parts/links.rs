@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_base::io::connection::DialId;
+use corelog_history::cut::CutMessage;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
@@ -141,6 +142,10 @@ impl Parts {
                     }
                     PeerMessage::Transaction => match CommitMessage::decode(&control) {
                         Ok(message) => self.on_commit_message(cx, message),
+                        Err(_) => cx.counters.peer_frames_dropped += 1,
+                    },
+                    PeerMessage::Cut => match CutMessage::decode(&control) {
+                        Ok((address, message)) => self.on_cut_message(cx, address, message),
                         Err(_) => cx.counters.peer_frames_dropped += 1,
                     },
                     PeerMessage::Health => self.health.on_peer_report(cx, broker, &control),

@@ -13,11 +13,13 @@
 //! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
 //! | `replication`, `damage` | inputs and orders of the lanes' replicas |
 //! | `transactions` | requests and messages of transactions |
+//! | `bucket` | orders to the bucket, and the messages of restore points |
 //! | `controller`, `links` | the metadata, and other brokers |
 //! | `lifecycle` | start, new views, stop |
 //! | `observe`, `inventory`, `test_access` | what health and tests see of a shard |
 
 mod admin;
+mod bucket;
 mod confirm;
 mod controller;
 mod damage;
@@ -48,6 +50,7 @@ use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
 use crate::cluster::{Controller, ControllerHandler};
 use crate::data::assignment::Assignment;
+use crate::data::cuts::Cuts;
 use crate::data::delete_records::{Deletion, DeletionHandler, DeletionPlaces};
 use crate::data::fetch::{FetchHandler, Fetches};
 use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
@@ -99,6 +102,9 @@ pub(crate) struct Parts {
     participants: Participants,
     /// Messages of coordinators and participants that this step has not sent yet.
     commit_messages: Vec<CommitMessage>,
+    cuts: Cuts,
+    /// The memory of uploads and of reads from the bucket that counts against the budget.
+    bucket_bytes: usize,
     /// Requests with parts on several shards.
     fan_outs: FanOuts,
     /// Requests to other shards that are not answered yet.
@@ -249,6 +255,10 @@ impl Parts {
             Event::Verified { conn, verdict } => self.connections.on_verified(cx, conn, verdict),
             Event::Offloaded => self.on_offloaded(cx),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
+            Event::Bucket { op, result } => {
+                cx.bucket.on_done(op, *result);
+                self.poll_bucket_work(cx);
+            }
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
@@ -325,6 +335,9 @@ impl Parts {
         if self.timers.take_due(Tick::Placement, now) {
             self.tick_placement(cx);
         }
+        if self.timers.take_due(Tick::Bucket, now) {
+            self.tick_bucket(cx);
+        }
         if self.timers.take_due(Tick::Connections, now) {
             for lane in self.lanes.indexes() {
                 self.expire_waiting(cx, lane);
@@ -357,6 +370,7 @@ impl Parts {
             ShardMessage::ReplyTaken { bytes } => cx.release(bytes),
             ShardMessage::Watch(message) => self.watches().on_message(cx, from, message),
             ShardMessage::Commit(message) => self.on_commit_message(cx, message),
+            ShardMessage::Cut(address, message) => self.on_cut_message(cx, address, message),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),

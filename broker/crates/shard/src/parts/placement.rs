@@ -18,6 +18,7 @@ use corelog_protocol::ids::{LaneId, ShardId};
 use corelog_replica::{DiskUsage, ErasureProgress, LaneReport, ReplicaUsage};
 
 use super::Parts;
+use super::bucket::bucket_access;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leftovers::{Disposal, LaneFolder, Leftovers};
@@ -221,6 +222,7 @@ impl Parts {
         let mut config = log_config(cx.config, id, directory, index.0, counts);
         config.replicated = is_replicated;
         config.writes_paged_footers = allows_paged_footers(cx);
+        config.bucket = bucket_access(cx).filter(|_| id != LaneId::METADATA);
         // A single broker takes its first topic only when its first lanes have started.
         let has_served_alone = !cx.config.is_clustered()
             && state.is_first_lane(id)
@@ -311,10 +313,15 @@ impl Parts {
             lane.drop_deleted_partitions(cx.view);
         }
         let (id, log) = (lane.id(), lane.log());
-        // The old files of a move may have the erased bytes too.
+        // The old files of a move may have the erased bytes too, and so may the bucket.
+        let is_elsewhere = |number| {
+            let is_in_bucket =
+                cx.view.state().bucket().is_some_and(|bucket| bucket.awaits_erasure(id, number));
+            is_in_bucket || self.placement.leftovers.has_several(id)
+        };
         let erasure = log.erasure_state().map(|state| ErasureProgress {
             number: state.number,
-            bytes_left: state.bytes_left.max(u64::from(self.placement.leftovers.has_several(id))),
+            bytes_left: state.bytes_left.max(u64::from(is_elsewhere(state.number))),
             start_lsn: state.start_lsn,
             end: log.next_lsn(),
         });

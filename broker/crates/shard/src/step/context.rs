@@ -8,6 +8,7 @@ use corelog_base::io::time::Now;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
 use corelog_health::disk_quotas::DiskQuotas;
+use corelog_history::Bucket;
 use corelog_log::{Io, OpIds};
 use corelog_protocol::ids::{LaneId, ShardId};
 
@@ -32,12 +33,14 @@ pub(crate) struct Common {
     work: Work,
     offloads: Offloads,
     random: Random,
+    bucket: Bucket,
 }
 
 impl Common {
     pub fn new(config: ShardConfig, random: Random) -> Self {
         Self {
             ledgers: Ledgers::new(&config),
+            bucket: Bucket::new(config.memory_bytes / 8),
             config,
             view: Arc::default(),
             disk_quotas: Arc::default(),
@@ -68,6 +71,7 @@ impl Common {
             work,
             offloads,
             random,
+            bucket,
         } = self;
         Cx {
             now,
@@ -84,6 +88,7 @@ impl Common {
             work,
             offloads,
             random,
+            bucket,
         }
     }
 
@@ -134,6 +139,8 @@ pub(crate) struct Cx<'a> {
     pub work: &'a mut Work,
     pub(super) offloads: &'a mut Offloads,
     pub random: &'a mut Random,
+    /// Collects the orders of all work on the bucket. It has no URL: see [`Bucket::at`].
+    pub bucket: &'a Bucket,
 }
 
 impl Cx<'_> {

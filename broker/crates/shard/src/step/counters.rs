@@ -185,6 +185,9 @@ counters! {
     leaders_balanced,
     /// Copies, transfers and additions of lanes that healing has begun.
     healing_steps,
+    /// Cuts that the controller has begun, and restore points that came of them.
+    restore_point_attempts,
+    restore_points,
     /// Age of the data directories as the metadata knows it. Only on shard 0 in a cluster.
     age_registered,
     views_applied,

@@ -14,6 +14,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::task::Task;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Credential;
+use corelog_history::PendingOrder;
 use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::step::message::ShardMessage;
@@ -66,6 +67,8 @@ pub enum Effect {
         op: OpId,
         order: DiskOrder,
     },
+    /// Carry out an order on the bucket at this URL, on another thread, and report `Bucket` exactly once.
+    Bucket(Box<PendingOrder>),
     SendToShard {
         to: ShardId,
         message: Box<ShardMessage>,

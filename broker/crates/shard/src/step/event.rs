@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use corelog_base::io::bucket::BucketResult;
 use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_base::io::memory::Piece;
@@ -41,6 +42,8 @@ pub enum Event {
     Offloaded,
     /// A disk operation is complete.
     Disk { op: OpId, done: DiskDone },
+    /// Result of `Effect::Bucket`.
+    Bucket { op: OpId, result: Box<BucketResult> },
     /// A message from another shard of this broker.
     FromShard { from: ShardId, message: Box<ShardMessage> },
     /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep theirs.

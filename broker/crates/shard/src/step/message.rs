@@ -11,6 +11,7 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
 use corelog_controller::view::View;
+use corelog_history::cut::{CutAddress, CutMessage};
 use corelog_protocol::access::QuotaEntity;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::Watch;
@@ -45,6 +46,8 @@ pub enum ShardMessage {
     Watch(WatchMessage),
     /// Between the coordinator of a transaction and a lane.
     Commit(CommitMessage),
+    /// Between the controller and a lane, for a restore point.
+    Cut(CutAddress, CutMessage),
     /// To shard 0: a change of the metadata that needs no answer.
     Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.

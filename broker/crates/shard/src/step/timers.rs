@@ -21,12 +21,14 @@ pub(crate) enum Tick {
     Replicas,
     /// Replicas that come, go, move or are erased.
     Placement,
+    /// The keeper of the bucket, and the lanes that are cut for a restore point.
+    Bucket,
 }
 
 #[derive(Debug)]
 pub(crate) struct Timers {
     /// When each kind of tick is due next, or `Monotonic::NEVER`.
-    ticks: [Monotonic; 4],
+    ticks: [Monotonic; 5],
     /// Deadline that the driver knows.
     wake_at: Monotonic,
     /// `Effect::Turn` was ordered, and its event has not come yet.
@@ -35,7 +37,7 @@ pub(crate) struct Timers {
 
 impl Default for Timers {
     fn default() -> Self {
-        Self { ticks: [Monotonic::NEVER; 4], wake_at: Monotonic::NEVER, is_turn_requested: false }
+        Self { ticks: [Monotonic::NEVER; 5], wake_at: Monotonic::NEVER, is_turn_requested: false }
     }
 }
 
@@ -47,7 +49,7 @@ impl Timers {
             let interval_ms = match tick {
                 Tick::Connections => TICK_MS,
                 Tick::Metadata => GROUP_TICK_MS,
-                Tick::Replicas | Tick::Placement => REPLICA_TICK_MS,
+                Tick::Replicas | Tick::Placement | Tick::Bucket => REPLICA_TICK_MS,
             };
             self.ticks[tick as usize] = now + Nanos::from_millis(interval_ms);
         }

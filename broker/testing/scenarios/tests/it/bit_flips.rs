@@ -13,7 +13,7 @@ const STRIDE: u64 = 997;
 fn single_bit_flips_are_detected_or_harmless() {
     println!("seed {SEED}");
     let target = Target::build(SEED).unwrap();
-    let flip = |part| target.flip(STRIDE, part, 2);
+    let flip = |part| Target::build(SEED)?.flip(STRIDE, part, 2);
     let total = add_up(2, 2, flip, FlipCount::add, |_, _, _| ()).unwrap();
     println!("{total}, of a directory of {} bits", target.bits());
     assert!(total.harmless > 0);

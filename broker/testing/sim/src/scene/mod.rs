@@ -9,6 +9,7 @@ mod login;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_base::io::bucket::{BucketOrder, BucketResult};
 use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::random::Random;
@@ -16,6 +17,7 @@ use corelog_base::io::task::Task;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
+use corelog_history::PendingOrder;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
 use corelog_shard::audit::AuditEvent;
 use corelog_shard::effect::{Effect, Effects};
@@ -28,12 +30,16 @@ pub use kafka::{kafka_fetch, kafka_produce};
 pub use links::{CLIENT_ADDRESS, Client, Dial, Link};
 pub use login::{ADMIN, PASSWORD, respond, security, token, verifier};
 
+use crate::bucket::SimBucket;
 use crate::kafka::endpoint;
 
 pub const CLUSTER: ClusterId = ClusterId(0xc0de);
 pub const INCARNATION: Incarnation = Incarnation(7);
 
 pub type Files = BTreeMap<DiskPath, Vec<u8>>;
+
+/// Returns the result of an order to the bucket, or `None` to let the bucket carry it out.
+pub type BucketFault = Box<dyn FnMut(&BucketOrder) -> Option<BucketResult>>;
 
 pub struct Node {
     pub shard: Shard,
@@ -76,6 +82,11 @@ pub struct World {
     pub audit: Vec<AuditEvent>,
     /// While present, the tasks of `Effect::Offload` wait here, each with its shard.
     pub held_tasks: Option<Vec<(usize, Task)>>,
+    pub bucket: SimBucket,
+    /// While present, orders to the bucket wait here, each with its shard.
+    pub held_bucket_orders: Option<Vec<(usize, PendingOrder)>>,
+    /// If present, this carries out the orders to the bucket.
+    pub bucket_fault: Option<BucketFault>,
     /// The most work that a shard has counted in one step.
     pub step_work_max: u64,
 }
@@ -113,6 +124,9 @@ impl World {
             held_verdicts: None,
             audit: Vec::new(),
             held_tasks: None,
+            bucket: SimBucket::default(),
+            held_bucket_orders: None,
+            bucket_fault: None,
             step_work_max: 0,
         };
         world.make_nodes(shards);
@@ -167,6 +181,7 @@ impl World {
         self.held.clear();
         self.flushes.clear();
         self.dials.clear();
+        self.held_bucket_orders.iter_mut().for_each(Vec::clear);
     }
 
     /// The disk is empty from now on. Of a broker that does not run.
@@ -318,6 +333,10 @@ impl World {
                 Some(held) => held.push((shard, task)),
                 None => self.run_task(shard, task),
             },
+            Effect::Bucket(pending) => match &mut self.held_bucket_orders {
+                Some(held) => held.push((shard, *pending)),
+                None => self.complete_bucket_order(shard, &pending),
+            },
             Effect::Audit(event) => self.audit.push(*event),
             Effect::Turn => node.turn = true,
             Effect::Wake { at } => node.wake = Some(at),
@@ -330,6 +349,13 @@ impl World {
     pub fn run_task(&mut self, shard: usize, task: Task) {
         task.run();
         self.events.push_back((shard, Event::Offloaded));
+    }
+
+    /// The shard learns of the result at the next [`run`](Self::run).
+    pub fn complete_bucket_order(&mut self, shard: usize, pending: &PendingOrder) {
+        let faulty = self.bucket_fault.as_mut().and_then(|fault| fault(&pending.order));
+        let result = faulty.unwrap_or_else(|| self.bucket.execute(&pending.order, self.now.wall));
+        self.events.push_back((shard, Event::Bucket { op: pending.op, result: Box::new(result) }));
     }
 
     /// Changes a shard without an event, and carries out its effects. Returns false if a message could not be sent.

@@ -151,6 +151,7 @@ pub fn samples() -> [Vec<u8>; 3] {
                 checkpoint_end: 3,
                 clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
                 compactions: vec![CompactionPoint::default()],
+                tier: None,
             },
             transactions: Default::default(),
         }),

@@ -55,7 +55,8 @@ pub fn flips(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<FlipCoun
     const PARTS: u64 = 64;
     let target = Target::build(options.seed)?;
     say(&format!("a directory of {} bits in {} files", target.bits(), target.files()));
-    let flip = |part| target.flip(options.flip_stride, part, PARTS);
+    // The settings of a log cannot be shared between threads, so each part builds the same directory again.
+    let flip = |part| Target::build(options.seed)?.flip(options.flip_stride, part, PARTS);
     add_up(options.threads, PARTS, flip, FlipCount::add, |part, _, total| {
         say(&format!("part {} of {PARTS}; so far: {total}", part + 1));
     })

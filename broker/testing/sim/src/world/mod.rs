@@ -13,6 +13,7 @@
 
 mod aim;
 mod answers;
+mod bucket;
 mod bytes;
 mod clients;
 mod corruption;
@@ -40,6 +41,7 @@ use std::collections::VecDeque;
 
 use clients::{Client, Notice};
 use corelog::engine::AssignmentId;
+use corelog_base::io::bucket::BucketResult;
 use corelog_base::io::connection::{Conn, DialId};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::random::Random;
@@ -118,6 +120,8 @@ enum Action {
         client: usize,
         assignment: AssignmentId,
     },
+    /// An order reaches the bucket, also if its broker has ended since.
+    BucketOrder(Box<bucket::Request>),
     Fault(FaultKind),
     /// The ways that a fault cut pass again.
     Heal {
@@ -152,6 +156,7 @@ enum Action {
 #[derive(Debug)]
 enum BrokerAction {
     DiskDone { op: OpId, fault: Option<Fault> },
+    BucketDone { op: OpId, result: Box<BucketResult> },
     Turn,
     MeasureSpace,
     DialFailed { dial: DialId, is_refused: bool },
@@ -173,6 +178,7 @@ pub struct World {
     pub checks: Checks,
     machines: Vec<Machine>,
     network: Network,
+    store: bucket::Store,
     /// Power cuts that wait for their moment.
     aimed: Vec<Aimed>,
     streams: Vec<Stream>,
@@ -214,6 +220,7 @@ impl World {
             checks: Checks::new(brokers, plan.replicas),
             machines: (0..brokers).map(|broker| Machine::new(broker, WALL_START_MS)).collect(),
             network: Network::default(),
+            store: bucket::Store::default(),
             aimed: Vec::new(),
             streams: Vec::new(),
             clients: Vec::new(),
@@ -316,6 +323,7 @@ impl World {
                 let role = self.clients[client].role;
                 self.with_workloads(|workloads, cx| workloads.seek_next(cx, role, assignment));
             }
+            Action::BucketOrder(request) => self.bucket_order_arrives(*request),
             Action::Fault(fault) => self.on_fault(fault),
             Action::Heal { ways, heals } => self.heal_ways(&ways, heals),
             Action::Resume { broker, until } => self.resume(broker, until),

@@ -25,6 +25,9 @@ impl World {
                 task.run();
                 self.step(broker, shard, Event::Offloaded);
             }
+            BrokerAction::BucketDone { op, result } => {
+                self.step(broker, shard, Event::Bucket { op, result });
+            }
             BrokerAction::MeasureSpace => self.measure_space(broker, shard),
             BrokerAction::DialFailed { dial, is_refused: true } => {
                 self.step(broker, shard, Event::DialRefused { dial });
@@ -142,6 +145,7 @@ impl World {
                 let at = self.now + self.draw_delay(500_000);
                 self.for_broker(at, broker, shard, BrokerAction::RunTask(task));
             }
+            Effect::Bucket(pending) => self.bucket_order(broker, shard, *pending),
             Effect::Audit(_) => {}
             Effect::Disk { op, order } => self.disk_order(broker, shard, op, order),
             Effect::SendToShard { to, message } => {

@@ -9,7 +9,7 @@ use corelog_log::PartitionBounds;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::Fetch;
 
-use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, cold};
+use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, bucket, cold};
 use crate::Cx;
 use crate::lanes::lane::ReadRole;
 
@@ -62,6 +62,7 @@ impl Fetches {
             reserve_bytes: None,
             read_bytes: 0,
             cold: cold::ColdReads::default(),
+            bucket: bucket::BucketReads::default(),
             fetch,
             dialect,
         };

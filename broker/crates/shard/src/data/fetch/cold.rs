@@ -8,6 +8,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_log::{ColdFetch, ColdPartition, Log, Prefetch, Read};
 use corelog_protocol::ids::{Offset, PartitionId};
 
+use super::bucket::BucketReads;
 use super::{FetchHandler, FetchJob, FetchWait};
 use crate::lanes::lane::ReadOwner;
 use crate::{Cx, LaneIndex};
@@ -99,7 +100,8 @@ impl FetchJob {
         self.range_bytes = 0;
     }
 
-    fn drop_pass(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn drop_pass(&mut self, cx: &mut Cx<'_>) {
+        self.bucket = BucketReads::default();
         self.drop_records(cx);
         self.found.clear();
         self.has_error = false;

@@ -24,8 +24,7 @@ pub fn select(
     bytes: u32,
 ) -> (u32, Vec<AbortedRange>) {
     let stable_end = log.stable_end(partition, bounds.committed_end);
-    let transactions = log.transactions();
-    if stable_end == bounds.committed_end && !transactions.has_aborted(partition) {
+    if stable_end == bounds.committed_end && !log.has_aborted(partition) {
         return (bytes, Vec::new());
     }
 
@@ -34,11 +33,8 @@ pub fn select(
     for at in first..pieces.len() {
         let mut rest = memory.piece(pieces[at]);
         while let Ok(header) = EntryHeader::decode(rest) {
-            let range = transactions.aborted_range(
-                partition,
-                header.base_offset,
-                &rest[ENTRY_HEADER_BYTES..],
-            );
+            let range =
+                log.aborted_range(partition, header.base_offset, &rest[ENTRY_HEADER_BYTES..]);
             let range = range.filter(|range| !aborted.iter().rev().any(|known| known == range));
             if header.base_offset >= stable_end || range.is_some() && aborted.len() == RANGES_MAX {
                 break;

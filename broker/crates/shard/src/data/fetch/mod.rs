@@ -1,7 +1,7 @@
 //! Fetch requests: return stored entries from the log, without a copy.
 //!
 //! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` reads those that need the disk
-//! together. If one needs a read of its own, the pass resumes when the data is there.
+//! together. If one needs a read of its own, the pass resumes when the data is there. `bucket.rs` has those in the bucket.
 //!
 //! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
 //! list of each partition, and costs nothing until one of them grows or the deadline passes.
@@ -14,6 +14,7 @@
 //! ```
 
 mod admission;
+mod bucket;
 mod cold;
 mod committed;
 mod waking;
@@ -93,6 +94,7 @@ struct FetchJob {
     /// Part of the loan: upper bound for the read in flight.
     read_bytes: usize,
     cold: cold::ColdReads,
+    bucket: bucket::BucketReads,
 }
 
 /// Fetches in flight on this shard.
@@ -207,7 +209,7 @@ impl FetchHandler<'_> {
                 },
             }
         }
-        if self.read_cold_partitions(cx, id) {
+        if self.read_cold_partitions(cx, id) && self.await_bucket(cx, id) {
             self.end_pass(cx, id);
         }
         None
@@ -260,8 +262,10 @@ impl FetchHandler<'_> {
 
         let mut bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
         if wanted.offset < bounds.committed_end {
-            let is_cold =
-                || self.lanes[lane].log().is_cold((wanted.partition, log_index), wanted.offset);
+            let (log, partition) = (self.lanes[lane].log(), (wanted.partition, log_index));
+            let is_cold = || {
+                log.is_cold(partition, wanted.offset) || log.is_in_bucket(partition, wanted.offset)
+            };
             let room = job.room_for_read(cx, is_cold);
             if room == 0 {
                 return Some(ReadPlan::Skip(job.without_room(bounds)));
@@ -285,7 +289,15 @@ impl FetchHandler<'_> {
         let target = &mut self.lanes[lane];
         let first_piece = job.pieces.len();
         let partition = (wanted.partition, log_index);
-        let read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
+        let mut read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
+        if target.log().is_in_bucket(partition, wanted.offset) {
+            // A client that reads from the bucket is behind, so it does not wait for new records.
+            job.is_forced |= matches!(read, Read::Ready { .. });
+            if matches!(read, Read::Busy) {
+                job.bucket.on_loading(lane);
+                read = Read::AtEnd;
+            }
+        }
 
         match read {
             Read::Waiting(read) => {

@@ -104,7 +104,9 @@ impl Fetches {
         if matches!(job.waiting, FetchWait::Disk(_, None)) {
             job.waiting = FetchWait::No;
             self.ready.push_back(id);
-        } else if job.waiting == FetchWait::Commit && job.cold.is_prefetching() {
+        } else if job.waiting == FetchWait::Commit
+            && (job.cold.is_prefetching() || job.bucket.is_waiting())
+        {
             self.unpark(id);
             self.ready.push_back(id);
         }

@@ -8,7 +8,7 @@ use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::queue::{Context, Queue};
-use corelog_log::Transactions;
+use corelog_log::Log;
 use corelog_protocol::batch::{BatchFlags, BatchView};
 use corelog_protocol::compression::{Codec, Excerpt};
 use corelog_protocol::entry::{Entries, EntryHeader};
@@ -46,9 +46,10 @@ pub fn feed(
     cx: &mut Cx<'_>,
     context: &mut Context<'_>,
     queue: &mut Queue,
-    transactions: &Transactions,
+    log: &Log,
     from: Offset,
     entries: &[u8],
+    aborted_at_read: &[Offset],
 ) -> Result<(), NotFed> {
     let mut codec = Codec::default();
     let mut effort = cx.batch_effort().with_copies();
@@ -61,8 +62,10 @@ pub fn feed(
 
         let covered = next..entry.next_offset();
         next = covered.end;
-        let is_aborted =
-            || transactions.aborted_range(context.partition, entry.base_offset, body).is_some();
+        let is_aborted = || {
+            aborted_at_read.binary_search(&entry.base_offset).is_ok()
+                || log.aborted_range(context.partition, entry.base_offset, body).is_some()
+        };
         if (BatchFlags::of(body).is_control() || is_aborted())
             && !is_planted(Bug::MarkerDeliveredAsJob)
         {

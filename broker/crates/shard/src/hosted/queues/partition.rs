@@ -420,8 +420,8 @@ impl PartitionQueuesHandler<'_> {
         let (name, context) = (&self.state.reading, &mut self.context);
         let Some(ActiveQueue { queue, .. }) = self.state.queues.get_mut(name) else { return };
         let fed = match (found, part) {
-            (Some(Found::Entries { from, bytes }), _) => {
-                feed(cx, context, queue, lane.log().transactions(), from, &bytes)
+            (Some(Found::Entries { from, bytes, aborted }), _) => {
+                feed(cx, context, queue, lane.log(), from, &bytes, &aborted)
             }
             (Some(Found::Lost(offsets)), _) => {
                 Err(NotFed::Unreadable(offsets.start..offsets.end.min(context.readable.end)))

@@ -48,6 +48,8 @@ pub(crate) enum PeerMessage {
     },
     Health,
     Transaction,
+    /// A step of a restore point, or its answer.
+    Cut,
     Controller(FrameKind),
 }
 
@@ -127,6 +129,7 @@ impl Connections {
             FrameKind::PeerLane => PeerMessage::Lane { payload: frame.payload() },
             FrameKind::PeerHealth => PeerMessage::Health,
             FrameKind::PeerTransaction => PeerMessage::Transaction,
+            FrameKind::PeerCut => PeerMessage::Cut,
             FrameKind::PeerRelay if let Ok(relay) = Relay::decode(frame.control(cx.memory)) => {
                 let ticket = Ticket { number: relay.token, tag: FrameKind::PeerRelay.to_wire() };
                 return Input::Link(LinkInput::Relayed { conn, ticket, relay: Box::new(relay) });
@@ -179,6 +182,11 @@ impl Connections {
             self.links.invalidate_links();
         }
         self.send_peer(cx, to.0, to.1, FrameKind::PeerTransaction, &message.encode(), &[]);
+    }
+
+    /// Sends an encoded message of a restore point.
+    pub fn send_cut_message(&mut self, cx: &mut Cx<'_>, to: BrokerId, message: &[u8]) {
+        self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
     }
 
     /// Sends this broker's health report to all brokers that it has a link to.

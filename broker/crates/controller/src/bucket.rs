@@ -1,0 +1,405 @@
+//! The cluster's bucket in the metadata: where it is, whether this cluster may write to it, and its newest restore point.
+//!
+//! ```text
+//!            attach                    all brokers have probed it, and the claim is stored
+//! none ───▶ Attaching ───────────────────────────────────────────────────────▶ Owner
+//!             ▲   │ failed                                                       │ detached, taken over, or recovered
+//!             └── ReadOnly ◀─────────────────────────────────────────────────────┘
+//! ```
+//! The record has no credentials. `shard/src/cluster/bucket/` does the work that it calls for.
+
+use corelog_base::codec::{fields, read_optional, variants, write_optional};
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::{ClusterId, LaneId};
+
+/// Longest URL, and longest text of a reason or a finding, in bytes.
+pub const BUCKET_TEXT_BYTES_MAX: usize = 1_000;
+/// Lost objects that an operator can accept.
+const ACCEPTED_MAX: usize = 16_384;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BucketRecord {
+    /// The place of the cluster's objects. Empty until a claim was stored there.
+    pub url: Box<str>,
+    pub settings: BucketSettings,
+    pub role: BucketRole,
+    /// The generation that this cluster, or the one that it was made from, has claimed last. 0: none.
+    pub generation: u64,
+    /// The cluster of the bucket's first claim. Only a bucket with this founder has the objects that the lanes name.
+    pub founder: ClusterId,
+    pub points: Points,
+    /// No restore point expires and no object is deleted.
+    pub is_held: bool,
+    pub inspections: Inspections,
+}
+
+/// All times are in ms.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BucketSettings {
+    /// How long records stay on the disks, unless their topic says otherwise.
+    pub local_retention_ms: u64,
+    pub point_interval_ms: u64,
+    pub points_kept_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BucketRole {
+    /// The brokers probe this URL. `attempt` is the version of the metadata at which that began.
+    Attaching { url: Box<str>, attempt: u64, takes_over: bool },
+    /// The cluster uploads, evicts and deletes.
+    Owner,
+    /// The cluster only reads the records that it has evicted before.
+    ReadOnly { reason: Box<str> },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Points {
+    /// The last number that was given to a point, and the attempt that got it. Its object may not exist.
+    pub number: u64,
+    pub attempt: u64,
+    /// `None` until this generation has a point.
+    pub newest: Option<StoredPoint>,
+    /// Version of the metadata at which an operator has last asked for a point.
+    pub wanted_at: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoredPoint {
+    pub number: u64,
+    pub time: Wall,
+    /// Version of the metadata before the cut began. The point answers all requests up to that version.
+    pub version: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Inspections {
+    pub condition: BucketCondition,
+    /// End of the last inspection, or the time of the claim.
+    pub ended_at: Wall,
+    /// Versions of the metadata at which an operator has last asked for a verification, and at which the last complete one began.
+    pub verify_wanted_at: u64,
+    pub verified_at: u64,
+    /// The nonces of the objects whose loss an operator has accepted.
+    pub accepted: Vec<u64>,
+    /// Each lane with the number of its last erasure that has left no object in the bucket.
+    pub erased: Vec<(LaneId, u64)>,
+}
+
+/// Records leave the disks only while the bucket is intact.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum BucketCondition {
+    /// Another cluster may have deleted objects that this one names.
+    #[default]
+    Unchecked,
+    Intact,
+    /// `finding` names the first defects with their topics and offsets. `objects` has the nonces of all.
+    /// If a verification has found them, only another one can clear them: an ordinary inspection reads no pack.
+    Damaged {
+        finding: Box<str>,
+        objects: Vec<u64>,
+        is_from_verification: bool,
+    },
+}
+
+/// A change of the record. An operator asks for the first six, and the controller proposes the others.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BucketChange {
+    /// For the owner's present URL, this only changes the settings.
+    Attach {
+        url: Box<str>,
+        settings: BucketSettings,
+        takes_over: bool,
+    },
+    Detach,
+    Hold {
+        is_held: bool,
+    },
+    WantPoint,
+    WantVerification,
+    /// Goes on without the objects that the last inspection has missed.
+    AcceptLoss,
+    Attached {
+        attempt: u64,
+        generation: u64,
+        founder: ClusterId,
+        time: Wall,
+    },
+    AttachFailed {
+        attempt: u64,
+        reason: Box<str>,
+    },
+    /// The bucket has a later claim, or a point that this cluster has not numbered.
+    Superseded {
+        generation: u64,
+        by: Successor,
+    },
+    /// Refused unless the number is the next one. So the points of two controllers are in the order of their cuts.
+    NumberPoint {
+        generation: u64,
+        number: u64,
+        attempt: u64,
+    },
+    PointStored {
+        generation: u64,
+        point: StoredPoint,
+    },
+    Inspected {
+        generation: u64,
+        result: InspectionResult,
+    },
+}
+
+/// Evidence that another cluster writes to the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Successor {
+    Claim {
+        generation: u64,
+    },
+    /// The newest point in a listing. It is foreign only if the cluster has not given out its number.
+    ListedPoint {
+        number: u64,
+    },
+    /// A point of another writer had the number that this cluster has given to its own.
+    ConflictingPoint,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InspectionResult {
+    pub condition: BucketCondition,
+    pub ended_at: Wall,
+    /// Version of the metadata at which a verification began. 0 for an ordinary inspection.
+    pub verified_at: u64,
+    pub erased: Vec<(LaneId, u64)>,
+}
+
+impl Default for BucketSettings {
+    fn default() -> Self {
+        const DAY_MS: u64 = 24 * 3_600_000;
+        Self { local_retention_ms: DAY_MS, point_interval_ms: 300_000, points_kept_ms: 2 * DAY_MS }
+    }
+}
+
+impl BucketSettings {
+    /// Points that are kept, at most. Each inspection lists them all.
+    pub const POINTS_MAX: u64 = 20_000;
+
+    /// Points are from a second to a day apart, and at most [`Self::POINTS_MAX`] are kept.
+    pub fn is_valid(&self) -> bool {
+        (1_000..=24 * 3_600_000).contains(&self.point_interval_ms)
+            && self.point_count() <= Self::POINTS_MAX
+    }
+
+    /// Successors that a point needs before it expires.
+    pub fn point_count(&self) -> u64 {
+        self.points_kept_ms.div_ceil(self.point_interval_ms.max(1)).max(1)
+    }
+}
+
+impl BucketRecord {
+    pub fn is_owner(&self) -> bool {
+        self.role == BucketRole::Owner
+    }
+
+    /// Whether the cluster writes to the bucket, or is about to.
+    pub fn is_in_use(&self) -> bool {
+        !matches!(self.role, BucketRole::ReadOnly { .. })
+    }
+
+    pub fn may_evict(&self) -> bool {
+        self.is_owner() && self.inspections.condition == BucketCondition::Intact
+    }
+
+    /// Whether the bucket may still have bytes that this erasure of a lane removes. Only an owner can erase.
+    pub fn awaits_erasure(&self, lane: LaneId, number: u64) -> bool {
+        let mut erased = self.inspections.erased.iter();
+        self.is_owner() && !erased.any(|(of, last)| *of == lane && *last >= number)
+    }
+
+    /// Returns the record after a change, or `None` if the change does not fit. `version`: that of the metadata with it.
+    pub(crate) fn changed(old: Option<&Self>, change: &BucketChange, version: u64) -> Option<Self> {
+        match (old, change) {
+            (_, BucketChange::Attach { url, settings, takes_over }) => {
+                Self::attach(old, url, *settings, *takes_over, version)
+            }
+            (Some(old), _) => {
+                let mut record = old.clone();
+                record.apply(change, version).then_some(record)
+            }
+            (None, _) => None,
+        }
+    }
+
+    fn attach(
+        old: Option<&Self>,
+        url: &str,
+        settings: BucketSettings,
+        takes_over: bool,
+        version: u64,
+    ) -> Option<Self> {
+        let role = BucketRole::Attaching { url: url.into(), attempt: version, takes_over };
+        match old {
+            _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
+            // An owner may change its URL only when it is detached, so that the objects can be copied completely.
+            Some(old) if old.is_owner() => {
+                (*old.url == *url).then(|| Self { settings, ..old.clone() })
+            }
+            Some(old) => Some(Self { settings, role, ..old.clone() }),
+            None => Some(Self {
+                url: Box::default(),
+                settings,
+                role,
+                generation: 0,
+                founder: ClusterId(0),
+                points: Points::default(),
+                is_held: false,
+                inspections: Inspections::default(),
+            }),
+        }
+    }
+
+    /// Returns whether the change fits the record.
+    fn apply(&mut self, change: &BucketChange, version: u64) -> bool {
+        let (is_owner, own_generation) = (self.is_owner(), self.generation);
+        let is_own = |generation: &u64| is_owner && *generation == own_generation;
+        let attaching = match &self.role {
+            BucketRole::Attaching { url, attempt, .. } => Some((url.clone(), *attempt)),
+            _ => None,
+        };
+        let url_of = |wanted: &u64| attaching.clone().filter(|(_, attempt)| attempt == wanted);
+
+        match change {
+            BucketChange::Detach => self.give_up("an operator has detached it"),
+            BucketChange::Hold { is_held } => self.is_held = *is_held,
+            BucketChange::WantPoint if is_owner => self.points.wanted_at = version,
+            BucketChange::WantVerification if is_owner => {
+                self.inspections.verify_wanted_at = version
+            }
+            BucketChange::AcceptLoss => return self.inspections.accept_loss(),
+            BucketChange::Attached { attempt, generation, founder, time }
+                if let Some((url, _)) = url_of(attempt) =>
+            {
+                self.on_claimed(url, *generation, *founder, *time);
+            }
+            BucketChange::AttachFailed { attempt, reason } if url_of(attempt).is_some() => {
+                self.give_up(reason);
+            }
+            BucketChange::Superseded { generation, by } if is_own(generation) => {
+                return self.on_superseded(*by);
+            }
+            BucketChange::NumberPoint { generation, number, attempt }
+                if is_own(generation) && self.points.number.checked_add(1) == Some(*number) =>
+            {
+                (self.points.number, self.points.attempt) = (*number, *attempt);
+            }
+            BucketChange::PointStored { generation, point }
+                if is_own(generation)
+                    && self.points.newest.is_none_or(|newest| newest.number < point.number) =>
+            {
+                self.points.newest = Some(*point);
+            }
+            BucketChange::Inspected { generation, result } if is_own(generation) => {
+                self.inspections.on_ended(result);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    pub(crate) fn give_up(&mut self, reason: &str) {
+        self.role = BucketRole::ReadOnly { reason: reason.into() };
+    }
+
+    fn on_claimed(&mut self, url: Box<str>, generation: u64, founder: ClusterId, time: Wall) {
+        let is_new = self.generation == 0;
+        self.inspections.condition =
+            if is_new { BucketCondition::Intact } else { BucketCondition::Unchecked };
+        self.inspections.ended_at = time;
+
+        self.points.newest = None;
+        (self.url, self.generation, self.founder) = (url, generation, founder);
+        self.role = BucketRole::Owner;
+    }
+
+    fn on_superseded(&mut self, by: Successor) -> bool {
+        match by {
+            Successor::Claim { generation } => {
+                self.give_up(&format!(
+                    "another cluster has taken it over, as generation {generation}"
+                ));
+            }
+            Successor::ListedPoint { number } if number <= self.points.number => return false,
+            Successor::ListedPoint { .. } | Successor::ConflictingPoint => self.give_up(
+                "it has restore points that this cluster has not made: these data directories are \
+                 outdated, or a copy of them is running",
+            ),
+        }
+        true
+    }
+}
+
+impl Inspections {
+    fn on_ended(&mut self, result: &InspectionResult) {
+        let needs_verification =
+            matches!(self.condition, BucketCondition::Damaged { is_from_verification: true, .. });
+        if result.verified_at > 0 || !needs_verification {
+            self.condition = result.condition.clone();
+        }
+        self.ended_at = result.ended_at;
+        self.verified_at = self.verified_at.max(result.verified_at);
+
+        for &(lane, number) in &result.erased {
+            self.erased.retain(|(of, _)| *of != lane);
+            self.erased.push((lane, number));
+        }
+    }
+
+    fn accept_loss(&mut self) -> bool {
+        let BucketCondition::Damaged { objects, .. } = &self.condition else { return false };
+        self.accepted.extend(objects);
+
+        let surplus = self.accepted.len().saturating_sub(ACCEPTED_MAX);
+        self.accepted.drain(..surplus);
+        self.condition = BucketCondition::Unchecked;
+        true
+    }
+}
+
+fn is_text(text: &str) -> bool {
+    text.len() <= BUCKET_TEXT_BYTES_MAX
+}
+
+fields!(BucketRecord { url, settings, role, generation, founder, points, is_held, inspections });
+fields!(BucketSettings { local_retention_ms, point_interval_ms, points_kept_ms } if BucketSettings::is_valid);
+fields!(Points { number, attempt, newest(read_optional, write_optional), wanted_at });
+fields!(StoredPoint { number, time, version });
+fields!(Inspections { condition, ended_at, verify_wanted_at, verified_at, accepted, erased });
+fields!(InspectionResult { condition, ended_at, verified_at, erased });
+variants!(BucketRole {
+    0 => Attaching { url, attempt, takes_over },
+    1 => Owner,
+    2 => ReadOnly { reason },
+});
+variants!(BucketCondition {
+    0 => Unchecked,
+    1 => Intact,
+    2 => Damaged { finding, objects, is_from_verification },
+});
+variants!(Successor {
+    0 => Claim { generation },
+    1 => ListedPoint { number },
+    2 => ConflictingPoint,
+});
+variants!(BucketChange {
+    1 => Attach { url, settings, takes_over },
+    2 => Detach,
+    3 => Hold { is_held },
+    4 => WantPoint,
+    5 => WantVerification,
+    6 => AcceptLoss,
+    10 => Attached { attempt, generation, founder, time },
+    11 => AttachFailed { attempt, reason },
+    12 => Superseded { generation, by },
+    13 => NumberPoint { generation, number, attempt },
+    14 => PointStored { generation, point },
+    15 => Inspected { generation, result },
+});

@@ -1,0 +1,130 @@
+//! The part of a checkpoint that says what the bucket has of the lane. Only a lane checkpoint changes it, so that entry's
+//! commit is the moment from which an upload counts.
+
+use std::collections::BTreeMap;
+
+use corelog_base::codec::{
+    DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
+};
+use corelog_base::io::time::Wall;
+use corelog_history::{LaneFolder, ObjectRef};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use super::POSITION_MAX;
+
+const FORMAT: u8 = 1;
+/// Upper bounds for the size of an image, in bytes. The fixed part includes the sections that its checkpoint then always has.
+const FIXED_BYTES: usize = 256;
+const PARTITION_BYTES: usize = 32;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TierImage {
+    /// See [`LaneFolder::chain`].
+    pub chain: u64,
+    /// `None` until the first upload.
+    pub root: Option<ObjectRef>,
+    /// The root has all live batches below this LSN.
+    pub uploaded_end: Lsn,
+    pub backup: Backup,
+    pub renewal: Option<Renewal>,
+    /// Size of the packs in the root's history.
+    pub history_bytes: u64,
+    pub partitions: BTreeMap<PartitionId, TierPartition>,
+}
+
+/// The backup in the root.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Backup {
+    /// The generation of the bucket's claim in which it was begun. A backup of another one may have missed tombstones.
+    pub generation: u64,
+    /// Number of the last erasure that it, and the history, have completed. 0: none.
+    pub erased: u64,
+    pub bytes: u64,
+    /// Its size and the time when it replaced the previous one.
+    pub renewed_bytes: u64,
+    pub renewed_at: Wall,
+}
+
+/// A new backup that is being read from the log. It has none of the records that the cleaner has removed by then.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Renewal {
+    /// The new backup has the live batches below this LSN.
+    pub position: Lsn,
+    /// As in [`Backup`], once it is complete.
+    pub generation: u64,
+    pub erased: u64,
+}
+
+/// A partition's records in the bucket.
+///
+/// ```text
+/// log start            local start         history end               end
+///     │ only in the bucket │ in the history     │ in the backup        │ only on the disks
+/// ```
+/// Usually a partition has either a history or a backup. It has both after a change of its policy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TierPartition {
+    pub local_start: Offset,
+    pub history_end: Offset,
+    pub end: Offset,
+    /// The renewal has put a batch into the new backup, so it cannot add later ones to the history.
+    pub is_in_renewal: bool,
+}
+
+fields!(Backup { generation, erased, bytes, renewed_bytes, renewed_at });
+fields!(Renewal { position, generation, erased });
+fields!(TierPartition {
+    local_start, history_end, end(read_offset), is_in_renewal
+} if |partition| partition.local_start <= partition.history_end && partition.history_end <= partition.end);
+fields!(TierImage {
+    chain,
+    root(read_optional, write_optional),
+    uploaded_end,
+    backup,
+    renewal(read_optional, write_optional),
+    history_bytes,
+    partitions(read_partitions, write_partitions)
+} if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
+
+type ByPartition = BTreeMap<PartitionId, TierPartition>;
+
+fn read_partitions(reader: &mut Reader<'_>) -> Result<ByPartition, DecodeError> {
+    Ok(reader.get::<Vec<(PartitionId, TierPartition)>>()?.into_iter().collect())
+}
+
+fn write_partitions(writer: &mut Writer, partitions: &ByPartition) {
+    writer.u32(partitions.len() as u32);
+    partitions.iter().for_each(|(id, partition)| writer.put(&(*id, *partition)));
+}
+
+impl TierImage {
+    pub fn folder(&self, lane: LaneId) -> LaneFolder {
+        LaneFolder { lane, chain: self.chain }
+    }
+
+    /// Number of the root. 0 if there is none.
+    pub fn number(&self) -> u64 {
+        self.root.map_or(0, |root| root.id.number)
+    }
+
+    /// All offsets are 0 for a partition without records in the bucket.
+    pub fn partition(&self, partition: PartitionId) -> TierPartition {
+        self.partitions.get(&partition).copied().unwrap_or_default()
+    }
+
+    pub(super) fn bytes_bound(&self) -> usize {
+        FIXED_BYTES + PARTITION_BYTES * self.partitions.len()
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        writer.put(self);
+        writer.finish()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (_, mut reader) = Reader::new(bytes, FORMAT)?;
+        let image = reader.get()?;
+        reader.finish().map(|()| image)
+    }
+}

@@ -1,0 +1,353 @@
+//! Makes the segments of a lane from a restore point. They look like segments that the cleaner has rewritten:
+//!
+//! ```text
+//! │ gap, batch of the backup, gap, batch of the backup, … │ batches that the restore adds │ lane checkpoint │
+//! ```
+//! The history stays in the bucket: each partition's local start is the end of its history. So an ordinary start of a
+//! lane with one copy reads the result, and groups, queues and transactions need no import.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_base::io::disk::{DirectoryId, FileId};
+use corelog_base::io::memory::Memory;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_history::point::LanePoint;
+use corelog_history::{Bucket, Catalog, LaneFolder, ObjectKind, Root, entries};
+use corelog_protocol::batch::{BatchFlags, BatchHeader};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{ClusterId, Incarnation, Lsn, Offset, PartitionId};
+use corelog_protocol::message::AbortedRange;
+
+use crate::clean::Output;
+use crate::epochs::Epochs;
+use crate::footer::footer_blocks;
+use crate::format::checkpoint::{self, CheckpointImage, PartitionImage};
+use crate::format::segment_header::SegmentHeader;
+use crate::format::tier::TierImage;
+use crate::format::upkeep::Tombstones;
+use crate::format::{footer, name};
+use crate::segment::{ActiveSegment, IndexLocation, POINTS_TARGET, SealedSegment};
+use crate::{Body, NO_PARTITION, PartitionBounds};
+
+/// A segment ends with the entry that reaches this size.
+const SEGMENT_BYTES: usize = 64 << 20;
+
+/// The data directory that a lane is restored into.
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreTarget {
+    pub cluster: ClusterId,
+    pub incarnation: Incarnation,
+    /// The append time of the entries that the restore adds: that of the point.
+    pub time: Wall,
+}
+
+#[derive(Debug)]
+pub struct RestoredFile {
+    /// Relative to the data directory.
+    pub path: Box<str>,
+    pub content: Vec<u8>,
+}
+
+/// The restore of one lane: [`Self::load`], [`Self::copy`], any [`Self::append`], and [`Self::finish`].
+#[derive(Debug)]
+pub struct LaneRestore {
+    bucket: Bucket,
+    folder: LaneFolder,
+    target: RestoreTarget,
+    state: CheckpointImage,
+    tier: TierImage,
+    epochs: Epochs,
+    root: Root,
+    /// The entries of the next segment, and their size.
+    pending: Vec<(EntryHeader, Bytes)>,
+    pending_bytes: usize,
+    /// First LSN and sequence of the next segment.
+    first_lsn: Lsn,
+    sequence: u64,
+    /// LSN of the next entry that the restore adds.
+    next_lsn: Lsn,
+    random: Random,
+}
+
+impl LaneRestore {
+    /// Reads the lane's state and its root. `random` gives the nonces of the segments.
+    ///
+    /// # Errors
+    /// One of the two is missing or damaged, or the bucket fails.
+    pub async fn load(
+        bucket: &Bucket,
+        point: &LanePoint,
+        target: RestoreTarget,
+        random: Random,
+    ) -> Result<Self, BucketError> {
+        let folder = point.folder;
+        let damaged = || BucketError::damaged(&folder.name(point.state.id, ObjectKind::State));
+        let body = folder.get(bucket, point.state, ObjectKind::State).await?;
+        let mut state = checkpoint::decode(&body).ok_or_else(damaged)?;
+        state.partitions.sort_by_key(|partition| partition.partition);
+
+        let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
+        let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
+        tier.partitions.values_mut().for_each(|listed| listed.local_start = listed.history_end);
+
+        let mut epochs = Epochs::default();
+        epochs.load(&state.epochs);
+        let is_below_cut = |epoch: &checkpoint::EpochImage| epoch.first_lsn < tier.uploaded_end.0;
+        let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
+
+        Ok(Self {
+            bucket: bucket.clone(),
+            folder,
+            target,
+            first_lsn: Lsn(first.ok_or_else(damaged)?.first_lsn),
+            next_lsn: tier.uploaded_end,
+            root: Root::load(bucket, folder, tier.root).await?,
+            state,
+            tier,
+            epochs,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            sequence: 0,
+            random,
+        })
+    }
+
+    /// The partitions at the cut, without the deleted ones.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, PartitionBounds)> {
+        let existing = self.state.partitions.iter().filter(|partition| partition.deleted == 0);
+        existing.map(|partition| {
+            let (log_start, end) = (Offset(partition.log_start), Offset(partition.next_offset));
+            (
+                PartitionId(partition.partition),
+                PartitionBounds { log_start, next_offset: end, committed_end: end },
+            )
+        })
+    }
+
+    /// Bytes that [`Self::copy`] reads, at most.
+    pub fn backup_bytes(&self) -> u64 {
+        self.tier.backup.bytes
+    }
+
+    /// Reads the backup. `on_batch` sees the header and body of each batch that is restored, in the order of LSNs.
+    /// `on_file` gets the segments that are complete.
+    ///
+    /// # Errors
+    /// An object is missing or damaged, the bucket fails, or `on_file` does.
+    pub async fn copy<E: From<BucketError>>(
+        &mut self,
+        memory: &mut dyn Memory,
+        mut on_batch: impl FnMut(&EntryHeader, &[u8]),
+        mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let known = self.state.transactions.aborted.iter();
+        let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
+        let mut last_lsn = None;
+
+        for stored in std::mem::take(&mut self.root.backup) {
+            let catalog = Catalog::load(&self.bucket, self.folder, &stored).await?;
+            for (pack, mut extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
+                extents.retain(|(partition, extent)| self.is_wanted(*partition, extent.next));
+                let mut batches = Vec::new();
+                let collect = |bytes: Bytes| {
+                    batches.extend(
+                        entries(&bytes).map(|(header, entry)| (header, bytes.slice_ref(entry))),
+                    );
+                };
+                pack.read_all(&self.bucket, self.folder, &extents, collect).await?;
+                batches.sort_by_key(|(header, _)| header.lsn);
+
+                for (header, entry) in batches {
+                    let body = entry
+                        .slice(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
+                    // A batch from before the first epoch lay in a segment that was dropped, so it is dead.
+                    let is_dead = header.lsn < self.first_lsn && self.sequence == 0
+                        || !self.is_wanted(header.partition, header.next_offset())
+                        || is_purged(&header, &body, catalog.aborted(header.partition), &known);
+                    if is_dead {
+                        continue;
+                    }
+
+                    let is_in_place = last_lsn.replace(header.lsn) < Some(header.lsn)
+                        && header.lsn < self.tier.uploaded_end
+                        && self.epochs.of(header.lsn) == Some(header.epoch);
+                    if !is_in_place {
+                        let name = self.folder.name(pack.object.id, ObjectKind::Pack);
+                        let cause = format!("entry {} does not fit the lane", header.lsn);
+                        return Err(BucketError::new(BucketErrorKind::Damaged, &name, cause).into());
+                    }
+
+                    on_batch(&header, &body);
+                    self.pending_bytes += entry.len();
+                    self.pending.push((header, body));
+                    if self.pending_bytes >= SEGMENT_BYTES
+                        || self.pending.len() as u64 >= POINTS_TARGET
+                    {
+                        on_file(self.lay_out(memory, header.next_lsn(), Vec::new()))?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether batches that end at this offset belong on the disk.
+    fn is_wanted(&self, partition: PartitionId, next: Offset) -> bool {
+        let Ok(at) = self.position_of(partition) else { return false };
+        let PartitionImage { deleted, log_start, .. } = self.state.partitions[at];
+        deleted == 0 && next > Offset(log_start).max(self.tier.partition(partition).local_start)
+    }
+
+    fn position_of(&self, partition: PartitionId) -> Result<usize, usize> {
+        self.state.partitions.binary_search_by_key(&partition.0, |image| image.partition)
+    }
+
+    /// Adds a batch behind the cut, as if the lane had appended it.
+    pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) {
+        let at = self.position_of(partition).unwrap_or_else(|at| {
+            let new =
+                PartitionImage { partition: partition.0, deleted: 0, log_start: 0, next_offset: 0 };
+            self.state.partitions.insert(at, new);
+            at
+        });
+
+        let next_offset = &mut self.state.partitions[at].next_offset;
+        let base_offset = Offset(*next_offset);
+        *next_offset += u64::from(record_count);
+        self.push(EntryKind::Batch, partition, base_offset, record_count, batch);
+    }
+
+    fn push(
+        &mut self,
+        kind: EntryKind,
+        partition: PartitionId,
+        base_offset: Offset,
+        offsets: u32,
+        body: Vec<u8>,
+    ) {
+        let header = EntryHeader {
+            kind,
+            body_len: body.len() as u32,
+            offsets,
+            partition,
+            body_crc: crc32c(&body[4..]),
+            lsn: self.next_lsn,
+            epoch: self.epochs.last(),
+            base_offset,
+            append_time: self.target.time.0,
+            lane: self.folder.lane,
+        };
+        self.next_lsn = header.next_lsn();
+        self.pending.push((header, body.into()));
+    }
+
+    /// Returns the last segment, which ends with the lane checkpoint.
+    pub fn finish(mut self, memory: &mut dyn Memory) -> RestoredFile {
+        let mut state = std::mem::take(&mut self.state);
+        state.upkeep.checkpoint_end = self.next_lsn.0 + 1;
+        state.upkeep.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
+
+        // The backup has brought back values that the lane had purged. Their tombstones must outlast them again.
+        if !is_planted(Bug::RestoreDropsTombstonesEarly) {
+            for point in &mut state.upkeep.compactions {
+                (point.tombstone_end, point.tombstones) = (0, Tombstones::None);
+            }
+        }
+
+        self.push(
+            EntryKind::LaneCheckpoint,
+            NO_PARTITION,
+            Offset(0),
+            0,
+            checkpoint::encode(&state),
+        );
+        self.lay_out(memory, self.next_lsn, state.partitions)
+    }
+
+    /// Makes a segment of the pending entries. `states`: the partitions for its footer.
+    fn lay_out(
+        &mut self,
+        memory: &mut dyn Memory,
+        end: Lsn,
+        states: Vec<PartitionImage>,
+    ) -> RestoredFile {
+        let (lane, sequence, nonce) = (self.folder.lane, self.sequence, self.random.next_u64());
+        let segment = ActiveSegment::new(sequence, FileId(0), 0, nonce, self.first_lsn, true);
+        let mut output = Output::new(memory, lane, segment, self.epochs.below(end));
+        for (header, body) in std::mem::take(&mut self.pending) {
+            output.push(memory, &header, Body::Bytes(&body));
+        }
+        let index = footer::SegmentIndex { states, ..output.finish(memory, end) };
+
+        let (image, pages) = footer::lay_out(&index, nonce, true);
+        let file_bytes = index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
+        let sealed = SealedSegment::new(
+            sequence,
+            FileId(0),
+            file_bytes,
+            nonce,
+            Rc::new(index),
+            IndexLocation::Memory,
+        );
+
+        // Without a footer, which may be too large, a start walks the segment.
+        let footer = footer_blocks(memory, &sealed, true)
+            .map(|(trailer, slot, len)| (trailer.image_position, slot, len));
+        let commits: VecDeque<_> = std::mem::take(&mut output.ready);
+        let mut content = vec![0; file_bytes as usize];
+        for (position, slot, len) in
+            commits.iter().map(|blocks| (blocks.position, blocks.slot, blocks.len)).chain(footer)
+        {
+            content[position as usize..][..len as usize]
+                .copy_from_slice(&memory.bytes(slot)[..len as usize]);
+            memory.release(slot);
+        }
+
+        let header = SegmentHeader {
+            lane,
+            cluster: self.target.cluster,
+            incarnation: self.target.incarnation,
+            sequence,
+            nonce,
+            supersedes: Some(self.first_lsn),
+            is_from_snapshot: false,
+            durable_end: end,
+            epoch: self.epochs.position_at(end).epoch,
+            unreplaced: None,
+            file_bytes,
+            replaces_through: Some(sequence),
+            rewrites: 1,
+        };
+        header.write_blocks(&mut content);
+
+        (self.first_lsn, self.sequence, self.pending_bytes) = (end, sequence + 1, 0);
+        RestoredFile { path: name::segment(DirectoryId(0), lane, sequence).path, content }
+    }
+}
+
+/// Whether a batch is aborted, and the lane has dropped its range. Nothing would hide it from readers.
+fn is_purged(
+    header: &EntryHeader,
+    body: &[u8],
+    aborted: &[AbortedRange],
+    known: &BTreeSet<(PartitionId, Offset)>,
+) -> bool {
+    let flags = BatchFlags::of(body);
+    let Some(batch) =
+        BatchHeader::decode(body).ok().filter(|_| flags.is_transactional() && !flags.is_control())
+    else {
+        return false;
+    };
+
+    let (producer, offset) = (batch.producer_id, header.base_offset);
+    let at = aborted.partition_point(|range| (range.producer, range.last) < (producer, offset));
+    let range = aborted.get(at).filter(|range| range.contains(producer, offset));
+    range.is_some_and(|range| !known.contains(&(header.partition, range.last)))
+}

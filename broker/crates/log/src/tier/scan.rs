@@ -1,0 +1,416 @@
+//! Reads a range of the log, in the order of LSNs, and stores its batches as packs. At its end it writes the catalogs and
+//! the root. Entries other than batches are left out: a checkpoint stands for them, as it does for the cleaner.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_history::point::LanePoint;
+use corelog_history::{
+    AbortedRanges, CatalogRef, Job, LogStarts, PackBuilder, Root, StoredPack, Upload, entries,
+};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use super::{BucketAccess, Tiering};
+use crate::format::checkpoint::{self, CheckpointImage};
+use crate::format::tier::{Backup, TierImage};
+use crate::pace::{Pace, Priority};
+use crate::partitions::Partitions;
+use crate::read::{ReadContext, Reads};
+use crate::transactions::Transactions;
+use crate::{LaneRead, ReadId};
+
+const READ_BYTES: u32 = 256 << 10;
+/// A scan ends after so many packs, or after reading as many bytes. That bounds its index, and the wait of other lanes.
+const PACKS_MAX: usize = 16;
+/// A batch counts as old, and its upload is limited in speed, once it has this age in ms.
+const OLD_MS: i64 = 15 * 60_000;
+
+#[derive(Debug)]
+pub struct Scan {
+    goal: Goal,
+    /// The lane's image, with all batches that were read so far.
+    image: TierImage,
+    upload: Upload,
+    /// The entries that are not read yet.
+    position: Lsn,
+    end: Lsn,
+    read_bytes: usize,
+    /// The first offset that was read of each partition.
+    first_offsets: BTreeMap<PartitionId, Offset>,
+    history: Packs,
+    backup: Packs,
+    wait: Wait,
+    pace: Pace,
+    /// The limit of the speed allows the next read at this time.
+    allowed_at: Monotonic,
+    /// A lane with one copy gives up entries from this LSN on if they are unreadable, since an earlier scan has failed there.
+    suspect: Option<Lsn>,
+}
+
+#[derive(Debug)]
+pub enum Goal {
+    /// Uploads entries behind [`TierImage::uploaded_end`].
+    Extend,
+    /// The same, exactly up to this checkpoint of the lane.
+    Cut(Box<CheckpointImage>),
+    /// Continues the renewal of the backup.
+    Renew,
+}
+
+#[derive(Debug, Default)]
+struct Packs {
+    open: PackBuilder,
+    stored: Vec<StoredPack>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Destination {
+    History,
+    Backup,
+}
+
+#[derive(Debug)]
+enum Wait {
+    Nothing,
+    Read(ReadId),
+    Put(Destination, Job<Result<StoredPack, BucketError>>),
+    /// The log cannot read this entry.
+    Unreadable(Lsn),
+}
+
+pub enum ScanState {
+    Running,
+    Complete,
+    Unreadable(Lsn),
+}
+
+/// The result of an upload, for the next lane checkpoint.
+#[derive(Debug)]
+pub struct Uploaded {
+    pub image: Arc<TierImage>,
+    /// Only for a cut.
+    pub point: Option<LanePoint>,
+}
+
+impl Scan {
+    pub fn new(
+        goal: Goal,
+        image: TierImage,
+        upload: Upload,
+        end: Lsn,
+        suspect: Option<Lsn>,
+    ) -> Self {
+        let position = match (&goal, image.renewal) {
+            (Goal::Renew, Some(renewal)) => renewal.position,
+            _ => image.uploaded_end,
+        };
+        Self {
+            goal,
+            image,
+            upload,
+            position,
+            end,
+            read_bytes: 0,
+            first_offsets: BTreeMap::new(),
+            history: Packs::default(),
+            backup: Packs::default(),
+            wait: Wait::Nothing,
+            pace: Pace::default(),
+            allowed_at: Monotonic(0),
+            suspect,
+        }
+    }
+
+    pub fn is_renewal(&self) -> bool {
+        matches!(self.goal, Goal::Renew)
+    }
+
+    pub fn read(&self) -> Option<ReadId> {
+        if let Wait::Read(read) = self.wait { Some(read) } else { None }
+    }
+
+    pub fn deadline(&self) -> Option<Monotonic> {
+        matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at.max(self.allowed_at))
+    }
+
+    /// Stores a pack that is full, or reads on. `keeps_all`: a cut waits, so the present log starts do not count.
+    ///
+    /// # Errors
+    /// The bucket has failed.
+    pub fn advance(
+        &mut self,
+        reads: &mut Reads,
+        cx: &mut ReadContext<'_, '_>,
+        access: &BucketAccess,
+        priority: Priority,
+        keeps_all: bool,
+    ) -> Result<ScanState, BucketError> {
+        if matches!(self.wait, Wait::Nothing) {
+            self.put_full_pack(access.pack_bytes);
+        }
+        match &mut self.wait {
+            Wait::Nothing => {}
+            Wait::Read(_) => return Ok(ScanState::Running),
+            Wait::Unreadable(lsn) => return Ok(ScanState::Unreadable(*lsn)),
+            Wait::Put(destination, job) => {
+                let Some(stored) = job.poll() else { return Ok(ScanState::Running) };
+                let destination = *destination;
+                self.packs(destination).stored.push(stored?);
+                self.wait = Wait::Nothing;
+            }
+        }
+
+        let is_enough = self.history.stored.len() + self.backup.stored.len() >= PACKS_MAX
+            || self.read_bytes >= 2 * PACKS_MAX * access.pack_bytes;
+        if self.position >= self.end || is_enough && !matches!(self.goal, Goal::Cut(_)) {
+            return Ok(ScanState::Complete);
+        }
+
+        let now = cx.io.now.monotonic;
+        if priority == Priority::Urgent {
+            self.allowed_at = now;
+        }
+        if now >= self.allowed_at && self.pace.admit(now, cx.tail.next_lsn, priority) {
+            let mut pieces = Vec::new();
+            let answer = reads.read_lane(cx, self.position, READ_BYTES, true, &mut pieces);
+            self.on_read(cx, access, answer, pieces, keeps_all);
+            if matches!(self.wait, Wait::Nothing) {
+                self.pace.back_off(now);
+            }
+        }
+        Ok(ScanState::Running)
+    }
+
+    fn packs(&mut self, destination: Destination) -> &mut Packs {
+        match destination {
+            Destination::History => &mut self.history,
+            Destination::Backup => &mut self.backup,
+        }
+    }
+
+    fn put_full_pack(&mut self, pack_bytes: usize) {
+        let (history, backup) = (&self.history.open, &self.backup.open);
+        let is_memory_full = history.bytes() + backup.bytes() >= pack_bytes;
+
+        let destination = match () {
+            () if history.is_index_full() => Destination::History,
+            () if backup.is_index_full() => Destination::Backup,
+            () if !is_memory_full => return,
+            () if history.bytes() >= backup.bytes() => Destination::History,
+            () => Destination::Backup,
+        };
+        let pack = std::mem::take(&mut self.packs(destination).open);
+        self.wait = Wait::Put(destination, Job::new(self.upload.put_pack(pack)));
+    }
+
+    /// Takes the answer to a read, and releases its pieces.
+    pub fn on_read(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        access: &BucketAccess,
+        answer: LaneRead,
+        pieces: Vec<Piece>,
+        keeps_all: bool,
+    ) {
+        self.wait = Wait::Nothing;
+        match answer {
+            LaneRead::Waiting(read) => self.wait = Wait::Read(read),
+            // Only segments without live records are dropped.
+            LaneRead::Gone { first } => self.position = first.min(self.end),
+            LaneRead::Unreadable { lsn } => self.on_unreadable(cx, lsn),
+            LaneRead::Ready { bytes, .. } => self.read_bytes += bytes as usize,
+            LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed => {}
+        }
+
+        let mut old_bytes = 0;
+        for piece in pieces {
+            for (header, entry) in entries(cx.io.memory.piece(piece)) {
+                if header.is_local() || header.is_before(self.position) || self.position >= self.end
+                {
+                    continue;
+                }
+                self.position = header.next_lsn().min(self.end);
+                let Some(destination) = self.choose(cx.partitions, &header, keeps_all) else {
+                    continue;
+                };
+
+                self.packs(destination).open.push(&header, entry);
+                self.first_offsets.entry(header.partition).or_insert(header.base_offset);
+                if self.is_renewal() || cx.io.now.wall.0.saturating_sub(header.append_time) > OLD_MS
+                {
+                    old_bytes += entry.len() as u64;
+                }
+            }
+            cx.io.memory.release(piece.slot);
+        }
+
+        let pause = Nanos(old_bytes * 1_000_000_000 / access.bytes_per_second.max(1));
+        self.allowed_at = self.allowed_at.max(cx.io.now.monotonic) + pause;
+    }
+
+    /// A replica waits for the repair: eviction would remove the intact copies too. A lane with one copy has none, and
+    /// goes on behind the entry. Readers of the bucket then find its offsets lost, as they do on the disk.
+    fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
+        if cx.common.config.replicated || self.suspect != Some(lsn) {
+            self.wait = Wait::Unreadable(lsn);
+            return;
+        }
+
+        let segments = &*cx.segments;
+        let firsts = segments.sealed_with_entries().map(|sealed| sealed.first_lsn);
+        let next_segment = firsts.chain(segments.active_first_lsn()).find(|first| *first > lsn);
+        let is_file_lost = segments.sealed_with(lsn).is_none();
+        let next = next_segment.filter(|_| is_file_lost).unwrap_or(lsn.next());
+
+        self.position = next.min(self.end);
+        self.suspect = Some(next);
+    }
+
+    /// Decides where an entry goes, and notes that in the image. `None`: the bucket does not need it.
+    fn choose(
+        &mut self,
+        partitions: &Partitions,
+        header: &EntryHeader,
+        keeps_all: bool,
+    ) -> Option<Destination> {
+        let partition =
+            partitions.get(header.partition).filter(|_| header.kind == EntryKind::Batch)?;
+        let dead_end = match () {
+            () if keeps_all => Offset(0),
+            () if partition.deleted => return None,
+            () => partition.log_start,
+        };
+
+        let is_renewal = self.is_renewal();
+        let (listed, next) = (self.image.partition(partition.id), header.next_offset());
+        if next <= dead_end.max(if is_renewal { listed.history_end } else { listed.end }) {
+            return None;
+        }
+
+        // The history has no holes: it takes a batch only if it has all live ones before. After a change of the policy,
+        // a renewal moves those of the backup there.
+        let follows_history = match is_renewal {
+            true => !listed.is_in_renewal,
+            false => listed.end <= listed.history_end.max(dead_end),
+        };
+        let listed = self.image.partitions.entry(partition.id).or_default();
+        listed.end = listed.end.max(next);
+
+        if partition.tiering != Tiering::Backup && follows_history {
+            listed.history_end = next;
+            Some(Destination::History)
+        } else {
+            listed.is_in_renewal |= is_renewal;
+            Some(Destination::Backup)
+        }
+    }
+
+    /// Stores the rest of a complete scan, its catalogs and its root.
+    pub fn finish(
+        mut self,
+        lane: LaneId,
+        generation: u64,
+        transactions: &Transactions,
+        starts: LogStarts,
+        now: Wall,
+    ) -> impl Future<Output = Result<Uploaded, BucketError>> + use<> {
+        let aborted = self.aborted_ranges(transactions);
+
+        async move {
+            let mut root = self.upload.load_root(self.image.root, generation).await?;
+            self.extend_catalogs(&mut root, &aborted, &starts).await?;
+
+            let Self { goal, mut image, mut upload, position, .. } = self;
+            match (&goal, &mut image.renewal) {
+                (Goal::Renew, Some(renewal)) => renewal.position = position,
+                _ => image.uploaded_end = position,
+            }
+            complete_renewal(&mut image, &mut root, now);
+            publish(&mut upload, &mut image, &root).await?;
+
+            let image = Arc::new(image);
+            let (Goal::Cut(mut state), Some(root)) = (goal, image.root) else {
+                return Ok(Uploaded { image, point: None });
+            };
+            state.upkeep.tier = Some(Arc::clone(&image));
+            let state = upload.put_state(checkpoint::encode(&state)).await?;
+            let point =
+                LanePoint { folder: image.folder(lane), root, state, erased: image.backup.erased };
+            Ok(Uploaded { image, point: Some(point) })
+        }
+    }
+
+    /// The ranges that this scan's batches may belong to, as far as the bucket has their markers. The lane still has them
+    /// all, since no purge ends during an upload.
+    fn aborted_ranges(&self, transactions: &Transactions) -> AbortedRanges {
+        let mut aborted = AbortedRanges::new();
+        for (&partition, &first) in &self.first_offsets {
+            let markers = first..self.image.partition(partition).end;
+            let ranges =
+                transactions.aborted_in(partition).filter(|range| markers.contains(&range.last));
+            for range in ranges {
+                aborted.entry(partition).or_default().push(range.range());
+            }
+        }
+        aborted
+    }
+
+    async fn extend_catalogs(
+        &mut self,
+        root: &mut Root,
+        aborted: &AbortedRanges,
+        starts: &LogStarts,
+    ) -> Result<(), BucketError> {
+        for packs in [&mut self.history, &mut self.backup] {
+            if !packs.open.is_empty() {
+                packs.stored.push(self.upload.put_pack(std::mem::take(&mut packs.open)).await?);
+            }
+        }
+        let history = std::mem::take(&mut self.history.stored);
+        self.upload.extend(&mut root.history, history, aborted, starts).await?;
+
+        let (mut backup, mut next_backup) = (std::mem::take(&mut self.backup.stored), Vec::new());
+        if self.is_renewal() {
+            std::mem::swap(&mut backup, &mut next_backup);
+            if self.image.renewal.is_some_and(|renewal| renewal.position == Lsn(0)) {
+                root.next_backup.clear();
+            }
+        } else {
+            self.upload.extend(&mut root.backup, backup, aborted, starts).await?;
+        }
+        self.upload.extend(&mut root.next_backup, next_backup, aborted, starts).await
+    }
+}
+
+/// Puts the new backup in the place of the old one, if it has caught up.
+fn complete_renewal(image: &mut TierImage, root: &mut Root, now: Wall) {
+    let uploaded_end = image.uploaded_end;
+    let Some(renewal) = image.renewal.take_if(|renewal| renewal.position >= uploaded_end) else {
+        return;
+    };
+
+    root.backup = std::mem::take(&mut root.next_backup);
+    let bytes = pack_bytes(&root.backup);
+    let (generation, erased) = (renewal.generation, renewal.erased);
+    image.backup = Backup { generation, erased, bytes, renewed_bytes: bytes, renewed_at: now };
+}
+
+/// Stores a root, and makes the image name it.
+pub async fn publish(
+    upload: &mut Upload,
+    image: &mut TierImage,
+    root: &Root,
+) -> Result<(), BucketError> {
+    image.root = Some(upload.put_root(root).await?);
+    image.history_bytes = pack_bytes(&root.history);
+    image.backup.bytes = pack_bytes(&root.backup);
+    Ok(())
+}
+
+fn pack_bytes(catalogs: &[CatalogRef]) -> u64 {
+    catalogs.iter().map(|catalog| catalog.pack_bytes).sum()
+}

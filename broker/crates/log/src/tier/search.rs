@@ -1,0 +1,221 @@
+//! Lookups by time below the local start. As with reads, the caller is told `Busy`, and gets the answer when it asks again.
+//! A lookup that finds nothing in the bucket goes on in the segments.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_history::{Index, Job, Times, entries};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::ReadFailure;
+use super::shelf::FAILURE_LIFETIME;
+use crate::clock::{corrected_time, first_lsn_at};
+use crate::{Io, Located, Log, Lookup, TimestampFilter};
+
+/// Searches of a lane at once.
+const SEARCHES_MAX: usize = 64;
+/// How long an answer is kept. Its caller may go on in the segments, and ask again several times.
+const ANSWER_LIFETIME: Nanos = Nanos::from_secs(5);
+
+/// A question about the offsets of a partition from `start` up to `end`, the local start.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Question {
+    partition: PartitionId,
+    start: Offset,
+    end: Offset,
+    goal: Goal,
+}
+
+/// Times are in ms since the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Goal {
+    /// Entries below `from` are older, whatever their append times say.
+    AppendTime {
+        time: i64,
+        from: Lsn,
+    },
+    Timestamp {
+        time: i64,
+        wants_highest: bool,
+    },
+}
+
+/// The offset that was found. A search by append time also has the LSN and the time of its batch.
+type Answer = Option<(Offset, Option<(Lsn, i64)>)>;
+
+#[derive(Debug, Default)]
+pub struct Searches {
+    running: BTreeMap<Question, Job<Result<Answer, BucketError>>>,
+    /// Each answer with the end of its lifetime. `None`: the search has failed.
+    answers: BTreeMap<Question, (Option<Answer>, Monotonic)>,
+}
+
+impl Log {
+    /// As [`Self::offset_at_time`], below the local start. `at`: index of the partition.
+    pub(crate) fn find_time_in_bucket(
+        &mut self,
+        io: &Io<'_>,
+        at: u32,
+        start: Offset,
+        time: i64,
+    ) -> Lookup {
+        let from = first_lsn_at(&self.tail.upkeep.clock_steps, time);
+        self.search_bucket(io, at, start, Goal::AppendTime { time, from })
+    }
+
+    /// As [`Self::skip_by_timestamp`], below the local start.
+    pub(crate) fn skip_in_bucket(
+        &mut self,
+        io: &Io<'_>,
+        at: u32,
+        filter: &TimestampFilter,
+    ) -> Lookup {
+        let goal =
+            Goal::Timestamp { time: filter.timestamp_min, wants_highest: filter.wants_highest };
+        self.search_bucket(io, at, filter.offsets.start, goal)
+    }
+
+    fn search_bucket(&mut self, io: &Io<'_>, at: u32, start: Offset, goal: Goal) -> Lookup {
+        let partition = &self.partitions.list[at as usize];
+        let start = start.max(partition.log_start);
+        if !partition.is_in_bucket(start) {
+            return Lookup::Found(None);
+        }
+        let question =
+            Question { partition: partition.id, start, end: partition.local_start_announced, goal };
+
+        let searches = &self.tier.searches;
+        let answer = match searches.answers.get(&question) {
+            Some((answer, _)) => *answer,
+            None if searches.running.contains_key(&question) => return Lookup::Busy,
+            None if searches.running.len() >= SEARCHES_MAX => return Lookup::Busy,
+            None => {
+                let Some(index) = self.bucket_index(io.now.monotonic) else {
+                    return Lookup::Failed;
+                };
+                let mut job = Job::new(question.search(index));
+                let Some(result) = job.poll() else {
+                    self.tier.searches.running.insert(question, job);
+                    return Lookup::Busy;
+                };
+                result.ok()
+            }
+        };
+
+        let Some(answer) = answer else { return Lookup::Failed };
+        let steps = &self.tail.upkeep.clock_steps;
+        let corrected = |(lsn, time)| corrected_time(steps, lsn, time, io.now.wall.0);
+        Lookup::Found(
+            answer.map(|(offset, batch)| Located { offset, append_time: batch.map(corrected) }),
+        )
+    }
+}
+
+impl Searches {
+    pub fn is_searching(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    /// Continues the searches, and drops old answers. Returns whether a search has ended.
+    pub fn advance(&mut self, now: Monotonic, on_failure: &mut impl FnMut(ReadFailure)) -> bool {
+        self.answers.retain(|_, (_, until)| now < *until);
+
+        let count_before = self.running.len();
+        self.running.retain(|question, job| {
+            let answer = match job.poll() {
+                None => return true,
+                Some(Ok(answer)) => (Some(answer), now + ANSWER_LIFETIME),
+                Some(Err(error)) => {
+                    on_failure(ReadFailure {
+                        partition: question.partition,
+                        offset: question.start,
+                        error,
+                    });
+                    (None, now + FAILURE_LIFETIME)
+                }
+            };
+            self.answers.insert(*question, answer);
+            false
+        });
+        self.running.len() < count_before
+    }
+}
+
+impl Question {
+    async fn search(self, index: Index) -> Result<Answer, BucketError> {
+        match self.goal {
+            Goal::AppendTime { time, from } => self.find_append_time(&index, time, from).await,
+            Goal::Timestamp { time, wants_highest } => {
+                let found = match wants_highest {
+                    true => self.skip_to_highest(&index, time).await?,
+                    false => self.skip_to_timestamp(&index, time).await?,
+                };
+                Ok(found.map(|offset| (offset, None)))
+            }
+        }
+    }
+
+    async fn find_append_time(
+        &self,
+        index: &Index,
+        time: i64,
+        from: Lsn,
+    ) -> Result<Answer, BucketError> {
+        let is_late = |times: Times| times.append_time.0 >= time;
+        let mut start = self.start;
+
+        while start < self.end
+            && let Some(found) = index.find(self.partition, start, is_late).await?
+        {
+            let (extent, pack) = found.first();
+            if pack.end_lsn > from {
+                let bytes =
+                    pack.read(index.bucket(), index.folder(), self.partition, extent).await?;
+                let batch = entries(&bytes).map(|(header, _)| header).find(|header| {
+                    header.next_offset() > start && header.append_time >= time && header.lsn >= from
+                });
+                if let Some(header) = batch {
+                    let offset = header.base_offset.max(start);
+                    return Ok(Some((offset, Some((header.lsn, header.append_time)))));
+                }
+            }
+            start = extent.next;
+        }
+        Ok(None)
+    }
+
+    /// The beginning of the first extent that may have a record with this timestamp or a later one.
+    async fn skip_to_timestamp(
+        &self,
+        index: &Index,
+        time: i64,
+    ) -> Result<Option<Offset>, BucketError> {
+        let found =
+            index.find(self.partition, self.start, |times| times.timestamp.0 >= time).await?;
+        let offset = found.map(|found| found.first().0.first.max(self.start));
+        Ok(offset.filter(|offset| *offset < self.end))
+    }
+
+    /// Also skips records if the catalogs prove that a later one has a higher timestamp.
+    async fn skip_to_highest(
+        &self,
+        index: &Index,
+        time: i64,
+    ) -> Result<Option<Offset>, BucketError> {
+        // The highest timestamp of all may be that of an expired record. The last extent then gives a lower bound.
+        let of_all = index.latest(self.partition).await?;
+        let last = index.find(self.partition, Offset(self.end.0 - 1), |_| true).await?;
+        let of_last = last.map(|found| found.first().0.latest);
+
+        for Times { timestamp, .. } in [of_all, of_last].into_iter().flatten() {
+            let is_late = |times: Times| times.timestamp.0 >= timestamp.0.max(time);
+            let found = index.find(self.partition, self.start, is_late).await?;
+            let first = found.map(|found| found.first().0.first);
+            if let Some(first) = first.filter(|first| *first >= self.start) {
+                return Ok(Some(first));
+            }
+        }
+        self.skip_to_timestamp(index, time).await
+    }
+}

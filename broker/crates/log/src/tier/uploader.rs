@@ -1,0 +1,660 @@
+//! The leader's uploads, one at a time. Each ends with a lane checkpoint that names its root.
+//!
+//! ```text
+//! Idle ─ Queued for the shard's turn ─ Scanning ─ Writing catalogs and root ─ Proposed ─ Committing ─ Idle
+//! ```
+//! | task | is due |
+//! | --- | --- |
+//! | cut | for a restore point |
+//! | extend | when a few packs of entries have gathered, or the disk is low |
+//! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a change of a policy to `delete` |
+//! | repack the history | at each upkeep, and for an erasure |
+//!
+//! A failed upload is begun again from the last root. Nothing here outlives the leadership.
+
+use std::sync::Arc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Wall};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_history::point::LanePoint;
+use corelog_history::{Job, LogStarts, Permit, Upload, repack};
+use corelog_protocol::ids::{Epoch, Lsn};
+
+use super::scan::{Goal, Scan, ScanState, Uploaded, publish};
+use super::{BucketAccess, Tiering};
+use crate::format::checkpoint::CheckpointImage;
+use crate::format::tier::{Backup, Renewal, TierImage};
+use crate::pace::Priority;
+use crate::{Io, LaneRead, Log, ReadId, State};
+
+/// Packs of entries at which an upload is due. Each upload also writes a catalog and a root.
+const DUE_PACKS: u64 = 4;
+/// A backup that has changed is renewed after this many ms. So removed values do not stay in the bucket for ever.
+const RENEWAL_MS: u64 = 24 * 3_600_000;
+/// Longest pause after failed uploads, in ticks.
+const PAUSE_TICKS_MAX: u64 = 16;
+/// Ticks after which an upload gives way to a lane that has no more room for aborted ranges.
+const YIELD_TICKS: u64 = 10;
+
+#[derive(Debug, Default)]
+pub struct Uploader {
+    /// The lane's epoch and the bucket's generation in which this replica uploads.
+    term: Option<(Epoch, u64)>,
+    stage: Stage,
+    point: Point,
+    /// Earliest time of the next look for a task.
+    look_at: Monotonic,
+    /// Time of the next look for dead objects, and the catalog at which it goes on.
+    upkeep_at: Monotonic,
+    repack_from: usize,
+    /// The erasure for which the history is being repacked, or has been.
+    erasure: Option<HistoryErasure>,
+    failure: Option<BucketError>,
+    failure_count: u32,
+    /// The entry that the last scan could not read.
+    unreadable: Option<Lsn>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    Queued(Job<Permit>),
+    Scanning(Box<Scan>, Turn),
+    Writing(Job<Result<Written, BucketError>>, Turn),
+    Proposed(Uploaded),
+    /// The lane checkpoint has this LSN.
+    Committing(Lsn, Option<LanePoint>),
+}
+
+/// The shard's permission to upload.
+#[derive(Debug)]
+struct Turn {
+    _permit: Permit,
+    began_at: Monotonic,
+    /// The task reads cleaned segments or obeys log starts, so no cut may be taken before it ends.
+    excludes_cut: bool,
+}
+
+#[derive(Debug)]
+struct Written {
+    /// `None` if the root is unchanged.
+    uploaded: Option<Uploaded>,
+    /// Only after a repack: the catalog at which the next one goes on, if there is one.
+    repacked: Option<Option<usize>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct HistoryErasure {
+    number: u64,
+    is_done: bool,
+}
+
+/// The lane's part in a restore point.
+#[derive(Debug, Default)]
+enum Point {
+    #[default]
+    None,
+    Preparing,
+    /// The cut is taken. It is uploaded only once `is_released`.
+    Taken {
+        state: Box<CheckpointImage>,
+        cut: Cut,
+        is_released: bool,
+    },
+    Storing(Cut),
+    Stored(LanePoint),
+}
+
+#[derive(Clone, Debug)]
+struct Cut {
+    end: Lsn,
+    /// The nonces of the segments with entries that were not uploaded at the cut. The cleaner must leave them unchanged
+    /// until they are read: it may remove records for reasons that lie behind the cut.
+    segments: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Task {
+    Cut,
+    Extend,
+    /// `Some`: begins a new backup, instead of continuing one.
+    Renew(Option<Renewal>),
+    Repack,
+}
+
+impl Uploader {
+    pub fn is_uploading(&self) -> bool {
+        matches!(self.stage, Stage::Scanning(..) | Stage::Writing(..))
+    }
+
+    pub fn proposed(&self) -> Option<&Arc<TierImage>> {
+        if let Stage::Proposed(uploaded) = &self.stage { Some(&uploaded.image) } else { None }
+    }
+
+    pub fn failure(&self) -> Option<&BucketError> {
+        self.failure.as_ref()
+    }
+
+    pub fn deadline(&self) -> Option<Monotonic> {
+        match &self.stage {
+            Stage::Idle => self.term.map(|_| self.look_at),
+            Stage::Scanning(scan, _) => scan.deadline(),
+            _ => None,
+        }
+    }
+
+    /// False if only the bucket or a lane checkpoint can bring the next step.
+    pub fn may_advance(&self, now: Monotonic) -> bool {
+        match &self.stage {
+            Stage::Idle => self.term.is_some() && now >= self.look_at,
+            Stage::Scanning(..) | Stage::Committing(..) => true,
+            Stage::Queued(_) | Stage::Writing(..) | Stage::Proposed(_) => false,
+        }
+    }
+
+    /// Whether a cut waits for its upload. Until then, all that is in the log counts as alive.
+    fn keeps_all(&self) -> bool {
+        matches!(self.point, Point::Taken { .. } | Point::Storing(_))
+            && !is_planted(Bug::GapNewerThanPoint)
+    }
+}
+
+/// The steps of a restore point, in their order. A step that fails, and the end of the leadership, abandon the point.
+impl Log {
+    /// Uploads the backlog. Returns true once the rest can be uploaded at short notice.
+    pub fn prepare_point(&mut self, io: &mut Io<'_>, generation: u64) -> bool {
+        self.advance_uploader(io);
+        let uploader = &mut self.tier.uploader;
+        if uploader.term.is_none_or(|(_, own)| own != generation) {
+            return false;
+        }
+        if matches!(uploader.point, Point::None) {
+            uploader.point = Point::Preparing;
+        }
+
+        let excludes_cut = match &uploader.stage {
+            Stage::Scanning(_, turn) | Stage::Writing(_, turn) => turn.excludes_cut,
+            _ => false,
+        };
+        let (Some(image), Some(access)) = (&self.tail.upkeep.tier, &self.common.config.bucket)
+        else {
+            return false;
+        };
+        !excludes_cut
+            && (image.backup.generation == generation || is_planted(Bug::PointAfterDrop))
+            && self.upload_backlog_bytes(image.uploaded_end) < 4 * self.due_bytes(access)
+    }
+
+    /// Takes the cut at the end of the log. Returns false if the point is abandoned.
+    pub fn take_cut(&mut self, io: &mut Io<'_>) -> bool {
+        self.advance_uploader(io);
+        let (Point::Preparing, Some(image)) = (&self.tier.uploader.point, &self.tail.upkeep.tier)
+        else {
+            return false;
+        };
+
+        let sealed = self
+            .segments
+            .sealed_with_entries()
+            .filter(|sealed| sealed.end_lsn > image.uploaded_end);
+        let active = self.segments.active.as_ref().map(|active| active.nonce);
+        let segments = sealed.map(|sealed| sealed.nonce).chain(active).collect();
+
+        let (state, cut) =
+            (Box::new(self.checkpoint_image()), Cut { end: self.tail.next_lsn, segments });
+        self.tier.uploader.point = Point::Taken { state, cut, is_released: false };
+        self.flush_now();
+        true
+    }
+
+    /// Uploads up to the cut. Returns `Some(None)` while that goes on, and `None` if the point is abandoned.
+    pub fn store_cut(&mut self, io: &mut Io<'_>) -> Option<Option<LanePoint>> {
+        let uploader = &mut self.tier.uploader;
+        if let Point::Taken { is_released: is_released @ false, .. } = &mut uploader.point {
+            *is_released = true;
+            uploader.look_at = io.now.monotonic;
+        }
+        self.advance_uploader(io);
+
+        match self.tier.uploader.point {
+            Point::None | Point::Preparing => None,
+            Point::Taken { .. } | Point::Storing(_) => Some(None),
+            Point::Stored(point) => Some(Some(point)),
+        }
+    }
+
+    pub fn abandon_point(&mut self) {
+        self.tier.uploader.point = Point::None;
+    }
+}
+
+impl Log {
+    /// The epoch in which this replica leads and takes appends.
+    pub(super) fn leadership(&self) -> Option<Epoch> {
+        let is_running = self.state == State::Running && self.common.failure.is_none();
+        (is_running && self.replica.epoch_started).then_some(self.tail.epoch)
+    }
+
+    /// Drops all work of an earlier leadership or generation.
+    pub(crate) fn follow_upload_term(&mut self) {
+        let generation = self.common.config.bucket.as_ref().and_then(|access| access.generation);
+        let term = self.leadership().zip(generation);
+        if self.tier.uploader.term != term {
+            self.cancel_scan();
+            self.tier.uploader = Uploader { term, ..Uploader::default() };
+        }
+    }
+
+    fn cancel_scan(&mut self) {
+        if let Stage::Scanning(scan, _) = &self.tier.uploader.stage
+            && let Some(read) = scan.read()
+        {
+            self.reads.cancel(read);
+        }
+    }
+
+    pub(super) fn advance_uploader(&mut self, io: &mut Io<'_>) {
+        self.follow_upload_term();
+        let Some((_, generation)) = self.tier.uploader.term else { return };
+        let Some(access) = self.common.config.bucket.clone() else { return };
+
+        loop {
+            let stage = std::mem::take(&mut self.tier.uploader.stage);
+            let kind = std::mem::discriminant(&stage);
+            self.tier.uploader.stage = self.next_stage(io, &access, generation, stage);
+
+            let stage = &self.tier.uploader.stage;
+            if std::mem::discriminant(stage) == kind {
+                break;
+            }
+            if matches!(stage, Stage::Proposed(_)) {
+                self.upkeep.tick_before(io.now.monotonic);
+            }
+        }
+    }
+
+    fn next_stage(
+        &mut self,
+        io: &mut Io<'_>,
+        access: &BucketAccess,
+        generation: u64,
+        stage: Stage,
+    ) -> Stage {
+        let now = io.now.monotonic;
+        match stage {
+            Stage::Idle if now >= self.tier.uploader.look_at => {
+                self.tier.uploader.look_at = now + self.common.config.ticks(1);
+                if self.tail.upkeep.tier.is_none() {
+                    return self.propose_chain(generation, io.now.wall);
+                }
+                match self.due_task(io, access, generation) {
+                    Some(_) => Stage::Queued(Job::new(access.bucket.upload_turn())),
+                    None => Stage::Idle,
+                }
+            }
+            Stage::Queued(mut job) => match (job.poll(), self.tail.upkeep.tier.clone()) {
+                (Some(permit), Some(image)) => {
+                    self.begin_task(io, access, generation, &image, permit)
+                }
+                _ => Stage::Queued(job),
+            },
+            Stage::Scanning(scan, turn) => self.advance_scan(io, access, generation, scan, turn),
+            Stage::Writing(mut job, turn) => match job.poll() {
+                None => Stage::Writing(job, turn),
+                Some(Ok(written)) => self.on_written(written),
+                Some(Err(error)) => self.on_upload_failed(now, Some(error)),
+            },
+            Stage::Committing(lsn, point) if lsn < self.committed_end() => {
+                let uploader = &mut self.tier.uploader;
+                // An upload from before the point was abandoned and prepared again is not that of the present cut.
+                if let (Point::Storing(_), Some(point)) = (&uploader.point, point) {
+                    uploader.point = Point::Stored(point);
+                }
+                uploader.look_at = now;
+                Stage::Idle
+            }
+            stage => stage,
+        }
+    }
+
+    /// The name of the chain is committed before any object has it. So no object lies in a folder that nothing sweeps.
+    fn propose_chain(&mut self, generation: u64, now: Wall) -> Stage {
+        let backup = Backup { generation, renewed_at: now, ..Backup::default() };
+        let image = TierImage { chain: self.segments.new_nonce(), backup, ..TierImage::default() };
+        Stage::Proposed(Uploaded { image: Arc::new(image), point: None })
+    }
+
+    fn due_bytes(&self, access: &BucketAccess) -> u64 {
+        (DUE_PACKS * access.pack_bytes as u64).min(self.common.config.segment_bytes)
+    }
+
+    fn due_task(&self, io: &Io<'_>, access: &BucketAccess, generation: u64) -> Option<Task> {
+        let (uploader, image) = (&self.tier.uploader, self.tail.upkeep.tier.as_ref()?);
+        // The latest root may be that of the previous leader, and is certain only once it is committed.
+        if self.cleanable_end() == Lsn(0) && self.tail.upkeep.checkpoint_end > 1 {
+            return None;
+        }
+        match &uploader.point {
+            Point::Taken { cut, is_released, .. } => {
+                return (*is_released && cut.end <= self.uploadable_end()).then_some(Task::Cut);
+            }
+            Point::Storing(_) => return None,
+            Point::None | Point::Preparing | Point::Stored(_) => {}
+        }
+
+        // The erasure's deleted batches lie below its start. A cut may upload them, so they are passed first.
+        let erasure = self.erasure_state().filter(|erasure| erasure.number > image.backup.erased);
+        let lacks_sealed = self.segments.active_first_lsn() > Some(image.uploaded_end);
+        let is_extension_due = self.upload_backlog_bytes(image.uploaded_end)
+            >= self.due_bytes(access)
+            || lacks_sealed && self.is_disk_low()
+            || erasure.is_some_and(|erasure| erasure.start_lsn > image.uploaded_end);
+        if is_extension_due && image.uploaded_end < self.uploadable_end() {
+            return Some(Task::Extend);
+        }
+
+        let is_backup_valid =
+            image.backup.generation == generation || is_planted(Bug::PointAfterDrop);
+        if matches!(uploader.point, Point::Preparing) && is_backup_valid {
+            return None;
+        }
+
+        let is_repacked =
+            |number| uploader.erasure == Some(HistoryErasure { number, is_done: true });
+        let erased = erasure.map(|erasure| erasure.number).filter(|number| is_repacked(*number));
+        let erased = erased.or(image.renewal.map(|renewal| renewal.erased));
+        let wanted =
+            Renewal { position: Lsn(0), generation, erased: erased.unwrap_or(image.backup.erased) };
+        let is_upkeep_due = io.now.monotonic >= uploader.upkeep_at;
+
+        match image.renewal {
+            Some(running) if (Renewal { position: Lsn(0), ..running }) == wanted => {
+                Some(Task::Renew(None))
+            }
+            Some(_) => Some(Task::Renew(Some(wanted))),
+            None if !is_backup_valid || wanted.erased > image.backup.erased => {
+                Some(Task::Renew(Some(wanted)))
+            }
+            None if is_upkeep_due && self.is_renewal_due(image, access, io.now.wall) => {
+                Some(Task::Renew(Some(wanted)))
+            }
+            None if erasure.is_some() || is_upkeep_due && image.history_bytes > 0 => {
+                Some(Task::Repack)
+            }
+            None => None,
+        }
+    }
+
+    fn uploadable_end(&self) -> Lsn {
+        if is_planted(Bug::UploadsUncommitted) {
+            self.tail.durable_end
+        } else {
+            self.committed_end()
+        }
+    }
+
+    fn is_renewal_due(&self, image: &TierImage, access: &BucketAccess, now: Wall) -> bool {
+        let mut live_bytes = 0;
+        for partition in self.partitions.list.iter().filter(|partition| !partition.deleted) {
+            let listed = image.partition(partition.id);
+            if listed.end <= listed.history_end.max(partition.log_start) {
+                continue;
+            }
+            if partition.tiering != Tiering::Backup {
+                return true;
+            }
+            live_bytes += self.live_bytes(partition);
+        }
+
+        // A renewal reads all segments, which has to be worth it.
+        let Backup { bytes, renewed_bytes, renewed_at, .. } = image.backup;
+        let dead_bytes_min = self.due_bytes(access).max(self.stored_bytes() / 8);
+        let is_old = now.0.abs_diff(renewed_at.0) >= RENEWAL_MS;
+        bytes > 2 * live_bytes.max(renewed_bytes) + dead_bytes_min
+            || is_old && (bytes != renewed_bytes || bytes > 2 * live_bytes)
+    }
+
+    /// The shard has given this lane its turn.
+    fn begin_task(
+        &mut self,
+        io: &Io<'_>,
+        access: &BucketAccess,
+        generation: u64,
+        image: &TierImage,
+        permit: Permit,
+    ) -> Stage {
+        let Some(task) = self.due_task(io, access, generation) else { return Stage::Idle };
+        let excludes_cut = matches!(task, Task::Renew(_) | Task::Repack);
+        let turn = Turn { _permit: permit, began_at: io.now.monotonic, excludes_cut };
+
+        let starts = self.log_starts_for_upload();
+        let mut image = image.clone();
+        image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
+
+        let (folder, random) =
+            (image.folder(self.common.config.lane), Random::new(self.segments.new_nonce()));
+        let upload = Upload::new(access.bucket.clone(), folder, image.number() + 1, random);
+        let committed_end = self.uploadable_end();
+        let uploader = &mut self.tier.uploader;
+
+        let (goal, end) = match task {
+            Task::Extend => (Goal::Extend, committed_end),
+            Task::Cut => {
+                let Point::Taken { state, cut, .. } = std::mem::take(&mut uploader.point) else {
+                    unreachable!("a cut is due only once it is taken");
+                };
+                let end = cut.end;
+                uploader.point = Point::Storing(cut);
+                (Goal::Cut(state), end)
+            }
+            Task::Renew(begun) => {
+                if begun.is_some() {
+                    image.renewal = begun;
+                    image.partitions.values_mut().for_each(|listed| listed.is_in_renewal = false);
+                }
+                (Goal::Renew, image.uploaded_end)
+            }
+            Task::Repack => {
+                uploader.upkeep_at = io.now.monotonic + access.upkeep_every;
+                let job = self.begin_repack(access, generation, image, upload, starts);
+                return Stage::Writing(job, turn);
+            }
+        };
+        Stage::Scanning(Box::new(Scan::new(goal, image, upload, end, uploader.unreadable)), turn)
+    }
+
+    fn log_starts_for_upload(&self) -> LogStarts {
+        match self.tier.uploader.keeps_all() {
+            true => LogStarts::KeepAll,
+            false => LogStarts::Of(
+                self.partitions().map(|(id, bounds)| (id, bounds.log_start)).collect(),
+            ),
+        }
+    }
+
+    fn begin_repack(
+        &mut self,
+        access: &BucketAccess,
+        generation: u64,
+        mut image: TierImage,
+        mut upload: Upload,
+        starts: LogStarts,
+    ) -> Job<Result<Written, BucketError>> {
+        let erasure = self.erasure_state().filter(|erasure| erasure.number > image.backup.erased);
+        let uploader = &mut self.tier.uploader;
+        if erasure.map(|erasure| erasure.number) != uploader.erasure.map(|erasure| erasure.number) {
+            uploader.erasure =
+                erasure.map(|erasure| HistoryErasure { number: erasure.number, is_done: false });
+            uploader.repack_from = 0;
+        }
+
+        let (from, pack_bytes) = (uploader.repack_from, access.pack_bytes);
+        // A catalog that cannot be repacked must not keep the later ones from their turn. An erasure has to wait for it.
+        uploader.repack_from += usize::from(erasure.is_none());
+
+        Job::new(async move {
+            let mut root = upload.load_root(image.root, generation).await?;
+            let repacked = repack(
+                &mut upload,
+                &mut root.history,
+                from,
+                &starts,
+                erasure.is_some(),
+                pack_bytes,
+            )
+            .await?;
+
+            let mut uploaded = None;
+            if repacked.has_changed {
+                publish(&mut upload, &mut image, &root).await?;
+                uploaded = Some(Uploaded { image: Arc::new(image), point: None });
+            }
+            Ok(Written { uploaded, repacked: Some(repacked.next) })
+        })
+    }
+
+    fn advance_scan(
+        &mut self,
+        io: &mut Io<'_>,
+        access: &BucketAccess,
+        generation: u64,
+        mut scan: Box<Scan>,
+        turn: Turn,
+    ) -> Stage {
+        let (now, keeps_all) = (io.now, self.tier.uploader.keeps_all());
+        let priority = match self.segments.preparer.is_full() || self.tier.is_follower_full {
+            true => Priority::Urgent,
+            false => Priority::Overdue,
+        };
+
+        let (reads, _, mut cx) = self.reading(io);
+        match scan.advance(reads, &mut cx, access, priority, keeps_all) {
+            Ok(ScanState::Running) => return Stage::Scanning(scan, turn),
+            Ok(ScanState::Complete) => {}
+            Ok(ScanState::Unreadable(lsn)) => {
+                self.tier.uploader.unreadable = Some(lsn);
+                return self.on_upload_failed(now.monotonic, None);
+            }
+            Err(error) => return self.on_upload_failed(now.monotonic, Some(error)),
+        }
+
+        if let Point::Storing(cut) = &self.tier.uploader.point
+            && !self.has_segments(&cut.segments)
+            && !is_planted(Bug::GapNewerThanPoint)
+        {
+            self.abandon_point();
+        }
+
+        let (lane, starts) = (self.common.config.lane, self.log_starts_for_upload());
+        let finished = scan.finish(lane, generation, &self.tail.transactions, starts, now.wall);
+        let job = async { Ok(Written { uploaded: Some(finished.await?), repacked: None }) };
+        Stage::Writing(Job::new(job), turn)
+    }
+
+    fn has_segments(&self, nonces: &[u64]) -> bool {
+        let sealed = self.segments.sealed.iter().rev().map(|sealed| sealed.nonce);
+        let present = self.segments.active.iter().map(|active| active.nonce).chain(sealed);
+        nonces.iter().all(|nonce| present.clone().any(|found| found == *nonce))
+    }
+
+    fn on_written(&mut self, Written { uploaded, repacked }: Written) -> Stage {
+        let uploader = &mut self.tier.uploader;
+        if uploader.failure.take().is_some() {
+            tracing::info!(lane = self.common.config.lane.0, "uploads to the bucket work again");
+        }
+        uploader.failure_count = 0;
+
+        if let Some(next) = repacked {
+            uploader.repack_from = next.unwrap_or(0);
+            if let Some(erasure) = &mut uploader.erasure {
+                erasure.is_done = next.is_none();
+            }
+        }
+        uploaded.map_or(Stage::Idle, Stage::Proposed)
+    }
+
+    /// `error` is `None` if the cause lies in the log.
+    fn on_upload_failed(&mut self, now: Monotonic, error: Option<BucketError>) -> Stage {
+        let (uploader, config) = (&mut self.tier.uploader, &self.common.config);
+        if let Some(error) = error {
+            if uploader.failure.is_none() {
+                tracing::warn!(
+                    lane = config.lane.0,
+                    "an upload to the bucket has failed, and is repeated: {error}"
+                );
+            }
+            uploader.failure = Some(error);
+        }
+        if matches!(uploader.point, Point::Storing(_)) {
+            uploader.point = Point::None;
+        }
+
+        uploader.look_at =
+            now + config.ticks((1 << uploader.failure_count.min(8)).min(PAUSE_TICKS_MAX));
+        uploader.failure_count += 1;
+        self.common.counters.uploads_failed += 1;
+        Stage::Idle
+    }
+
+    /// Gives up a slow upload if the lane is about to refuse transactions. No purge can end during an upload.
+    pub(crate) fn yield_upload_to_purges(&mut self, now: Monotonic) {
+        let config = &self.common.config;
+        let (Stage::Scanning(_, turn) | Stage::Writing(_, turn)) = &self.tier.uploader.stage else {
+            return;
+        };
+
+        let is_nearly_full =
+            4 * self.tail.transactions.item_count() >= 3 * config.transaction_items_max;
+        if is_nearly_full
+            && self.purged_round().is_some()
+            && now >= turn.began_at + config.ticks(YIELD_TICKS)
+        {
+            let resume_at = now + config.ticks(YIELD_TICKS);
+            self.cancel_scan();
+            self.tier.uploader.stage = self.on_upload_failed(now, None);
+            self.tier.uploader.look_at = resume_at;
+        }
+    }
+
+    /// Whether the next lane checkpoint must not wait for its time: a restore point or a low disk waits for it.
+    pub(crate) fn is_root_urgent(&self) -> bool {
+        let uploader = &self.tier.uploader;
+        uploader.proposed().is_some()
+            && (!matches!(uploader.point, Point::None) || self.is_disk_low())
+    }
+
+    /// The leader has appended a lane checkpoint with [`Self::next_tier_image`].
+    pub(crate) fn on_root_appended(&mut self, lsn: Lsn) {
+        if let Stage::Proposed(uploaded) = &self.tier.uploader.stage {
+            self.common.counters.uploads += 1;
+            self.tier.uploader.stage = Stage::Committing(lsn, uploaded.point);
+        }
+    }
+
+    /// Takes the answer to a read of the lane, if it is that of the scan. Otherwise returns the pieces.
+    pub(crate) fn on_scan_read(
+        &mut self,
+        io: &mut Io<'_>,
+        read: ReadId,
+        answer: LaneRead,
+        pieces: Vec<Piece>,
+    ) -> Option<Vec<Piece>> {
+        let is_own = matches!(&self.tier.uploader.stage, Stage::Scanning(scan, _) if scan.read() == Some(read));
+        let Some(access) = self.common.config.bucket.clone().filter(|_| is_own) else {
+            return Some(pieces);
+        };
+
+        let keeps_all = self.tier.uploader.keeps_all();
+        let mut stage = std::mem::take(&mut self.tier.uploader.stage);
+        if let Stage::Scanning(scan, _) = &mut stage {
+            let (_, _, mut cx) = self.reading(io);
+            scan.on_read(&mut cx, &access, answer, pieces, keeps_all);
+        }
+        self.tier.uploader.stage = stage;
+        None
+    }
+}

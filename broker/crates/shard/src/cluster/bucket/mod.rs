@@ -1,0 +1,182 @@
+//! The *keeper* does the work that the bucket's record in the metadata calls for. It runs on shard 0.
+//!
+//! | file | work | done by |
+//! | --- | --- | --- |
+//! | `attach` | probes a new bucket | every broker |
+//! | `attach` | waits for all probes, and claims the bucket | the controller leader |
+//! | `points` | takes restore points | the controller leader |
+//! | `inspections` | checks the objects, and deletes unused ones | the controller leader |
+//!
+//! Each result becomes a change of the record, which is proposed until the record shows it. Nothing else outlives the
+//! leadership. The lanes upload by themselves: see `log/src/tier/`.
+
+mod attach;
+mod inspections;
+mod points;
+
+use attach::{Attachment, OwnProbe};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::bucket::{BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole};
+use corelog_controller::{Command, State};
+use corelog_history::Bucket;
+use corelog_history::cut::{CutAddress, CutMessage, CutStep};
+use inspections::Inspections;
+use points::Points;
+
+use super::state::Controller;
+use crate::Cx;
+
+/// Time after which a change that the record does not show is proposed again.
+const REPROPOSE: Nanos = Nanos::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Keeper {
+    probe: OwnProbe,
+    duty: Duty,
+}
+
+#[derive(Debug, Default)]
+enum Duty {
+    #[default]
+    None,
+    Attaching(Attachment),
+    Owning(Box<Owning>),
+}
+
+#[derive(Debug)]
+struct Owning {
+    generation: u64,
+    points: Points,
+    inspections: Inspections,
+}
+
+/// The state of the keeper's work. Empty unless this broker is the controller leader.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct KeeperStatus {
+    /// Why the last attempt at a restore point has failed. `None` after one has succeeded.
+    pub point_failure: Option<String>,
+    pub inspection_failure: Option<String>,
+    /// The lanes that the running inspection has checked, and the number of all.
+    pub inspection: Option<(u64, u64)>,
+}
+
+/// Orders of the keeper to its shard.
+#[derive(Debug, Default)]
+pub(crate) struct KeeperOrders {
+    pub commands: Vec<Command>,
+    /// Each goes to the leader of its lane.
+    pub steps: Vec<(CutAddress, CutStep)>,
+}
+
+/// The arguments of one run of the keeper's duty.
+struct Run<'a, 'b> {
+    cx: &'a mut Cx<'b>,
+    state: &'a State,
+    record: &'a BucketRecord,
+    orders: &'a mut KeeperOrders,
+}
+
+/// A change that is proposed again and again.
+#[derive(Debug)]
+struct Proposal {
+    change: BucketChange,
+    due_at: Monotonic,
+}
+
+impl Controller {
+    pub fn keeper(&self) -> &Keeper {
+        &self.keeper
+    }
+
+    /// Continues the keeper's work. May be called at any time.
+    pub fn run_keeper(&mut self, cx: &mut Cx<'_>, is_stopping: bool) -> KeeperOrders {
+        let mut orders = KeeperOrders::default();
+        let is_leading = self.is_leading() && !self.has_failed() && !is_stopping;
+        let state = self.metadata.state();
+
+        if let Some(record) = state.bucket() {
+            self.keeper.run(&mut Run { cx, state, record, orders: &mut orders }, is_leading);
+        }
+        orders
+    }
+
+    /// Takes the answer of a lane's leader. The keeper has to run.
+    pub fn on_cut_answer(&mut self, address: &CutAddress, message: CutMessage) {
+        if let Duty::Owning(owning) = &mut self.keeper.duty {
+            owning.points.on_answer(address, message);
+        }
+    }
+}
+
+impl Keeper {
+    fn run(&mut self, run: &mut Run<'_, '_>, is_leading: bool) {
+        self.probe.advance(run);
+
+        let record = run.record;
+        match (&record.role, &self.duty) {
+            _ if !is_leading => self.duty = Duty::None,
+            (BucketRole::ReadOnly { .. }, _) => self.duty = Duty::None,
+            (BucketRole::Attaching { attempt, .. }, Duty::Attaching(own))
+                if own.attempt() == *attempt => {}
+            (BucketRole::Attaching { attempt, .. }, _) => {
+                self.duty = Duty::Attaching(Attachment::new(*attempt))
+            }
+            (BucketRole::Owner, Duty::Owning(own)) if own.generation == record.generation => {}
+            (BucketRole::Owner, _) => {
+                let (generation, (points, inspections)) = (record.generation, Default::default());
+                self.duty = Duty::Owning(Box::new(Owning { generation, points, inspections }));
+            }
+        }
+
+        match &mut self.duty {
+            Duty::None => {}
+            Duty::Attaching(attachment) => attachment.advance(run, &self.probe),
+            Duty::Owning(owning) => {
+                owning.points.advance(run);
+                owning.inspections.advance(run);
+            }
+        }
+    }
+
+    pub fn status(&self) -> KeeperStatus {
+        let Duty::Owning(owning) = &self.duty else { return KeeperStatus::default() };
+        KeeperStatus {
+            point_failure: owning.points.failure().map(str::to_owned),
+            inspection_failure: owning.inspections.failure().map(str::to_owned),
+            inspection: owning.inspections.progress(),
+        }
+    }
+}
+
+impl Run<'_, '_> {
+    fn now(&self) -> Monotonic {
+        self.cx.now.monotonic
+    }
+
+    /// The bucket that the cluster has claimed.
+    fn bucket(&self) -> Bucket {
+        self.cx.bucket.at(&self.record.url)
+    }
+
+    fn propose(&mut self, change: BucketChange) {
+        self.orders.commands.push(Command::Bucket { change });
+    }
+}
+
+impl Proposal {
+    fn new(change: BucketChange) -> Self {
+        Self { change, due_at: Monotonic(0) }
+    }
+
+    fn repeat(&mut self, run: &mut Run<'_, '_>) {
+        if run.now() >= self.due_at {
+            self.due_at = run.now() + REPROPOSE;
+            run.propose(self.change.clone());
+        }
+    }
+}
+
+/// Cuts a text to the length that the record takes.
+fn recorded_text(text: &str) -> Box<str> {
+    text[..text.floor_char_boundary(BUCKET_TEXT_BYTES_MAX)].into()
+}

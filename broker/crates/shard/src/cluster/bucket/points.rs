@@ -1,0 +1,298 @@
+//! Takes restore points, one at a time. `corelog_history::cut` has the rule that keeps transactions whole.
+//!
+//! ```text
+//! Waiting ─ Checking the claim ─ Cutting all lanes ─ Numbering ─ Storing the point's object ─ Recording ─ Waiting
+//! ```
+//! The number is committed after the cut. So the metadata from that moment has every topic with records in the cut.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_controller::bucket::{
+    BucketChange, BucketCondition, InspectionResult, StoredPoint, Successor,
+};
+use corelog_history::cut::{CutAddress, CutMessage, CutStep};
+use corelog_history::point::{self, LanePoint, PointId, RestorePoint};
+use corelog_history::{Job, claim};
+use corelog_protocol::ids::LaneId;
+
+use super::{Proposal, Run};
+
+/// Interval at which a step is sent again.
+const REPEAT: Nanos = Nanos::from_millis(100);
+/// Longest time of a step, and of the last one, in which the lanes of a shard upload one after the other.
+const STEP_TIME_MAX: Nanos = Nanos::from_secs(30);
+const STORE_TIME_MAX: Nanos = Nanos::from_secs(300);
+/// Pause after a failed attempt. It doubles up to the second value. The lanes do their upkeep only between attempts.
+const PAUSE_MIN: Nanos = Nanos::from_millis(250);
+const PAUSE_MAX: Nanos = Nanos::from_secs(16);
+
+const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket was emptied or replaced. \
+     Bring its objects back, or detach it and attach it with `--take-over`";
+
+#[derive(Debug, Default)]
+pub(super) struct Points {
+    stage: Stage,
+    /// Earliest time of the next attempt, and the pause that has led to it.
+    retry_at: Monotonic,
+    pause: Nanos,
+    failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Waiting,
+    /// Yields the newest generation and the newest point in the bucket.
+    Checking(Job<Result<(u64, Option<PointId>), BucketError>>),
+    Cutting(Cut),
+    Numbering {
+        cut: Cut,
+        number: u64,
+        proposal: Proposal,
+    },
+    Storing(StoredPoint, Job<Result<bool, BucketError>>),
+    Recording(u64, Proposal),
+}
+
+/// The steps of one attempt in all lanes.
+#[derive(Debug, Default)]
+struct Cut {
+    attempt: u64,
+    lanes: Vec<LaneId>,
+    /// `None` when all lanes have stored their part.
+    step: Option<CutStep>,
+    /// The lanes that have not done the step.
+    pending: BTreeSet<LaneId>,
+    stored: BTreeMap<LaneId, LanePoint>,
+    /// A lane that has given up.
+    void: Option<LaneId>,
+    send_at: Monotonic,
+    deadline: Monotonic,
+    /// The time and the version of the metadata before any lane has taken its cut.
+    time: Wall,
+    version: u64,
+}
+
+impl Points {
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    pub fn on_answer(&mut self, address: &CutAddress, message: CutMessage) {
+        if let Stage::Cutting(cut) = &mut self.stage
+            && cut.attempt == address.attempt
+        {
+            cut.on_answer(address.lane, message);
+        }
+    }
+
+    pub fn advance(&mut self, run: &mut Run<'_, '_>) {
+        while let Some(next) = self.next_stage(run) {
+            self.stage = next.unwrap_or_else(|reason| {
+                self.on_failed(run.now(), reason);
+                Stage::Waiting
+            });
+        }
+    }
+
+    fn on_failed(&mut self, now: Monotonic, reason: String) {
+        // Single attempts fail in ordinary use, as when a leader changes.
+        if self.pause == PAUSE_MAX && self.failure.as_ref() != Some(&reason) {
+            tracing::warn!("no restore point can be taken: {reason}");
+        }
+        self.pause = Nanos(2 * self.pause.0).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.retry_at = now + self.pause;
+        self.failure = Some(reason);
+    }
+
+    /// `None` while the present stage lasts.
+    fn next_stage(&mut self, run: &mut Run<'_, '_>) -> Option<Result<Stage, String>> {
+        let (record, generation) = (run.record, run.record.generation);
+        Some(match &mut self.stage {
+            Stage::Waiting if run.now() < self.retry_at || !is_due(run) => return None,
+            Stage::Waiting => {
+                let bucket = run.bucket();
+                Ok(Stage::Checking(Job::new(async move {
+                    let newest_point = point::list(&bucket).await?.last().map(|point| point.id);
+                    Ok((claim::newest_generation(&bucket).await?, newest_point))
+                })))
+            }
+            Stage::Checking(job) => {
+                let found = job.poll()?.map_err(|error| error.to_string());
+                found
+                    .and_then(|found| check_ownership(run, found))
+                    .map(|()| Stage::Cutting(Cut::new(run)))
+            }
+            Stage::Cutting(cut) => cut.advance(run)?.map(|()| {
+                let number = record.points.number + 1;
+                let proposal = Proposal::new(BucketChange::NumberPoint {
+                    generation,
+                    number,
+                    attempt: cut.attempt,
+                });
+                Stage::Numbering { cut: std::mem::take(cut), number, proposal }
+            }),
+            Stage::Numbering { number, proposal, .. } if record.points.number < *number => {
+                proposal.repeat(run);
+                return None;
+            }
+            Stage::Numbering { cut, number, .. } => cut.store(run, *number),
+            Stage::Storing(point, job) => match job.poll()? {
+                Ok(true) => {
+                    let change = BucketChange::PointStored { generation, point: *point };
+                    Ok(Stage::Recording(point.number, Proposal::new(change)))
+                }
+                Ok(false) => Err(supersede(run, Successor::ConflictingPoint)),
+                Err(error) => Err(error.to_string()),
+            },
+            Stage::Recording(number, proposal) => {
+                if record.points.newest.is_none_or(|newest| newest.number < *number) {
+                    proposal.repeat(run);
+                    return None;
+                }
+                run.cx.counters.restore_points += 1;
+                (self.pause, self.failure) = (Nanos(0), None);
+                Ok(Stage::Waiting)
+            }
+        })
+    }
+}
+
+fn is_due(run: &Run<'_, '_>) -> bool {
+    let (points, interval_ms) = (&run.record.points, run.record.settings.point_interval_ms);
+    points.newest.is_none_or(|newest| {
+        points.wanted_at > newest.version
+            || run.cx.now.wall.0.abs_diff(newest.time.0) >= interval_ms
+    })
+}
+
+/// Fails if another cluster writes to the bucket, or the bucket is not the one that was claimed.
+fn check_ownership(
+    run: &mut Run<'_, '_>,
+    (claimed, newest_point): (u64, Option<PointId>),
+) -> Result<(), String> {
+    let (record, generation) = (run.record, run.record.generation);
+    if claimed > generation {
+        return Err(supersede(run, Successor::Claim { generation: claimed }));
+    }
+    if claimed < generation {
+        if record.may_evict() {
+            let finding = CLAIM_MISSING.into();
+            let condition = BucketCondition::Damaged {
+                finding,
+                objects: Vec::new(),
+                is_from_verification: false,
+            };
+            let ended_at = record.inspections.ended_at;
+            let result =
+                InspectionResult { condition, ended_at, verified_at: 0, erased: Vec::new() };
+            run.propose(BucketChange::Inspected { generation, result });
+        }
+        return Err(CLAIM_MISSING.into());
+    }
+
+    match newest_point.filter(|id| id.generation == generation && id.number > record.points.number)
+    {
+        Some(PointId { number, .. }) => Err(supersede(run, Successor::ListedPoint { number })),
+        None => Ok(()),
+    }
+}
+
+/// Gives up the bucket. If the proposal is lost, the next attempt finds the same evidence, or a later point.
+fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
+    run.propose(BucketChange::Superseded { generation: run.record.generation, by });
+    "another cluster writes to the bucket".into()
+}
+
+fn data_lanes(run: &Run<'_, '_>) -> Vec<LaneId> {
+    run.state.lanes().iter().map(|lane| lane.id).collect()
+}
+
+impl Cut {
+    fn new(run: &mut Run<'_, '_>) -> Self {
+        run.cx.counters.restore_point_attempts += 1;
+        let mut cut =
+            Self { attempt: run.cx.random.next_u64(), lanes: data_lanes(run), ..Self::default() };
+        cut.begin_step(run, Some(CutStep::Prepare));
+        cut
+    }
+
+    fn begin_step(&mut self, run: &Run<'_, '_>, step: Option<CutStep>) {
+        if step == Some(CutStep::Take) {
+            (self.time, self.version) = (run.cx.now.wall, run.state.version());
+        }
+        let time_max = if step == Some(CutStep::Store) { STORE_TIME_MAX } else { STEP_TIME_MAX };
+
+        self.step = step;
+        self.pending = self.lanes.iter().copied().collect();
+        (self.send_at, self.deadline) = (run.now(), run.now() + time_max);
+    }
+
+    fn on_answer(&mut self, lane: LaneId, message: CutMessage) {
+        match (self.step, message) {
+            // A lane that has stored its part is no longer needed.
+            (_, CutMessage::Void) if !self.stored.contains_key(&lane) => self.void = Some(lane),
+            (Some(CutStep::Store), CutMessage::Stored(point)) if self.pending.remove(&lane) => {
+                self.stored.insert(lane, point);
+            }
+            (Some(step), CutMessage::Done(done)) if step == done && step != CutStep::Store => {
+                self.pending.remove(&lane);
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends the steps. Returns a result when all lanes have stored their part, or the attempt has failed.
+    fn advance(&mut self, run: &mut Run<'_, '_>) -> Option<Result<(), String>> {
+        if let Some(lane) = self.void {
+            return Some(Err(format!(
+                "lane {lane} has given up: its leader has changed, an upload has failed, or a transaction was decided \
+                 during the cut"
+            )));
+        }
+        if self.pending.is_empty() {
+            self.begin_step(run, self.step.and_then(CutStep::next));
+        }
+        let Some(step) = self.step else { return Some(Ok(())) };
+
+        if let Some(lane) = self.pending.first().filter(|_| run.now() >= self.deadline) {
+            return Some(Err(format!(
+                "lane {lane} has no leader with a quorum, or has not uploaded its backlog yet"
+            )));
+        }
+        if run.now() >= self.send_at {
+            self.send_at = run.now() + REPEAT;
+            // The lanes that have done the step get it too. They abandon an attempt of which they hear no more.
+            let (controller, attempt, generation) =
+                (run.cx.config.broker, self.attempt, run.record.generation);
+            let addresses =
+                self.lanes.iter().map(|&lane| CutAddress { controller, attempt, generation, lane });
+            let addresses = addresses.filter(|address| !self.stored.contains_key(&address.lane));
+            run.orders.steps.extend(addresses.map(|address| (address, step)));
+        }
+        None
+    }
+
+    /// Begins to store the point, once the metadata has given out its number.
+    fn store(&self, run: &Run<'_, '_>, number: u64) -> Result<Stage, String> {
+        let numbered = &run.record.points;
+        if (numbered.number, numbered.attempt) != (number, self.attempt) {
+            return Err("an earlier controller leader has taken the point's number".into());
+        }
+        if self.lanes != data_lanes(run) {
+            return Err("lanes were added during the cut".into());
+        }
+
+        let point = RestorePoint {
+            id: PointId { generation: run.record.generation, number },
+            time: self.time,
+            lanes: self.stored.values().copied().collect(),
+            metadata: run.state.image().into(),
+        };
+        let (stored, bucket) =
+            (StoredPoint { number, time: self.time, version: self.version }, run.bucket());
+        Ok(Stage::Storing(stored, Job::new(async move { point.create(&bucket).await })))
+    }
+}

@@ -1,0 +1,118 @@
+//! The lanes' side of a restore point. A lane's leader does the steps of `corelog_history::cut` when the controller asks.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_history::cut::{CutAddress, CutMessage, CutStep};
+use corelog_protocol::ids::{Epoch, LaneId};
+
+use crate::Cx;
+use crate::hosted::transactions::Coordinators;
+use crate::lanes::Lanes;
+use crate::lanes::lane::{Lane, LaneState};
+
+/// Longest time for which the journals of transactions are held back.
+const HOLD_MAX: Nanos = Nanos::from_millis(250);
+/// Time without a message after which an attempt is abandoned.
+const SILENCE_MAX: Nanos = Nanos::from_secs(2);
+
+/// The attempt in which each lane of this shard takes part.
+#[derive(Debug, Default)]
+pub(crate) struct Cuts(BTreeMap<LaneId, LaneCut>);
+
+#[derive(Debug)]
+struct LaneCut {
+    attempt: u64,
+    /// The leadership that has begun the attempt.
+    epoch: Epoch,
+    /// The last step that was begun.
+    step: CutStep,
+    /// From `Hold` on: the records in the lane's journals of transactions at that step.
+    journal_records: u64,
+    expires_at: Monotonic,
+}
+
+impl Cuts {
+    /// Does a step, or repeats its answer. Returns `None` if the lane is not ready yet.
+    pub fn on_step(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lanes: &mut Lanes,
+        coordinators: &mut Coordinators,
+        address: &CutAddress,
+        step: CutStep,
+    ) -> Option<CutMessage> {
+        let is_leading =
+            |lane: &Lane| lane.state() == LaneState::Serving && lane.read_error().is_none();
+        let Some(index) = lanes.index_of(address.lane).filter(|index| is_leading(&lanes[*index]))
+        else {
+            return (step > CutStep::Prepare).then_some(CutMessage::Void);
+        };
+        let (log, now) = (lanes[index].log_mut(), cx.now.monotonic);
+
+        let (attempt, epoch) = (address.attempt, log.epoch());
+        let is_known = self
+            .0
+            .get(&address.lane)
+            .is_some_and(|cut| (cut.attempt, cut.epoch) == (attempt, epoch));
+        if !is_known && step == CutStep::Prepare {
+            log.abandon_point();
+            self.0.insert(
+                address.lane,
+                LaneCut { attempt, epoch, step, journal_records: 0, expires_at: now },
+            );
+        } else if !is_known {
+            return Some(CutMessage::Void);
+        }
+
+        let cut = self.0.get_mut(&address.lane)?;
+        let is_new = step > cut.step;
+        if step < cut.step {
+            return None;
+        }
+        (cut.step, cut.expires_at) = (step, now + SILENCE_MAX);
+
+        let answer = match step {
+            CutStep::Prepare => log
+                .prepare_point(&mut cx.io(), address.generation)
+                .then_some(CutMessage::Done(step)),
+            CutStep::Hold if is_new => {
+                cut.journal_records = coordinators.journal_records(log);
+                coordinators.hold_journals(index, now + HOLD_MAX);
+                Some(CutMessage::Done(step))
+            }
+            CutStep::Take if is_new && !log.take_cut(&mut cx.io()) => Some(CutMessage::Void),
+            CutStep::Hold | CutStep::Take => Some(CutMessage::Done(step)),
+            CutStep::Store => {
+                if is_new
+                    && cut.journal_records != coordinators.journal_records(log)
+                    && !is_planted(Bug::JournalChangeIgnored)
+                {
+                    log.abandon_point();
+                }
+                coordinators.hold_journals(index, now);
+                log.store_cut(&mut cx.io())
+                    .map_or(Some(CutMessage::Void), |stored| stored.map(CutMessage::Stored))
+            }
+        };
+
+        if answer == Some(CutMessage::Void) {
+            self.0.remove(&address.lane);
+        }
+        answer
+    }
+
+    /// Abandons the attempts that their controller has given up.
+    pub fn expire(&mut self, now: Monotonic, lanes: &mut Lanes) {
+        for (lane, _) in self.0.extract_if(.., |_, cut| cut.expires_at <= now) {
+            if let Some(index) = lanes.index_of(lane) {
+                lanes[index].log_mut().abandon_point();
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}

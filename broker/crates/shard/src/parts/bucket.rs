@@ -1,0 +1,149 @@
+//! Connects the bucket with the lanes and the keeper: passes its answers on, and carries the messages of restore points.
+//!
+//! A message for another broker goes through shard 0 of both. Any message may be lost.
+
+use corelog_base::io::time::Nanos;
+use corelog_controller::view::lane_shard;
+use corelog_history::cut::{CutAddress, CutMessage};
+use corelog_log::BucketAccess;
+use corelog_protocol::ids::{BrokerId, ShardId};
+
+use super::Parts;
+use crate::Cx;
+use crate::cluster::Proposer;
+use crate::step::effect::Effect;
+use crate::step::message::ShardMessage;
+
+/// Size of a pack, if the shard has the memory for it.
+const PACK_BYTES_MAX: usize = 16 << 20;
+/// Looks for expired records in the segments for each look in the bucket, which costs requests.
+const UPKEEP_TICKS: u64 = 60;
+
+/// The bucket, as the view lets the lanes use it. `None` until the cluster has claimed one.
+pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
+    let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
+    let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
+    Some(BucketAccess {
+        bucket: cx.bucket.at(&record.url),
+        generation: record.is_owner().then_some(record.generation),
+        may_evict: record.may_evict(),
+        local_age_ms: record.settings.local_retention_ms,
+        pack_bytes: pack_bytes(cx),
+        bytes_per_second: cx.view.state().settings().copy_bytes_per_second,
+        upkeep_every: upkeep_every.min(Nanos::from_millis(record.settings.point_interval_ms)),
+    })
+}
+
+fn pack_bytes(cx: &Cx<'_>) -> usize {
+    PACK_BYTES_MAX.min(cx.config.memory_bytes / 16).min(cx.config.segment_bytes as usize)
+}
+
+impl Parts {
+    /// Continues all work that waits for the bucket.
+    pub(super) fn poll_bucket_work(&mut self, cx: &mut Cx<'_>) {
+        for lane in self.lanes.data_lanes() {
+            self.lanes[lane].log_mut().on_bucket(&mut cx.io());
+        }
+        self.run_keeper(cx);
+    }
+
+    pub(super) fn tick_bucket(&mut self, cx: &mut Cx<'_>) {
+        for lane in self.lanes.iter_mut() {
+            let is_full = lane.leader().is_some_and(|leader| leader.has_full_follower());
+            lane.log_mut().set_follower_full(is_full);
+        }
+        self.cuts.expire(cx.now.monotonic, &mut self.lanes);
+        self.run_keeper(cx);
+    }
+
+    pub(super) fn wants_bucket_ticks(&self, cx: &Cx<'_>) -> bool {
+        cx.view.state().bucket().is_some_and(|record| record.is_in_use()) || !self.cuts.is_empty()
+    }
+
+    /// At the end of a step: gives the orders to the bucket, and counts the memory of its work against the budget.
+    #[inline(never)]
+    pub(super) fn order_bucket(&mut self, cx: &mut Cx<'_>) {
+        if cx.bucket.has_orders() {
+            for order in cx.bucket.take_orders() {
+                cx.effects.push(Effect::Bucket(Box::new(order)));
+            }
+        }
+
+        let bytes =
+            cx.bucket.read_bytes() + if cx.bucket.is_uploading() { 2 * pack_bytes(cx) } else { 0 };
+        cx.hold(bytes);
+        cx.release(std::mem::replace(&mut self.bucket_bytes, bytes));
+    }
+
+    pub(crate) fn bucket_bytes(&self) -> usize {
+        self.bucket_bytes
+    }
+
+    /// Runs the keeper until it has nothing more to send. The lanes of this shard answer at once.
+    fn run_keeper(&mut self, cx: &mut Cx<'_>) {
+        while let Some(controller) = &mut self.controller {
+            let orders = controller.run_keeper(cx, self.lifecycle.is_stopping());
+            for command in &orders.commands {
+                // If this fails, the keeper proposes it again.
+                _ = self.propose(cx, Proposer::Unattended, command);
+            }
+            if orders.steps.is_empty() {
+                return;
+            }
+
+            for (address, step) in orders.steps {
+                if let Some(leader) = cx.view.lane(address.lane).and_then(|lane| lane.leader_id()) {
+                    self.send_cut(cx, leader, address, CutMessage::Do(step));
+                }
+            }
+        }
+    }
+
+    /// Handles a message of another shard or broker.
+    pub(super) fn on_cut_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        address: CutAddress,
+        message: CutMessage,
+    ) {
+        let is_step = matches!(message, CutMessage::Do(_));
+        self.send_cut(
+            cx,
+            if is_step { cx.view.me() } else { address.controller },
+            address,
+            message,
+        );
+        if !is_step {
+            self.run_keeper(cx);
+        }
+    }
+
+    /// Takes a message one hop towards a broker, or delivers it.
+    fn send_cut(
+        &mut self,
+        cx: &mut Cx<'_>,
+        to: BrokerId,
+        address: CutAddress,
+        message: CutMessage,
+    ) {
+        let is_local = to == cx.view.me();
+        let shard = match message {
+            CutMessage::Do(_) if is_local => lane_shard(address.lane, cx.config.shards),
+            _ => ShardId(0),
+        };
+
+        if shard != cx.config.shard {
+            cx.send_to_shard(shard, ShardMessage::Cut(address, message));
+        } else if !is_local {
+            self.connections.send_cut_message(cx, to, &message.encode(&address));
+        } else if let CutMessage::Do(step) = message {
+            let answer =
+                self.cuts.on_step(cx, &mut self.lanes, &mut self.coordinators, &address, step);
+            if let Some(answer) = answer {
+                self.send_cut(cx, address.controller, address, answer);
+            }
+        } else if let Some(controller) = &mut self.controller {
+            controller.on_cut_answer(&address, message);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! An object store in memory. Clones share their objects, as the brokers of a cluster share their bucket.
+//!
+//! It carries out each order at once and without faults. The worlds around it add delays, failures and flipped bits.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{
+    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+};
+use corelog_base::io::time::Wall;
+use corelog_history::{Bucket, PendingOrder};
+
+/// The URL that tests attach. All URLs name the same objects.
+pub const BUCKET_URL: &str = "s3://simulated/corelog";
+
+#[derive(Clone, Debug, Default)]
+pub struct SimBucket(Rc<RefCell<BTreeMap<Box<str>, Object>>>);
+
+#[derive(Clone, Debug)]
+struct Object {
+    content: Bytes,
+    written_at: Wall,
+}
+
+impl SimBucket {
+    /// # Panics
+    /// If an object is replaced by other bytes (I28).
+    pub fn execute(&self, order: &BucketOrder, now: Wall) -> BucketResult {
+        let objects = &mut *self.0.borrow_mut();
+        let error = |kind| BucketError::new(kind, order.name(), "");
+
+        match order {
+            BucketOrder::Put { name, parts } => {
+                let content = Bytes::from(parts.concat());
+                let old = objects
+                    .insert(name.clone(), Object { content: content.clone(), written_at: now });
+                let is_marker = name.starts_with("probes/");
+                assert!(
+                    is_marker || old.is_none_or(|old| old.content == content),
+                    "{name} has changed"
+                );
+            }
+            BucketOrder::Create { name, .. } if objects.contains_key(name) => {
+                return Err(error(BucketErrorKind::Exists));
+            }
+            BucketOrder::Create { name, content } => {
+                objects.insert(name.clone(), Object { content: content.clone(), written_at: now });
+            }
+            BucketOrder::Get { name, range } => {
+                let content =
+                    &objects.get(name).ok_or_else(|| error(BucketErrorKind::Missing))?.content;
+                let range = range
+                    .as_ref()
+                    .map_or(0..content.len(), |range| range.start as usize..range.end as usize);
+                if range.end > content.len() {
+                    return Err(error(BucketErrorKind::Damaged));
+                }
+                return Ok(BucketDone::Read(content.slice(range)));
+            }
+            BucketOrder::List { folder } => return Ok(BucketDone::Listed(list(objects, folder))),
+            BucketOrder::Delete { names } => objects.retain(|name, _| !names.contains(name)),
+        }
+        Ok(BucketDone::Done)
+    }
+
+    /// Runs work on the objects to its end.
+    pub fn run<T>(&self, now: Wall, work: impl AsyncFnOnce(Bucket) -> T) -> T {
+        let bucket = Bucket::new(usize::MAX / 2).at(BUCKET_URL);
+        let execute = |orders: Vec<PendingOrder>| {
+            orders.iter().map(|pending| self.execute(&pending.order, now)).collect()
+        };
+        bucket.run(work(bucket.clone()), execute)
+    }
+
+    /// A bucket of its own with the present objects.
+    pub fn snapshot(&self) -> Self {
+        Self(Rc::new(RefCell::new(self.0.borrow().clone())))
+    }
+
+    /// The names that contain this text, in their order.
+    pub fn names(&self, part: &str) -> Vec<Box<str>> {
+        self.0.borrow().keys().filter(|name| name.contains(part)).cloned().collect()
+    }
+
+    pub fn content(&self, name: &str) -> Option<Bytes> {
+        self.0.borrow().get(name).map(|object| object.content.clone())
+    }
+
+    /// The size of all objects.
+    pub fn bytes(&self) -> usize {
+        self.0.borrow().values().map(|object| object.content.len()).sum()
+    }
+
+    /// Replaces or removes an object behind the cluster's back.
+    pub fn tamper(&self, name: &str, content: Option<Bytes>) {
+        let objects = &mut *self.0.borrow_mut();
+        let written_at = objects.remove(name).map_or(Wall(0), |old| old.written_at);
+        objects.extend(content.map(|content| (name.into(), Object { content, written_at })));
+    }
+}
+
+/// The result of an order that has met no bucket, or whose answer was lost.
+pub fn unavailable(order: &BucketOrder) -> BucketResult {
+    Err(BucketError::new(BucketErrorKind::Unavailable, order.name(), "simulated failure"))
+}
+
+fn list(objects: &BTreeMap<Box<str>, Object>, folder: &str) -> Vec<ListedObject> {
+    let prefix = format!("{folder}/");
+    let listed = objects.iter().filter_map(|(name, object)| {
+        let name = name.strip_prefix(&prefix).filter(|name| !name.contains('/'))?;
+        let (bytes, written_at) = (object.content.len() as u64, object.written_at.0);
+        Some(ListedObject { name: name.into(), bytes, written_at })
+    });
+    // A store promises no order.
+    listed.rev().collect()
+}
