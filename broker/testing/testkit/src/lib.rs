@@ -1,9 +1,11 @@
-//! Helpers that the tests of several crates and the simulator share: a memory pool that finds leaks, and builders of bytes.
+//! Helpers that the tests of several crates and the simulator share: a memory pool that finds leaks, builders of bytes, and
+//! the suite of orders for buckets.
 //!
 //! No program that a user runs links this crate. It knows only `corelog-base` and the protocol.
 
 #![forbid(unsafe_code)]
 
+pub mod bucket;
 mod memory;
 
 use corelog_base::codec::DecodeError;

@@ -1,0 +1,67 @@
+//! The care that a directory needs beyond `object_store`'s. All functions block.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// The folder of the first object in every bucket, see `history/src/probe.rs`.
+const FIRST_FOLDER: &str = "probes";
+/// The objects have records and the verifiers of passwords.
+const FOLDER_MODE: u32 = 0o700;
+/// Age from which an unfinished file belongs to no running order, also if the clocks of the hosts differ.
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
+
+/// Refuses a directory that may be the bare mount point of the real one. Objects that were written there would vanish
+/// with the next mount, and those that are missing there are not lost.
+pub fn check_mounted(root: &Path) -> io::Result<()> {
+    match fs::read_dir(root).map(|mut entries| entries.next()) {
+        Ok(Some(_)) => Ok(()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Err(io::Error::other(
+            "the bucket's directory is empty or missing: check that it is mounted",
+        )),
+    }
+}
+
+/// Durably makes the outermost folder of a new object, for this user only.
+pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
+    let Some((outermost, _)) = name.split_once('/') else { return check_mounted(root) };
+    let folder = root.join(outermost);
+    let missing_count = folder.ancestors().take_while(|path| !path.exists()).count();
+    if missing_count == 0 {
+        return Ok(());
+    }
+    if outermost != FIRST_FOLDER {
+        check_mounted(root)?;
+    }
+
+    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&folder)?;
+    folder.ancestors().take(missing_count + 1).try_for_each(|path| File::open(path)?.sync_all())
+}
+
+/// Makes the deletions in a folder durable. Also removes the files that killed brokers have left unfinished, such as
+/// `name#1`. No listing shows those, so they would keep erased records for ever.
+pub fn finish_deletions(folder: &Path) -> io::Result<()> {
+    if !folder.exists() {
+        return Ok(());
+    }
+
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let suffix = name.to_str().and_then(|name| name.split_once('#'));
+        if suffix.is_none_or(|(_, number)| number.parse::<u32>().is_err()) {
+            continue;
+        }
+
+        // The file's writer, or another broker, may take it away at any time.
+        let age =
+            entry.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
+        if age.is_some_and(|age| age > ABANDONED_AFTER) {
+            _ = fs::remove_file(entry.path());
+        }
+    }
+    File::open(folder)?.sync_all()
+}

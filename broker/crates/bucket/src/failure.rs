@@ -1,0 +1,117 @@
+//! Turns the errors of `object_store` into those of an order.
+//!
+//! Their own texts must not reach a log: S3 answers a wrong signature with the access key and all signed headers, the
+//! session token among them. So a cause has only the status and the code of a response, or the innermost error.
+
+use std::error::Error;
+use std::iter::successors;
+
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use object_store::RetryError;
+
+const CAUSE_CHARS_MAX: usize = 300;
+const CODE_BYTES_MAX: usize = 64;
+const RANGE_NOT_SATISFIABLE: u16 = 416;
+/// The last place in which the library looks for credentials.
+const INSTANCE_SERVICE: &str = "//169.254.169.254/";
+
+pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
+    let chain = || successors(Some(error as &dyn Error), |&error| error.source());
+    let request = chain().find_map(|error| error.downcast_ref::<RetryError>());
+    let status = request.and_then(RetryError::status);
+    let code = request.and_then(RetryError::body).and_then(code_in);
+
+    let is_of_object = !matches!(code, Some("NoSuchBucket" | "ContainerNotFound"));
+    match error {
+        object_store::Error::NotFound { .. } if is_of_object => {
+            return BucketError::new(BucketErrorKind::Missing, name, "");
+        }
+        object_store::Error::AlreadyExists { .. } => {
+            return BucketError::new(BucketErrorKind::Exists, name, "");
+        }
+        _ if status.is_some_and(|status| status == RANGE_NOT_SATISFIABLE) => {
+            return too_short(name);
+        }
+        _ => {}
+    }
+
+    let mut cause = match (status, code) {
+        (Some(status), Some(code)) => format!("the store answers {status}, {code}"),
+        (Some(status), None) => format!("the store answers {status}"),
+        (None, _) => without_urls(&chain().last().unwrap_or(error).to_string()),
+    };
+    if request.is_some_and(|request| request.to_string().contains(INSTANCE_SERVICE)) {
+        cause = format!("the environment has no credentials, and the instance gives none: {cause}");
+    }
+    BucketError::new(BucketErrorKind::Unavailable, name, cause)
+}
+
+pub fn too_short(name: &str) -> BucketError {
+    BucketError::new(BucketErrorKind::Damaged, name, "it is too short")
+}
+
+/// The code in a response, such as `AccessDenied`.
+fn code_in(body: &str) -> Option<&str> {
+    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
+    let is_word =
+        code.len() <= CODE_BYTES_MAX && code.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    is_word.then_some(code)
+}
+
+/// One bounded line. A URL may have the password of a proxy, or a signature.
+fn without_urls(text: &str) -> String {
+    let words = text.split_whitespace().map(|word| if word.contains("://") { "URL" } else { word });
+    let line = words.collect::<Vec<_>>().join(" ");
+    line.chars().filter(|letter| !letter.is_control()).take(CAUSE_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use object_store::ObjectStoreExt;
+    use object_store::aws::AmazonS3Builder;
+
+    use super::*;
+
+    /// The error of a read from a server that gives this response.
+    fn error_after(status: &'static str, body: &'static str) -> BucketError {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            BufReader::new(&socket).lines().find(|line| line.as_ref().unwrap().is_empty());
+            write!(socket, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+                .unwrap();
+        });
+
+        let store = AmazonS3Builder::new()
+            .with_endpoint(endpoint)
+            .with_allow_http(true)
+            .with_bucket_name("company")
+            .with_skip_signature(true)
+            .build()
+            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        translate("pack", &runtime.block_on(store.get(&"pack".into())).unwrap_err())
+    }
+
+    #[test]
+    fn response_is_reduced_to_its_status_and_code() {
+        let body =
+            "<Error><Code>SignatureDoesNotMatch</Code><Request>token:SECRET</Request></Error>";
+        let error = error_after("403 Forbidden", body);
+
+        assert_eq!(error.kind, BucketErrorKind::Unavailable);
+        assert_eq!(&*error.cause, "the store answers 403 Forbidden, SignatureDoesNotMatch");
+        assert_eq!(without_urls("no proxy\nhttp://me:SECRET@host"), "no proxy URL");
+    }
+
+    #[test]
+    fn missing_bucket_says_nothing_about_the_object() {
+        let kind = |body| error_after("404 Not Found", body).kind;
+        assert_eq!(kind("<Code>NoSuchKey</Code>"), BucketErrorKind::Missing);
+        assert_eq!(kind("<Code>NoSuchBucket</Code>"), BucketErrorKind::Unavailable);
+    }
+}

@@ -1,0 +1,141 @@
+//! The URL of a bucket.
+
+use std::path::{Path, PathBuf};
+
+use object_store::path::Path as Prefix;
+use url::Url;
+
+/// The place of a bucket's objects.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Location {
+    pub(crate) service: Service,
+    /// The folder of the objects within the service.
+    pub(crate) prefix: Prefix,
+}
+
+/// A cloud's variants have the name of the bucket or container.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Service {
+    S3(String),
+    Google(String),
+    Azure(String),
+    Directory(PathBuf),
+}
+
+/// No text repeats the URL, which may have a secret.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LocationError {
+    #[error(
+        "a bucket's URL is s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or file:///DIRECTORY"
+    )]
+    Malformed,
+    #[error(
+        "a bucket's URL has no credentials, port or parameters: put them into each broker's environment, such as \
+         AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
+    )]
+    HasSettings,
+    #[error("the bucket's directory overlaps the data directory {}: choose one beside it", .0.display())]
+    OverlapsData(PathBuf),
+}
+
+impl Location {
+    /// Checks the text of a URL. Uses neither files nor the network.
+    ///
+    /// # Errors
+    /// The text is not the URL of a bucket, or has more than its place.
+    pub fn parse(text: &str) -> Result<Self, LocationError> {
+        if text.contains(['@', '?', '#']) {
+            return Err(LocationError::HasSettings);
+        }
+        let url = Url::parse(text).map_err(|_| LocationError::Malformed)?;
+        if url.port().is_some() {
+            return Err(LocationError::HasSettings);
+        }
+
+        let is_name = |name: &&str| {
+            !name.is_empty()
+                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        };
+        let name = url.host_str().filter(is_name).map(str::to_owned);
+        let prefix = Prefix::from_url_path(url.path()).map_err(|_| LocationError::Malformed)?;
+
+        // The parser would take `file:archive` for `/archive`.
+        let service = match url.scheme() {
+            "s3" => name.map(Service::S3),
+            "gs" => name.map(Service::Google),
+            "az" => name.map(Service::Azure),
+            "file" if text.starts_with("file:///") => {
+                Some(Service::Directory(format!("/{prefix}").into()))
+            }
+            _ => None,
+        };
+        Ok(Self { service: service.ok_or(LocationError::Malformed)?, prefix })
+    }
+
+    /// Follows symbolic links, so it may block.
+    ///
+    /// # Errors
+    /// The bucket is a directory within or above one of these. Each would delete the files of the other.
+    pub fn check_apart_from(&self, data_directories: &[PathBuf]) -> Result<(), LocationError> {
+        let Service::Directory(root) = &self.service else { return Ok(()) };
+        let root = resolve(root);
+
+        for directory in data_directories {
+            let data = resolve(directory);
+            if root.starts_with(&data) || data.starts_with(&root) {
+                return Err(LocationError::OverlapsData(directory.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The real path of a directory, whose last parts need not exist yet.
+fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let through = |ancestor: &Path| {
+        Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?))
+    };
+    path.ancestors().find_map(through).unwrap_or_else(|| path.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn url_names_a_place_and_nothing_else() {
+        let location = Location::parse("s3://company/a/b/").unwrap();
+        assert_eq!(
+            location,
+            Location { service: Service::S3("company".into()), prefix: "a/b".into() }
+        );
+        let location = Location::parse("file:///mnt/old%20records").unwrap();
+        assert_eq!(location.service, Service::Directory("/mnt/old records".into()));
+
+        for url in ["s3://key:se/cret@company", "az://logs?sig=secret", "s3://host:9000/bucket"] {
+            assert_eq!(Location::parse(url), Err(LocationError::HasSettings), "{url}");
+        }
+        for url in ["", "/mnt", "file:mnt", "file://mnt/a", "s3:///a", "s3://a/b//c", "https://a/b"]
+        {
+            assert_eq!(Location::parse(url), Err(LocationError::Malformed), "{url}");
+        }
+    }
+
+    #[test]
+    fn directory_within_or_above_the_data_is_refused_also_through_a_link() {
+        let top = tempfile::tempdir().unwrap();
+        let data = [top.path().join("data")];
+        std::fs::create_dir(&data[0]).unwrap();
+        std::os::unix::fs::symlink(&data[0], top.path().join("link")).unwrap();
+        let check = |rest: &str| {
+            Location::parse(&format!("file://{}/{rest}", top.path().display()))?
+                .check_apart_from(&data)
+        };
+
+        for rest in ["", "data", "data/new/bucket", "link/bucket", "other/../data"] {
+            assert_eq!(check(rest), Err(LocationError::OverlapsData(data[0].clone())), "{rest}");
+        }
+        assert_eq!(check("data-archive"), Ok(()));
+    }
+}

@@ -1,0 +1,236 @@
+//! [`Store`]: the requests for one order.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{
+    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+    OBJECT_BYTES_MAX, READ_SECONDS_MAX,
+};
+use futures_util::{StreamExt, stream};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Key;
+use object_store::{
+    BackoffConfig, ClientConfigKey, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    RetryConfig,
+};
+
+use crate::directory;
+use crate::failure::{too_short, translate};
+use crate::location::{Location, Service};
+
+/// The retries end before a read's time is up, so that its error has the store's cause.
+const RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(50),
+        max_backoff: Duration::from_secs(1),
+        base: 3.0,
+    },
+    max_retries: 5,
+    retry_timeout: Duration::from_secs(READ_SECONDS_MAX / 3),
+};
+
+/// The bucket at one URL.
+#[derive(Debug)]
+pub struct Store {
+    objects: Box<dyn ObjectStore>,
+    location: Location,
+}
+
+impl Store {
+    /// Reads the environment and the system's certificates, so it blocks. Sends no request. An error is a cause.
+    pub fn open(url: &str, data_directories: &[PathBuf]) -> Result<Self, Box<str>> {
+        let location = Location::parse(url).map_err(|error| error.to_string())?;
+        location.check_apart_from(data_directories).map_err(|error| error.to_string())?;
+
+        let objects = connect(&location.service).map_err(|error| translate("", &error).cause)?;
+        Ok(Self { objects, location })
+    }
+
+    pub async fn execute(&self, order: BucketOrder) -> BucketResult {
+        match order {
+            BucketOrder::Put { name, parts } => {
+                self.put(&name, parts.into_iter().collect(), PutMode::Overwrite).await
+            }
+            BucketOrder::Create { name, content } => {
+                self.put(&name, content.into(), PutMode::Create).await
+            }
+            BucketOrder::Get { name, range } => self.get(&name, range).await.map(BucketDone::Read),
+            BucketOrder::List { folder } => self.list(&folder).await.map(BucketDone::Listed),
+            BucketOrder::Delete { names } => self.delete(&names).await.map(|()| BucketDone::Done),
+        }
+    }
+
+    async fn put(&self, name: &str, payload: PutPayload, mode: PutMode) -> BucketResult {
+        let key = self.key(name)?;
+        if payload.content_length() > OBJECT_BYTES_MAX as usize {
+            return Err(unavailable(name, "the object is too large"));
+        }
+
+        let owned_name = name.to_owned();
+        self.in_directory(name, move |root| directory::prepare_write(root, &owned_name)).await?;
+
+        let stored = self.objects.put_opts(&key, payload, mode.into()).await;
+        stored.map(|_| BucketDone::Done).map_err(|error| about_bucket(name, &error))
+    }
+
+    async fn get(&self, name: &str, range: Option<Range<u32>>) -> Result<Bytes, BucketError> {
+        let key = self.key(name)?;
+        let range = range.map(|range| u64::from(range.start)..u64::from(range.end));
+        if range.as_ref().is_some_and(Range::is_empty) {
+            return Ok(Bytes::new());
+        }
+
+        let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
+        let response = match self.objects.get_opts(&key, options).await {
+            Ok(response) => response,
+            Err(error) => {
+                return Err(self.explain_failed_read(&key, range, translate(name, &error)).await);
+            }
+        };
+
+        let wanted = range.unwrap_or(0..response.meta.size);
+        if wanted.end - wanted.start > OBJECT_BYTES_MAX.into() {
+            return Err(BucketError::new(BucketErrorKind::Damaged, name, "it is too large"));
+        }
+        if response.range != wanted {
+            return Err(too_short(name));
+        }
+
+        let bytes = response.bytes().await.map_err(|error| translate(name, &error))?;
+        match bytes.len() as u64 == wanted.end - wanted.start {
+            true => Ok(bytes),
+            false => Err(unavailable(name, "the response is incomplete")),
+        }
+    }
+
+    /// A directory has no status codes. So only a second look tells an unmounted one, or a range behind a file's end.
+    async fn explain_failed_read(
+        &self,
+        key: &Key,
+        range: Option<Range<u64>>,
+        error: BucketError,
+    ) -> BucketError {
+        if let Err(unmounted) = self.in_directory(&error.name, directory::check_mounted).await {
+            return unmounted;
+        }
+
+        if let (Service::Directory(_), Some(range)) = (&self.location.service, range)
+            && self.objects.head(key).await.is_ok_and(|file| file.size < range.end)
+        {
+            return too_short(&error.name);
+        }
+        error
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<ListedObject>, BucketError> {
+        let listed = self.objects.list_with_delimiter(Some(&self.key(folder)?)).await;
+        let listed = listed.map_err(|error| about_bucket(folder, &error))?;
+
+        let objects = listed.objects.into_iter().filter_map(|object| {
+            let written_at = object.last_modified.timestamp_millis();
+            Some(ListedObject {
+                name: object.location.filename()?.into(),
+                bytes: object.size,
+                written_at,
+            })
+        });
+        Ok(objects.collect())
+    }
+
+    async fn delete(&self, names: &[Box<str>]) -> Result<(), BucketError> {
+        let Some(first) = names.first() else { return Ok(()) };
+        let keys = names.iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
+        self.in_directory(first, directory::check_mounted).await?;
+
+        let mut results = self.objects.delete_stream(stream::iter(keys).map(Ok).boxed());
+        while let Some(result) = results.next().await {
+            match result.map_err(|error| translate(first, &error)) {
+                Err(error) if error.kind != BucketErrorKind::Missing => return Err(error),
+                _ => {}
+            }
+        }
+
+        let folders = names.iter().filter_map(|name| Some(Path::new(&**name).parent()?.to_owned()));
+        let folders: BTreeSet<PathBuf> = folders.collect();
+        let finish = move |root: &Path| {
+            folders.iter().try_for_each(|folder| directory::finish_deletions(&root.join(folder)))
+        };
+        self.in_directory(first, finish).await
+    }
+
+    /// Refuses a name that could lead out of the bucket.
+    fn key(&self, name: &str) -> Result<Key, BucketError> {
+        let relative = Key::parse(name).ok().filter(|key| key.as_ref() == name);
+        let relative = relative.ok_or_else(|| unavailable(name, "the name is not valid"))?;
+        Ok(self.location.prefix.parts().chain(relative.parts()).collect())
+    }
+
+    /// Runs blocking work with the bucket's directory, if it is one.
+    async fn in_directory(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), BucketError> {
+        let Service::Directory(root) = &self.location.service else { return Ok(()) };
+        let root = root.clone();
+
+        let done = tokio::task::spawn_blocking(move || work(&root)).await;
+        done.unwrap_or_else(|error| Err(error.into())).map_err(|error| unavailable(name, error))
+    }
+}
+
+fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
+    Ok(match service {
+        Service::S3(name) => {
+            let mut builder =
+                AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRIES);
+            if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+                builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            }
+
+            // As for Amazon's own tools, an operator who names an endpoint without TLS means it.
+            let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+            let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
+            if endpoint.is_some_and(|url| url.starts_with("http://")) {
+                builder = builder
+                    .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
+            }
+            Box::new(builder.build()?)
+        }
+        Service::Google(name) => Box::new(
+            GoogleCloudStorageBuilder::from_env()
+                .with_bucket_name(name)
+                .with_retry(RETRIES)
+                .build()?,
+        ),
+        Service::Azure(name) => Box::new(
+            MicrosoftAzureBuilder::from_env()
+                .with_container_name(name)
+                .with_retry(RETRIES)
+                .build()?,
+        ),
+        Service::Directory(_) => Box::new(LocalFileSystem::new().with_fsync(true)),
+    })
+}
+
+/// The error of an order that needs no existing object. If something is missing, it is the bucket.
+fn about_bucket(name: &str, error: &object_store::Error) -> BucketError {
+    match translate(name, error) {
+        BucketError { kind: BucketErrorKind::Missing, .. } => {
+            unavailable(name, "the bucket does not exist")
+        }
+        other => other,
+    }
+}
+
+pub fn unavailable(name: &str, cause: impl std::fmt::Display) -> BucketError {
+    BucketError::new(BucketErrorKind::Unavailable, name, cause)
+}

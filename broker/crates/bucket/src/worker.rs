@@ -1,0 +1,187 @@
+//! [`Worker`]: the thread that executes the orders of a whole broker, side by side and within their time limits.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
+use std::{fmt, io};
+
+use corelog_base::io::bucket::{BucketOrder, BucketResult, ORDER_SECONDS_MAX, READ_SECONDS_MAX};
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::store::{Store, unavailable};
+
+/// Orders in flight, by kind. Each has its own limit, so that no read waits for an upload or a sweep.
+const READS_MAX: usize = 64;
+const WRITES_MAX: usize = 8;
+const OTHERS_MAX: usize = 4;
+/// Threads for the files of a directory and for name lookups. The reads get some also while all other orders block.
+const BLOCKING_THREADS_MAX: usize = 32;
+
+const THREAD_NAME: &str = "corelog-bucket";
+
+/// Starts its thread with the first order, and lets it end when it is dropped. Orders in flight then get no result.
+pub struct Worker {
+    data_directories: Arc<[PathBuf]>,
+    on_start: Arc<dyn Fn() + Send + Sync>,
+    /// The callers bound their orders, and the memory of these.
+    queue: Mutex<Option<UnboundedSender<Submitted>>>,
+}
+
+struct Submitted {
+    url: Arc<str>,
+    order: BucketOrder,
+    on_done: Box<dyn FnOnce(BucketResult) + Send>,
+}
+
+/// The state of the thread.
+struct Shared {
+    data_directories: Arc<[PathBuf]>,
+    /// The stores of the latest URLs, the newest last.
+    stores: tokio::sync::Mutex<Vec<(Arc<str>, Arc<Store>)>>,
+    reads: Semaphore,
+    writes: Semaphore,
+    others: Semaphore,
+}
+
+impl Worker {
+    /// Orders for a directory that overlaps one of `data_directories` fail. `on_start` runs first on the new thread.
+    pub fn new(
+        data_directories: Vec<PathBuf>,
+        on_start: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            data_directories: data_directories.into(),
+            on_start: Arc::new(on_start),
+            queue: Mutex::default(),
+        }
+    }
+
+    /// Never waits for the bucket. `on_done` is called once, usually on the worker's thread.
+    pub fn submit(
+        &self,
+        url: Arc<str>,
+        order: BucketOrder,
+        on_done: impl FnOnce(BucketResult) + Send + 'static,
+    ) {
+        let queue = match self.queue() {
+            Ok(queue) => queue,
+            Err(error) => {
+                return on_done(Err(unavailable(
+                    order.name(),
+                    format!("cannot start a thread: {error}"),
+                )));
+            }
+        };
+
+        if let Err(refused) = queue.send(Submitted { url, order, on_done: Box::new(on_done) }) {
+            let Submitted { order, on_done, .. } = refused.0;
+            on_done(Err(unavailable(order.name(), "the bucket's thread has ended")));
+        }
+    }
+
+    /// Executes orders side by side, and blocks until it has their results, in the same sequence.
+    pub fn execute_all(
+        &self,
+        orders: impl IntoIterator<Item = (Arc<str>, BucketOrder)>,
+    ) -> Vec<BucketResult> {
+        let mut awaited = Vec::new();
+        for (url, order) in orders {
+            let (sender, receiver) = mpsc::channel();
+            awaited.push((receiver, unavailable(order.name(), "the bucket's thread has failed")));
+            self.submit(url, order, move |result| _ = sender.send(result));
+        }
+        awaited.into_iter().map(|(receiver, lost)| receiver.recv().unwrap_or(Err(lost))).collect()
+    }
+
+    fn queue(&self) -> io::Result<UnboundedSender<Submitted>> {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*queue {
+            Some(sender) => Ok(sender.clone()),
+            None => Ok(queue.insert(self.start_thread()?).clone()),
+        }
+    }
+
+    fn start_thread(&self) -> io::Result<UnboundedSender<Submitted>> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .thread_name(THREAD_NAME)
+            .build()?;
+        let shared = Shared {
+            data_directories: Arc::clone(&self.data_directories),
+            stores: tokio::sync::Mutex::default(),
+            reads: Semaphore::new(READS_MAX),
+            writes: Semaphore::new(WRITES_MAX),
+            others: Semaphore::new(OTHERS_MAX),
+        };
+
+        let (sender, receiver) = unbounded_channel();
+        let on_start = Arc::clone(&self.on_start);
+        std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
+            on_start();
+            runtime.block_on(Arc::new(shared).serve(receiver));
+            // A file system that hangs would block an ordinary shutdown for ever.
+            runtime.shutdown_background();
+        })?;
+        Ok(sender)
+    }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Worker")
+    }
+}
+
+impl Shared {
+    /// A cluster reads from one URL, and may probe a second one.
+    const STORES_MAX: usize = 4;
+
+    async fn serve(self: Arc<Self>, mut queue: UnboundedReceiver<Submitted>) {
+        while let Some(Submitted { url, order, on_done }) = queue.recv().await {
+            let shared = Arc::clone(&self);
+            tokio::spawn(async move { on_done(shared.execute(url, order).await) });
+        }
+    }
+
+    /// The time limit includes the wait for a turn.
+    async fn execute(&self, url: Arc<str>, order: BucketOrder) -> BucketResult {
+        let (turns, seconds) = match order {
+            BucketOrder::Get { .. } => (&self.reads, READ_SECONDS_MAX),
+            BucketOrder::Put { .. } | BucketOrder::Create { .. } => {
+                (&self.writes, ORDER_SECONDS_MAX)
+            }
+            BucketOrder::List { .. } | BucketOrder::Delete { .. } => {
+                (&self.others, ORDER_SECONDS_MAX)
+            }
+        };
+        let name = order.name().to_owned();
+
+        let work = async {
+            let _turn = turns.acquire().await;
+            let store = self.store(url).await.map_err(|cause| unavailable(&name, cause))?;
+            store.execute(order).await
+        };
+        let result = tokio::time::timeout(Duration::from_secs(seconds), work).await;
+        result.unwrap_or_else(|_| Err(unavailable(&name, format!("no answer within {seconds} s"))))
+    }
+
+    async fn store(&self, url: Arc<str>) -> Result<Arc<Store>, Box<str>> {
+        let mut stores = self.stores.lock().await;
+        if let Some((_, store)) = stores.iter().find(|(known, _)| *known == url) {
+            return Ok(Arc::clone(store));
+        }
+
+        let (wanted, data_directories) = (Arc::clone(&url), Arc::clone(&self.data_directories));
+        let opened =
+            tokio::task::spawn_blocking(move || Store::open(&wanted, &data_directories)).await;
+        let store = Arc::new(opened.map_err(|_| "the store cannot be opened")??);
+
+        if stores.len() == Self::STORES_MAX {
+            stores.remove(0);
+        }
+        stores.push((url, Arc::clone(&store)));
+        Ok(store)
+    }
+}
