@@ -18,5 +18,5 @@ pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_driver::{
     ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, NewBroker, Recovery,
     ShardCounters, StartError, StopRequest, StopSignal, Survey, Survivors, config, export, fatal,
-    keys,
+    keys, restore,
 };

@@ -309,6 +309,17 @@ impl BucketRecord {
         self.role = BucketRole::ReadOnly { reason: reason.into() };
     }
 
+    /// The objects may have been copied, so `url` can differ from the one in the restore point.
+    pub(crate) fn on_restored(&mut self, url: &str, generation: Option<u64>, now: Wall) {
+        match generation {
+            Some(generation) => self.on_claimed(url.into(), generation, self.founder, now),
+            None => {
+                self.url = url.into();
+                self.give_up("this broker was restored with --read-only");
+            }
+        }
+    }
+
     fn on_claimed(&mut self, url: Box<str>, generation: u64, founder: ClusterId, time: Wall) {
         let is_new = self.generation == 0;
         self.inspections.condition =

@@ -31,6 +31,7 @@ use crate::disk::identity::{
 };
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::{file_watch, recover, space};
+use crate::executor::bucket::{self, BucketHandle};
 use crate::executor::command::{Command, ShardHandle, ShardReport};
 use crate::executor::counters::{Counters, ShardCounters};
 use crate::executor::helper::Helper;
@@ -158,6 +159,7 @@ impl Driver {
             let gate = Gate::start(gate_config, keyring, handles.clone());
             broker.gate = Some(gate.map_err(StartError::thread)?);
         }
+        let worker = bucket::new_worker(&directories);
         let parts =
             shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
         for (shard, ((shard_config, mailbox), (command_receiver, executor))) in parts.enumerate() {
@@ -170,6 +172,7 @@ impl Driver {
                 disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
                 reclaimer: Reclaimer::start(),
                 helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,
+                bucket: BucketHandle::new(&worker, &handles[shard]),
                 accept_config: AcceptConfig::new(shard, shards, config, connection_limits),
                 listener_names: further.names(),
                 gate: broker.gate.as_ref().map(|gate| gate.handle(shard)),

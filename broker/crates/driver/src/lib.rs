@@ -39,3 +39,11 @@ pub use process::signal::{StopRequest, StopSignal};
 pub use process::start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
 pub use process::start_error::StartError;
 pub use process::{audit, fatal, monitor};
+
+/// Makes the data directories of a new broker from a bucket.
+pub mod restore {
+    pub use corelog_history::point::{ListedPoint, PointId};
+    pub use corelog_restore::{Mended, Mode, PointChoice, Progress, Restored, describe_defects};
+
+    pub use crate::disk::restore::{Restore, list_points};
+}

@@ -1,5 +1,8 @@
 //! Restore points: `points/<generation>-<number>`. One small object names the state of every lane, and has the metadata.
 
+use std::fmt;
+use std::str::FromStr;
+
 use bytes::Bytes;
 use corelog_base::codec::{DecodeError, fields};
 use corelog_base::io::bucket::BucketError;
@@ -57,9 +60,25 @@ impl PointId {
     }
 
     fn parse(name: &str) -> Option<Self> {
-        let (generation, number) = name.split_once('-')?;
-        let id = Self { generation: generation.parse().ok()?, number: number.parse().ok()? };
+        let id: Self = name.parse().ok()?;
         (id.name() == format!("{FOLDER}/{name}")).then_some(id)
+    }
+}
+
+/// For operators: `GENERATION-NUMBER`.
+impl fmt::Display for PointId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.generation, self.number)
+    }
+}
+
+impl FromStr for PointId {
+    type Err = DecodeError;
+
+    fn from_str(text: &str) -> Result<Self, DecodeError> {
+        let (generation, number) = text.split_once('-').ok_or(DecodeError)?;
+        let parse = |digits: &str| digits.parse().map_err(|_| DecodeError);
+        Ok(Self { generation: parse(generation)?, number: parse(number)? })
     }
 }
 

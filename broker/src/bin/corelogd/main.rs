@@ -2,6 +2,7 @@
 //! the reason on stderr in one sentence. SIGHUP reloads the log level, the cluster key and the certificates.
 
 mod rescue;
+mod restore;
 mod tools;
 
 use std::io::{IsTerminal, Write};
@@ -147,7 +148,7 @@ fn main() {
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     // Also shows messages of the `log` crate, which glommio uses.
-    tracing_subscriber::registry().with(filter).with(HideGlommioNoise).with(lines).init();
+    tracing_subscriber::registry().with(filter).with(HideLibraryNoise).with(lines).init();
     if arguments.check_config {
         check_config(&arguments, &config).unwrap_or_else(|error| refuse(&error));
         say("The configuration is valid.");
@@ -215,8 +216,8 @@ fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
     }
 }
 
-/// Drops two harmless messages of glommio.
-struct HideGlommioNoise;
+/// Drops two harmless messages of glommio, and those of the bucket's client. That one reports each retry, with URLs.
+struct HideLibraryNoise;
 
 const GLOMMIO_NOISE: [&str; 2] = [
     // The probe for polled I/O can fail on a device with sectors of 4 KiB. glommio then uses interrupts, as on most disks.
@@ -225,10 +226,10 @@ const GLOMMIO_NOISE: [&str; 2] = [
     "Error: registering buffers",
 ];
 
-impl<S: tracing::Subscriber> Layer<S> for HideGlommioNoise {
+impl<S: tracing::Subscriber> Layer<S> for HideLibraryNoise {
     fn event_enabled(&self, event: &tracing::Event<'_>, _: Context<'_, S>) -> bool {
-        let mut is_noise = false;
-        if *event.metadata().level() <= tracing::Level::WARN {
+        let mut is_noise = event.metadata().target().starts_with("object_store");
+        if !is_noise && *event.metadata().level() <= tracing::Level::WARN {
             event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
                 if field.name() == "message" {
                     let message = format!("{value:?}");
@@ -404,13 +405,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_noise_of_glommio_is_hidden() {
+    fn only_the_noise_of_libraries_is_hidden() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let lines = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap());
-        let subscriber = tracing_subscriber::registry().with(HideGlommioNoise).with(lines);
+        let subscriber = tracing_subscriber::registry().with(HideLibraryNoise).with(lines);
         tracing::subscriber::with_default(subscriber, || {
             tracing::error!("got unexpected error when probing iopoll support for file {:?}", "a");
             tracing::warn!("Error: registering buffers in the main ring");
+            tracing::info!(target: "object_store::client::retry", "backing off");
             tracing::error!("the disk has failed");
         });
         let log = std::fs::read_to_string(file.path()).unwrap();

@@ -9,7 +9,7 @@ use corelog_broker::init::{self, AUTHORITIES_FILE, CONFIG_FILE, KEY_FILE, PROFIL
 use corelog_broker::keys::RotationStep;
 use corelog_broker::{Inspection, StartError};
 
-use crate::{rescue, say};
+use crate::{rescue, restore, say};
 
 #[derive(Subcommand)]
 pub enum Tool {
@@ -87,6 +87,11 @@ pub enum Tool {
     /// For brokers on several hosts, first run it on each with --write-survey. Copy the surveys to all of them, and run it
     /// on each with --surveys.
     Recover(rescue::RecoverArguments),
+    /// Makes a new cluster from a restore point in a bucket: after the loss of everything, as a drill, or for one topic.
+    ///
+    /// It fills empty data directories for a single broker, and starts nothing. Only compacted topics, queues and the state
+    /// of groups are copied: all other records are served from the bucket. If interrupted, run it again.
+    Restore(restore::RestoreArguments),
 }
 
 impl Tool {
@@ -143,6 +148,7 @@ impl Tool {
                 }
                 say(&join_advice(&plan, config, *dry_run));
             }
+            Self::Restore(arguments) => restore::restore(arguments)?,
             Self::Recover(arguments) => return rescue::recover(arguments),
             Self::Inspect { directories, export: Some(topic) } => {
                 return rescue::export(directories, topic);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::FailedPrecondition;
@@ -122,6 +123,13 @@ impl State {
             Arc::make_mut(bucket).give_up("this cluster was made from a copy of its owner");
         }
         state
+    }
+
+    /// Tells recovered metadata where its restore point came from. With the `generation` of a claim, the cluster owns that bucket.
+    pub fn set_restored_bucket(&mut self, url: &str, generation: Option<u64>, now: Wall) {
+        if let Some(bucket) = &mut self.bucket {
+            Arc::make_mut(bucket).on_restored(url, generation, now);
+        }
     }
 
     /// Marks the unassigned partition ids below `end` as deleted. Lanes may have records of partitions that are newer than

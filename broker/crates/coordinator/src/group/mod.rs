@@ -27,6 +27,7 @@
 //! | failing members and lost records | `setbacks` |
 //! | accounts, and their shares | `room` for the memory, `backlog` for the journal |
 //! | the removal of dead groups | `prune` |
+//! | groups in a restore point | `restore` |
 //! | keeping the replay short | `snapshot` |
 
 mod assign;
@@ -46,6 +47,7 @@ mod pattern;
 mod prune;
 mod range;
 mod record;
+mod restore;
 mod room;
 mod selection;
 mod setbacks;

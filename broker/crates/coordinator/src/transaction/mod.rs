@@ -26,7 +26,7 @@ use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_controller::state::State;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, ResourceKind};
-use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, TransactionOutcome};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TransactionChanged, TransactionList, TransactionListReply, TransactionStatus,
@@ -147,6 +147,25 @@ impl Coordinator {
             let left_ms = timeout_ms.saturating_sub(age_ms).max(timeout_ms / 10);
             id.deadline = now.monotonic + Nanos::from_millis(left_ms);
         }
+    }
+
+    /// Writes the records with which a restore fences the producers of all ids. Returns the number of open transactions.
+    ///
+    /// A producer that has outlived the old cluster may have any later epoch, except the highest, which none is given.
+    /// The id's next change draws a new producer id. Decided transactions still finish, and open ones time out at once.
+    pub fn fence_restored(&self, journal: &mut Journal) -> usize {
+        for (name, id) in &self.ids {
+            let producer = ProducerEpoch { epoch: PRODUCER_EPOCH_MAX, ..id.state.producer };
+            let fenced = IdState {
+                producer,
+                previous: None,
+                last_end: None,
+                timeout_ms: 0,
+                ..id.state.clone()
+            };
+            journal.push(name, Record::State(fenced));
+        }
+        self.ids.values().filter(|id| id.state.open.is_some()).count()
     }
 
     /// Executes a client's request. A refusal may be sent only when the journal is committed up to its end.

@@ -1,7 +1,7 @@
 //! Files: the data directories, and the execution of the shards' disk orders.
 //!
 //! An order waits in `orders` until `workers` executes it. `directories` and `identity` check the directories at a start.
-//! `inspect` and `recover` work on the files of a stopped broker.
+//! `inspect` and `recover` work on the files of a stopped broker, and `restore` makes them from a bucket.
 
 pub(crate) mod commit_ring;
 pub(crate) mod delays;
@@ -13,5 +13,6 @@ pub(crate) mod orders;
 mod read_limit;
 pub(crate) mod reclaim;
 pub(crate) mod recover;
+pub(crate) mod restore;
 pub(crate) mod space;
 pub(crate) mod workers;

@@ -194,7 +194,7 @@ pub fn left_cluster_error(directory: &Path, identity: &Identity) -> StartError {
     StartError::RecoveredFromCluster { path: directory.to_owned(), advice }
 }
 
-fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::options()
         .write(true)
@@ -219,8 +219,11 @@ fn read_image(path: &Path) -> Result<Option<State>, StartError> {
     }
 }
 
-/// Refuses a directory whose recovery was interrupted.
+/// Refuses a directory whose recovery or restore was interrupted.
 pub fn check_finished(directory: &Path) -> Result<(), StartError> {
+    if directory.join(super::restore::UNFINISHED_FILE).exists() {
+        return Err(StartError::RestoreUnfinished { path: directory.to_owned() });
+    }
     match directory.join(UNFINISHED_FILE).exists() {
         true => Err(StartError::RecoveryUnfinished { path: directory.to_owned() }),
         false => Ok(()),

@@ -9,8 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
+use corelog_base::io::bucket::BucketResult;
 use corelog_base::io::connection::{Conn, DialId, Transport};
-use corelog_base::io::disk::{DirectoryId, FileId};
+use corelog_base::io::disk::{DirectoryId, FileId, OpId};
 use corelog_base::io::verify::Verdict;
 use corelog_controller::View;
 use corelog_health::disk_quotas::DiskQuotas;
@@ -75,6 +76,8 @@ pub enum Command {
     Offloaded {
         has_panicked: bool,
     },
+    /// From the thread of the bucket: the answer to `Effect::Bucket`.
+    BucketDone(OpId, Box<BucketResult>),
     /// From the gate: it has rejected this many further connections.
     Rejected(u64),
     /// From the gate: authorities or revocations have changed, so the certificates of open connections need a check.

@@ -26,6 +26,7 @@ use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
 use socket2::SockRef;
 
+use super::bucket::BucketHandle;
 use super::core_sampler::cpu_time_ns;
 use super::counters::DriverCounters;
 use super::machine::Machine;
@@ -76,6 +77,8 @@ pub struct Inner {
     pub gate: Option<GateHandle>,
     /// Leads to the helper thread, until the shard ends.
     helper: Option<Sender<Task>>,
+    /// Leads to the thread of the bucket, until the shard ends.
+    pub bucket: Option<BucketHandle>,
     audit: Arc<AuditLog>,
     pub connections: Connections,
     pub readiness: Rc<Readiness>,
@@ -133,6 +136,7 @@ impl Core {
                 ciphertext: Box::new([0; CIPHERTEXT_BYTES]),
                 gate,
                 helper: Some(helper),
+                bucket: None,
                 audit,
                 connections: Connections::default(),
                 readiness,
@@ -295,11 +299,9 @@ impl Inner {
             Effect::Audit(event) => self.audit.record(*event),
             Effect::Disk { op, order } => self.disks.push(now.monotonic, op, order),
             Effect::Bucket(pending) => {
-                use corelog_base::io::bucket::{BucketError, BucketErrorKind};
-                let error =
-                    BucketError::new(BucketErrorKind::Unavailable, pending.order.name(), "");
-                self.pending
-                    .push_back(Event::Bucket { op: pending.op, result: Box::new(Err(error)) });
+                if let Some(bucket) = &self.bucket {
+                    bucket.submit(*pending);
+                }
             }
             Effect::Offload(task) => {
                 if let Some(helper) = &self.helper {
@@ -363,6 +365,7 @@ impl Inner {
         self.lifecycle.set(Life::Dead);
         self.disks.clear_queue();
         self.helper = None;
+        self.bucket = None;
         self.stop_accepting();
         self.preambles.wake_all();
         self.mailbox.on_signal();

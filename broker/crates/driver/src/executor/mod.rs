@@ -2,6 +2,7 @@
 //!
 //! Start reading at `core`, which has the loop. `tasks` feed it with events.
 
+pub(crate) mod bucket;
 pub(crate) mod clock;
 pub(crate) mod command;
 pub(crate) mod core;

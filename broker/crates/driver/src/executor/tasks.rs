@@ -14,6 +14,7 @@ use corelog_runtime::{
 };
 use corelog_shard::event::Event;
 
+use super::bucket::BucketHandle;
 use super::command::{Command, CommandReceiver, ShardReport};
 use super::core::{Core, Inner, Life};
 use super::core_sampler::sample_loop;
@@ -65,6 +66,7 @@ pub struct Setup {
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
     pub helper: Helper,
+    pub bucket: BucketHandle,
     pub accept_config: AcceptConfig,
     pub listener_names: ListenerNames,
     pub gate: Option<GateHandle>,
@@ -117,7 +119,10 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         setup.helper.tasks,
         setup.audit,
     );
-    core.with(|inner| inner.listener_names = setup.listener_names);
+    core.with(|inner| {
+        inner.listener_names = setup.listener_names;
+        inner.bucket = Some(setup.bucket);
+    });
 
     workers::spawn_workers(&core);
     let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));
@@ -208,6 +213,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
             assert!(!has_panicked, "a task of the helper thread has panicked");
             core.deliver(Event::Offloaded);
         }
+        Command::BucketDone(op, result) => core.deliver(Event::Bucket { op, result }),
         Command::Rejected(count) => core.with(|inner| inner.counters.preambles_refused += count),
         Command::TrustChanged(keyring) => {
             spawn(close_distrusted(Rc::clone(core), keyring));

@@ -226,7 +226,7 @@ pub fn reason_of(topic: Topic) -> FatalReason {
 }
 
 /// Creates a data directory if it does not exist, and returns its absolute path.
-fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
+pub fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
     identity::make_private_folder(path)
         .and_then(|()| path.canonicalize())
         .map_err(|error| StartError::directory(path, "make data directory", error))

@@ -93,6 +93,8 @@ pub enum StartError {
     MetadataDiskMissing { disk: u16 },
     #[error("`corelogd recover` was interrupted in {path}: run it again.")]
     RecoveryUnfinished { path: PathBuf },
+    #[error("`corelogd restore` has not finished in {path}: run it again, or empty the directory.")]
+    RestoreUnfinished { path: PathBuf },
     #[error(
         "Data directory {path} has an identity, but its folders `lanes` and `manifests` are gone: put them back. \
          To give all data up, empty the directory; a broker of a cluster then copies its data again."
@@ -161,6 +163,7 @@ impl StartError {
             | Self::DataGone { .. }
             | Self::MetadataGone { .. }
             | Self::RecoveryUnfinished { .. }
+            | Self::RestoreUnfinished { .. }
             | Self::NotMounted { .. } => FatalReason::Directory,
             Self::Runtime { .. } => FatalReason::Runtime,
         }

@@ -209,8 +209,8 @@ impl LaneRestore {
         self.state.partitions.binary_search_by_key(&partition.0, |image| image.partition)
     }
 
-    /// Adds a batch behind the cut, as if the lane had appended it.
-    pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) {
+    /// Adds a batch behind the cut, as if the lane had appended it. Returns its base offset.
+    pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) -> Offset {
         let at = self.position_of(partition).unwrap_or_else(|at| {
             let new =
                 PartitionImage { partition: partition.0, deleted: 0, log_start: 0, next_offset: 0 };
@@ -222,6 +222,7 @@ impl LaneRestore {
         let base_offset = Offset(*next_offset);
         *next_offset += u64::from(record_count);
         self.push(EntryKind::Batch, partition, base_offset, record_count, batch);
+        base_offset
     }
 
     fn push(

@@ -75,6 +75,7 @@ const PURE_CRATES: &[&str] = &[
     "crates/kafka",
     "crates/log",
     "crates/replica",
+    "crates/restore",
     "crates/shard",
     "testing/sim",
     "testing/testkit",

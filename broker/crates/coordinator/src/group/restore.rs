@@ -1,0 +1,58 @@
+//! The changes that a restore makes to the groups of its point. `restore/src/journals.rs` has the reasons.
+
+use std::sync::Arc;
+
+use corelog_api::Subject;
+use corelog_base::account::Ledger;
+use corelog_base::io::time::{Monotonic, Now, Wall};
+use corelog_controller::State;
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
+use corelog_protocol::message::CommittedOffset;
+
+use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
+
+impl Coordinator {
+    /// Removes all members, and cuts each offset back to the end of its partition. Returns the number of such offsets.
+    ///
+    /// The groups count as used at `now`, so that the time since the point expires no offsets.
+    pub fn mend_restored(
+        &mut self,
+        metadata: &State,
+        now: Wall,
+        journal: &mut Journal,
+        end_of: impl Fn(PartitionId) -> Offset,
+    ) -> usize {
+        let settings = GroupSettings::default();
+        let cx = Context {
+            now: Now { monotonic: Monotonic(0), wall: now },
+            metadata,
+            settings,
+            interval: settings.interval(0),
+            stored: Ledger::new(0),
+            may_grow: false,
+            classic_bytes_max: 0,
+            budget: WorkBudget::default(),
+            is_wall_trusted: false,
+            connection: None,
+            subject: &Subject::UNSECURED,
+        };
+        self.recover_from_loss(&cx, journal);
+
+        let mut count = 0;
+        for (name, group) in &self.groups {
+            for committed in group.offsets.values() {
+                let end = end_of(committed.partition);
+                if committed.offset > end && !metadata.is_deleted(committed.partition) {
+                    let cut = CommittedOffset {
+                        offset: end,
+                        leader_epoch: Epoch(0),
+                        ..CommittedOffset::clone(committed)
+                    };
+                    journal.push(name, Record::Offset(Arc::new(cut)));
+                    count += 1;
+                }
+            }
+        }
+        count
+    }
+}

@@ -1,0 +1,257 @@
+//! `corelogd restore`: the files and the bucket of a restore. The crate `restore` takes all decisions.
+//!
+//! Each directory has the file `restore.unfinished` until all is durable. A broker refuses such a directory, and a repeated
+//! restore empties it. The result is that of `corelogd recover`: a single broker, with an image for its first start.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use corelog_base::io::bucket::{BucketErrorKind, BucketResult};
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
+use corelog_bucket::{Location, Worker};
+use corelog_history::point::{self, ListedPoint};
+use corelog_history::{Bucket, PendingOrder};
+use corelog_protocol::ids::{ClusterId, Incarnation};
+use corelog_protocol::message::DISKS_MAX;
+use corelog_restore::{Mode, Output, PointChoice, Progress, Request, Restored, RestoredFile};
+
+use super::identity::{self, Identity, Origin, STANDALONE};
+use super::recover::{METADATA_FILE, write_durably};
+use crate::broker::random_u128;
+use crate::config::ConfigError;
+use crate::process::start::{lock, make_directory};
+use crate::process::start_error::StartError;
+
+pub const UNFINISHED_FILE: &str = "restore.unfinished";
+
+/// A restore takes many orders, and must not begin again because one has failed.
+const RETRIES_MAX: usize = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The operator's choices. [`Request`] explains them.
+#[derive(Clone, Debug)]
+pub struct Restore {
+    pub url: String,
+    /// The first one gets the metadata.
+    pub directories: Vec<PathBuf>,
+    pub point: PointChoice,
+    pub topic: Option<String>,
+    pub mode: Mode,
+    pub accepts_loss: bool,
+}
+
+struct Files<'a> {
+    directories: &'a [PathBuf],
+    on_progress: &'a mut dyn FnMut(Progress),
+}
+
+impl Restore {
+    /// Fills the directories. Can be repeated after a crash or an error.
+    ///
+    /// # Errors
+    /// A directory is not empty or cannot be written, or the restore refuses or fails.
+    pub fn run(&self, mut on_progress: impl FnMut(Progress)) -> Result<Restored, StartError> {
+        check_url(&self.url, &self.directories)?;
+        if !(1..=DISKS_MAX).contains(&self.directories.len()) {
+            return Err(
+                ConfigError(format!("Name 1 to {DISKS_MAX} empty data directories.")).into()
+            );
+        }
+
+        let directories = self.directories.iter().map(|path| make_directory(path));
+        let directories = directories.collect::<Result<Vec<_>, _>>()?;
+        let _locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
+        begin(&directories)?;
+
+        let request = Request {
+            url: self.url.as_str().into(),
+            point: self.point,
+            topic: self.topic.clone(),
+            mode: self.mode,
+            accepts_loss: self.accepts_loss,
+            cluster: ClusterId(random_u128()),
+            incarnation: Incarnation(random_u128() as u64),
+            directory_count: directories.len() as u16,
+            now: Wall(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64),
+            seed: random_u128() as u64,
+        };
+        let mut files = Files { directories: &directories, on_progress: &mut on_progress };
+        let bucket = Bucket::new(0);
+        let restored = run(&bucket, corelog_restore::restore(&bucket, &request, &mut files));
+        let restored =
+            restored.map_err(|error| StartError::Runtime { sentence: error.to_string() })?;
+
+        finish(&directories, &request, &restored)?;
+        Ok(restored)
+    }
+}
+
+/// The restore points of a bucket, the oldest first.
+///
+/// # Errors
+/// The URL is wrong, or the bucket fails.
+pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
+    check_url(url, &[])?;
+    let bucket = Bucket::new(0).at(url);
+
+    let listed = run(&bucket, point::list(&bucket));
+    listed.map_err(|error| StartError::Runtime {
+        sentence: format!("Cannot list the restore points: {error}."),
+    })
+}
+
+fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
+    let checked = Location::parse(url).and_then(|location| location.check_apart_from(directories));
+    checked.map_err(|error| ConfigError(format!("Cannot use the bucket: {error}.")))
+}
+
+/// Runs work on the bucket to its end.
+fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
+    let worker = Worker::new(Vec::new(), || {});
+    let copy = |pending: &PendingOrder| (pending.url.clone(), pending.order.clone());
+    let has_failed = |result: &BucketResult| {
+        result.as_ref().is_err_and(|error| error.kind == BucketErrorKind::Unavailable)
+    };
+
+    bucket.run(work, |orders| {
+        let mut results = worker.execute_all(orders.iter().map(copy));
+        for _ in 0..RETRIES_MAX {
+            let failed: Vec<usize> =
+                (0..results.len()).filter(|at| has_failed(&results[*at])).collect();
+            if failed.is_empty() {
+                break;
+            }
+
+            std::thread::sleep(RETRY_PAUSE);
+            let repeated = worker.execute_all(failed.iter().map(|at| copy(&orders[*at])));
+            failed.into_iter().zip(repeated).for_each(|(at, result)| results[at] = result);
+        }
+        results
+    })
+}
+
+/// Marks the directories as unfinished, and removes what an earlier attempt has left.
+fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
+    let is_marked = |directory: &Path| directory.join(UNFINISHED_FILE).exists();
+    let broker_of = |directory: &Path| Some(identity::read(directory).ok()??.broker);
+
+    // An attempt may have ended while it removed the marks. That of the first directory goes last.
+    let unfinished = broker_of(&directories[0]).filter(|_| is_marked(&directories[0]));
+    for directory in directories {
+        let is_own =
+            is_marked(directory) || unfinished.is_some() && broker_of(directory) == unfinished;
+        let entries = entries_of(directory)
+            .map_err(|error| StartError::directory(directory, "read", error))?;
+        if !is_own && !entries.is_empty() {
+            let sentence =
+                format!("{} is not empty: restore into new data directories.", directory.display());
+            return Err(ConfigError(sentence).into());
+        }
+    }
+
+    let failed = |directory: &Path, error| StartError::directory(directory, "prepare", error);
+    for directory in directories {
+        let marked = File::create(directory.join(UNFINISHED_FILE))
+            .and_then(|_| File::open(directory)?.sync_all());
+        marked.map_err(|error| failed(directory, error))?;
+    }
+    directories
+        .iter()
+        .try_for_each(|directory| clear(directory).map_err(|error| failed(directory, error)))
+}
+
+/// The entries of a directory, without the one that a new file system has.
+fn entries_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths =
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| !path.ends_with("lost+found"));
+    Ok(paths)
+}
+
+/// Removes only what a restore writes. The operator may have put other files there since the last attempt.
+fn clear(directory: &Path) -> io::Result<()> {
+    let unless_missing = |result: io::Result<()>| match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    };
+    for file in [identity::FILE, METADATA_FILE] {
+        unless_missing(fs::remove_file(directory.join(file)))?;
+    }
+    identity::FOLDERS
+        .iter()
+        .try_for_each(|folder| unless_missing(fs::remove_dir_all(directory.join(folder))))
+}
+
+fn finish(
+    directories: &[PathBuf],
+    request: &Request,
+    restored: &Restored,
+) -> Result<(), StartError> {
+    let holder = &directories[0];
+    write_durably(&holder.join(METADATA_FILE), &restored.metadata.image())
+        .map_err(|error| StartError::directory(holder, "write the metadata to", error))?;
+
+    let first = Identity {
+        cluster: request.cluster,
+        broker: random_u128(),
+        incarnation: request.incarnation,
+        directory_index: 0,
+        directory_count: request.directory_count,
+        age: 1,
+        number: STANDALONE,
+        // Without a key, the broker would serve the records to anybody.
+        is_secured: restored.metadata.access().is_initialized(),
+        files_cluster: request.cluster,
+        generation: 1,
+        metadata_directory: DirectoryId(0),
+        in_use: (0..request.directory_count).map(|number| number as u8).collect(),
+        address: 0,
+        origin: Origin::Original,
+    };
+    for (directory_index, directory) in (0..).zip(directories) {
+        identity::write(directory, None, &Identity { directory_index, ..first })?;
+    }
+
+    for directory in directories.iter().rev() {
+        let removed = fs::remove_file(directory.join(UNFINISHED_FILE))
+            .and_then(|()| File::open(directory)?.sync_all());
+        removed.map_err(|error| StartError::directory(directory, "finish", error))?;
+    }
+    Ok(())
+}
+
+impl Output for Files<'_> {
+    fn write(&mut self, directory: DirectoryId, file: RestoredFile) -> Result<(), String> {
+        let directory = &self.directories[usize::from(directory.0)];
+        let path = directory.join(&*file.path);
+
+        let write = || {
+            identity::make_private_folder(path.parent().unwrap_or(directory))?;
+            let mut segment = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(identity::FILE_MODE)
+                .open(&path)?;
+            segment.write_all(&file.content)?;
+            segment.sync_all()?;
+
+            let mut folders =
+                path.ancestors().skip(1).take_while(|folder| folder.starts_with(directory));
+            folders.try_for_each(|folder| File::open(folder)?.sync_all())
+        };
+        write().map_err(|error: io::Error| {
+            format!(
+                "Cannot write {} ({error}): make room or add a directory, and run this again.",
+                path.display()
+            )
+        })
+    }
+
+    fn on_progress(&mut self, progress: Progress) {
+        (self.on_progress)(progress);
+    }
+}

@@ -1,0 +1,152 @@
+//! Mends the journals of groups and transactions, whose clients may have outlived the old cluster.
+//!
+//! Those clients know of a future that the point lacks. So the restore replays each journal, and appends to it:
+//!
+//! - Each transactional id fences its producer, which could otherwise commit the half of a transaction that the point has.
+//! - Each group loses its members, which could otherwise commit offsets that new records will get.
+//! - A committed offset behind its partition's end goes back to that end. The lanes are not cut at the same instant.
+//!
+//! A queue needs nothing: its state lies in the lane of its records.
+
+use std::collections::BTreeMap;
+
+use corelog_base::account::Ledger;
+use corelog_base::codec::DecodeError;
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::State;
+use corelog_coordinator::journal::{Journal, JournalRecord, decode_batch};
+use corelog_coordinator::{group, transaction};
+use corelog_log::{LaneRestore, PartitionBounds};
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
+
+use crate::RestoreError;
+
+/// Size of an appended batch. The longest record fits.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
+/// The changes that a restore has made to its point.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Mended {
+    pub fenced_ids: usize,
+    /// The transactions that were open at the point. The broker aborts them when it starts.
+    pub open_transactions: usize,
+    pub offsets_cut_back: usize,
+}
+
+#[derive(Debug)]
+pub struct Journals<'a> {
+    metadata: &'a State,
+    partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
+    now: Wall,
+    stored: Ledger,
+    /// The homes in the lane that is being copied.
+    groups: BTreeMap<PartitionId, group::Coordinator>,
+    transactions: BTreeMap<PartitionId, transaction::Coordinator>,
+    unreadable: Option<PartitionId>,
+    mended: Mended,
+}
+
+impl<'a> Journals<'a> {
+    pub fn new(
+        metadata: &'a State,
+        partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
+        now: Wall,
+    ) -> Self {
+        let (groups, transactions, unreadable, mended) = Default::default();
+        let stored = Ledger::new(u32::MAX as usize);
+        Self { metadata, partitions, now, stored, groups, transactions, unreadable, mended }
+    }
+
+    /// Takes any batch of a lane, in the order of the log.
+    pub fn replay(&mut self, header: &EntryHeader, body: &[u8]) {
+        let partition = header.partition;
+        let Some(topic) = self.metadata.topic_of(partition) else { return };
+        let log_start =
+            self.partitions.get(&partition).map_or(Offset(0), |bounds| bounds.log_start);
+        let skipped = log_start.0.saturating_sub(header.base_offset.0) as usize;
+
+        let replayed = match &*topic.name {
+            GROUPS_TOPIC => {
+                let home = self.groups.entry(partition).or_default();
+                each_record(body, skipped, |name, record| {
+                    home.apply_committed(&self.stored, name, &record)
+                })
+            }
+            TRANSACTIONS_TOPIC => {
+                let home = self.transactions.entry(partition).or_default();
+                each_record(body, skipped, |name, record| home.apply_committed(name, record))
+            }
+            _ => Ok(()),
+        };
+        if replayed.is_err() {
+            self.unreadable = Some(partition);
+        }
+    }
+
+    /// Appends to the journals that were replayed since the last call. They are those of this lane.
+    pub fn mend(&mut self, lane: &mut LaneRestore) -> Result<(), RestoreError> {
+        if let Some(partition) = self.unreadable {
+            return Err(RestoreError::UnknownRecord(partition));
+        }
+        let end_of = |partition| {
+            self.partitions.get(&partition).map_or(Offset(0), |bounds| bounds.next_offset)
+        };
+
+        for (partition, mut home) in std::mem::take(&mut self.groups) {
+            let mut journal = Journal::default();
+            journal.start_at(end_of(partition));
+            self.mended.offsets_cut_back +=
+                home.mend_restored(self.metadata, self.now, &mut journal, end_of);
+            append(lane, partition, journal, self.now);
+        }
+
+        for (partition, home) in std::mem::take(&mut self.transactions) {
+            if is_planted(Bug::RestoreKeepsProducer) {
+                continue;
+            }
+            let mut journal = Journal::default();
+            journal.start_at(end_of(partition));
+            self.mended.fenced_ids += home.id_count();
+            self.mended.open_transactions += home.fence_restored(&mut journal);
+            append(lane, partition, journal, self.now);
+        }
+        Ok(())
+    }
+
+    pub fn mended(&self) -> Mended {
+        self.mended
+    }
+}
+
+/// `skipped`: the records of the batch that lie before the log start.
+fn each_record<R: JournalRecord>(
+    body: &[u8],
+    skipped: usize,
+    mut apply: impl FnMut(&str, R),
+) -> Result<(), DecodeError> {
+    let batch = BatchView::parse(body).map_err(|_| DecodeError)?;
+    for decoded in decode_batch(&batch).skip(skipped) {
+        let (name, record) = decoded?;
+        apply(name, record);
+    }
+    Ok(())
+}
+
+fn append(
+    lane: &mut LaneRestore,
+    partition: PartitionId,
+    mut journal: Journal<impl JournalRecord>,
+    now: Wall,
+) {
+    while journal.backlog() > 0 {
+        let mut batch = journal.next_batch(now, BATCH_BYTES_MAX);
+        assert!(batch.record_count() > 0, "each record fits a batch");
+
+        let base_offset = lane.append(partition, batch.record_count(), batch.finish().to_vec());
+        journal.on_appended(&batch, base_offset);
+    }
+}

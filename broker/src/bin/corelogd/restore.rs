@@ -1,0 +1,180 @@
+//! `corelogd restore`: its options, its progress and its report.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytesize::ByteSize;
+use corelog_base::io::time::Wall;
+use corelog_broker::StartError;
+use corelog_broker::restore::{
+    Mended, Mode, PointChoice, Progress, Restore, Restored, describe_defects, list_points,
+};
+use corelog_controller::topic::{Topic, is_internal_name};
+
+use crate::say;
+
+/// Topics in the report, and partitions of each.
+const TOPICS_MAX: usize = 20;
+const PARTITIONS_MAX: usize = 12;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args)]
+pub struct RestoreArguments {
+    /// The bucket, such as s3://company/corelog or file:///mnt/archive. Credentials come from the environment.
+    url: String,
+    /// Empty data directory for the new broker. Repeat the option for several disks.
+    #[arg(long, value_name = "DIRECTORY", required_unless_present = "list")]
+    data: Vec<PathBuf>,
+    /// Only lists the restore points.
+    #[arg(long, conflicts_with_all = ["data", "point", "read_only", "take_over"])]
+    list: bool,
+    /// The id of a point, or a time in UTC such as 2026-05-01T14:00:00Z for the last point up to it. Default: the newest.
+    #[arg(long, value_name = "ID|TIME", value_parser = parse_point)]
+    point: Option<PointChoice>,
+    /// For a drill, or to get a topic back: the new broker never writes to the bucket, and its owner goes on.
+    #[arg(long)]
+    read_only: bool,
+    /// Chooses the last point that has this topic, and lifts the topic's retention.
+    #[arg(long, value_name = "NAME", requires = "read_only")]
+    topic: Option<String>,
+    /// Takes the bucket although its cluster has made a point within the last 15 minutes. That cluster stops uploading.
+    #[arg(long, conflicts_with = "read_only")]
+    take_over: bool,
+    /// Goes on although objects with old records are missing.
+    #[arg(long)]
+    accept_lost_objects: bool,
+}
+
+fn parse_point(text: &str) -> Result<PointChoice, &'static str> {
+    if let Ok(id) = text.parse() {
+        return Ok(PointChoice::Exactly(id));
+    }
+
+    let time = humantime::parse_rfc3339_weak(text)
+        .ok()
+        .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let time =
+        time.ok_or("give an id from --list, such as 1-42, or a time such as 2026-05-01T14:00:00Z")?;
+    Ok(PointChoice::NotAfter(Wall(time.as_millis() as i64)))
+}
+
+fn format_time(time: Wall) -> String {
+    /// The last time that the format has, in the year 9999.
+    const MS_MAX: i64 = 253_402_300_799_999;
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time.0.clamp(0, MS_MAX) as u64);
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
+    if arguments.list {
+        let points = list_points(&arguments.url)?;
+        say(if points.is_empty() {
+            "The bucket has no restore point."
+        } else {
+            "POINT         STORED"
+        });
+        for point in points {
+            say(&format!("{:<13} {}", point.id.to_string(), format_time(point.written_at)));
+        }
+        return Ok(());
+    }
+
+    let restore = Restore {
+        url: arguments.url.clone(),
+        directories: arguments.data.clone(),
+        point: arguments.point.unwrap_or(PointChoice::Newest),
+        topic: arguments.topic.clone(),
+        mode: if arguments.read_only {
+            Mode::ReadOnly
+        } else {
+            Mode::Owner { takes_over: arguments.take_over }
+        },
+        accepts_loss: arguments.accept_lost_objects,
+    };
+    let mut shown_at = Instant::now();
+    let restored = restore.run(|progress| match progress {
+        Progress::Claimed { generation } => {
+            eprintln!("Claimed the bucket, as generation {generation}. Its former owner stops uploading and deleting.");
+        }
+        Progress::Chosen { point, .. } => eprintln!("Looking up the objects of point {point}."),
+        Progress::Copied { lanes, lane_count, bytes, bytes_max } => {
+            if lanes == lane_count || shown_at.elapsed() >= PROGRESS_INTERVAL {
+                eprintln!("Copied {lanes} of {lane_count} lanes, {} of {}.", ByteSize(bytes), ByteSize(bytes_max));
+                shown_at = Instant::now();
+            }
+        }
+    })?;
+
+    say(&report(&restored, restore.topic.as_deref()));
+    say(&next_steps(&restore, &restored));
+    Ok(())
+}
+
+fn report(restored: &Restored, only: Option<&str>) -> String {
+    let (point, time) = (restored.point, format_time(restored.time));
+    let mut lines = vec![format!(
+        "Restored point {point} of {time}. The partitions end before these offsets:\n"
+    )];
+
+    let is_wanted =
+        |topic: &Topic| only.map_or(!is_internal_name(&topic.name), |only| *topic.name == *only);
+    let mut topics: Vec<_> =
+        restored.metadata.topics().values().filter(|topic| is_wanted(topic)).collect();
+    topics.sort_by_key(|topic| &topic.name);
+    for topic in topics.iter().take(TOPICS_MAX) {
+        let end_of = |(id, _)| {
+            restored.partitions.get(&id).map_or(0, |bounds| bounds.next_offset.0).to_string()
+        };
+        let ends: Vec<String> = topic.partitions().take(PARTITIONS_MAX).map(end_of).collect();
+        let more = if topic.settings.partitions as usize > PARTITIONS_MAX { ", ..." } else { "" };
+        lines.push(format!("  {}: {}{more}", topic.name, ends.join(", ")));
+    }
+    if topics.len() > TOPICS_MAX {
+        lines.push(format!(
+            "  and {} more topics, which `corelog topic list` shows",
+            topics.len() - TOPICS_MAX
+        ));
+    }
+
+    let Mended { fenced_ids, open_transactions, offsets_cut_back } = restored.mended;
+    lines.push(format!(
+        "\nOpen transactions that abort: {open_transactions}. Fenced transactional ids: {fenced_ids}. Offsets of \
+         groups that were cut back to an end: {offsets_cut_back}."
+    ));
+    if !restored.defects.is_empty() {
+        let list = describe_defects(&restored.defects, &restored.metadata);
+        lines.push(format!("Readers get an error for the records of these objects:\n{list}"));
+    }
+    lines.join("\n")
+}
+
+fn next_steps(restore: &Restore, restored: &Restored) -> String {
+    let data: String =
+        restore.directories.iter().map(|path| format!(" --data {}", path.display())).collect();
+    let key = match restored.metadata.access().is_initialized() {
+        true => {
+            "\n   It needs `security.key`. Deleted users, old passwords and revoked rights are valid again:\n   \
+             review `corelog user list` and `corelog acl list` before you let clients in."
+        }
+        false => "",
+    };
+    let start = format!(
+        "\nThe directories belong to a single broker with a new cluster id. Old records stay in the bucket.\n\
+         1. Start it without the table [cluster], and with the bucket's credentials: corelogd{data}{key}"
+    );
+
+    match restore.mode {
+        Mode::ReadOnly => format!(
+            "{start}\n   Beside another broker, also give it --listen, --kafka-listen and CORELOG_ADMIN_LISTEN.\n\
+             2. It only reads the bucket, whose owner deletes the objects of expired points. For long work, run\n   \
+             `corelog bucket hold` on the owner.\n\
+             3. `corelog topic copy` takes a topic from it to the owner."
+        ),
+        Mode::Owner { .. } => format!(
+            "{start}\n\
+             2. Keep the old brokers stopped, and restart all clients. Everything after the point is lost, and new\n   \
+             records get those offsets again.\n\
+             3. Each lane has one copy. Get more with `corelogd add-brokers`."
+        ),
+    }
+}
