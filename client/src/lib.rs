@@ -19,6 +19,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+pub mod bucket;
 mod clock;
 pub mod cluster;
 pub mod engine;

@@ -92,7 +92,7 @@ fn settings_of(topic: &Topic, view: &View) -> topic::Topic {
         cleanup: topic.settings.cleanup,
     };
     let configs = topic.configs.iter().map(|(key, value)| (key.name().into(), value.into()));
-    topic::Topic::of(topic.id, &topic.name, settings, configs.collect())
+    topic::Topic::of(topic.id, &topic.name, settings, configs.collect(), view.state().owns_bucket())
 }
 
 #[derive(Default, Deserialize, JsonSchema)]

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod bucket;
 pub mod causes;
 pub mod clients;
 pub mod cluster;
@@ -69,6 +70,12 @@ pub const OPERATIONS: &[Route] = &[
     Route::report::<cluster::ShowHealing>("cluster/healing/status"),
     Route::change::<cluster::PauseHealing>("cluster/healing/pause"),
     Route::change::<cluster::ResumeHealing>("cluster/healing/resume"),
+    Route::report::<bucket::ShowBucket>("bucket/status"),
+    Route::change::<bucket::AttachBucket>("bucket/attach"),
+    Route::change::<bucket::DetachBucket>("bucket/detach"),
+    Route::change::<bucket::TakePoint>("bucket/checkpoint"),
+    Route::change::<bucket::HoldBucket>("bucket/hold"),
+    Route::change::<bucket::VerifyBucket>("bucket/verify"),
     Route::report::<access::ListUsers>("user/list"),
     Route::report::<access::ListRules>("acl/list"),
     Route::report::<quota::ListQuotas>("quota/list"),

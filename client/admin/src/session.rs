@@ -19,6 +19,7 @@ pub struct Session {
     credentials: Builder,
     warnings: Mutex<Vec<String>>,
     deadline: Option<Instant>,
+    show_progress: fn(&str),
 }
 
 /// The replies of the brokers that have answered, and the error of one that has not.
@@ -30,12 +31,29 @@ pub struct Answers<T> {
 impl Session {
     pub fn new(client: Client, credentials: Builder, timeout: Duration) -> Self {
         let admin = client.admin().timeout(timeout);
-        Self { client, admin, timeout, credentials, warnings: Mutex::default(), deadline: None }
+        Self {
+            client,
+            admin,
+            timeout,
+            credentials,
+            warnings: Mutex::default(),
+            deadline: None,
+            show_progress: |_| {},
+        }
     }
 
     /// Limits the operations that send a request for each partition or job. By default they take as long as they need.
     pub fn with_time_max(self, time_max: Duration) -> Self {
         Self { deadline: Instant::now().checked_add(time_max), ..self }
+    }
+
+    /// Lets long operations tell their progress, line by line. By default they are silent.
+    pub fn with_progress(self, show_progress: fn(&str)) -> Self {
+        Self { show_progress, ..self }
+    }
+
+    pub(crate) fn show_progress(&self, line: &str) {
+        (self.show_progress)(line);
     }
 
     pub(crate) fn time_left(&self) -> Duration {

@@ -81,6 +81,11 @@ pub enum Command {
         #[command(subcommand)]
         command: ClusterCommand,
     },
+    /// Keep old records and restore points in S3 or in a directory.
+    Bucket {
+        #[command(subcommand)]
+        command: crate::bucket::BucketCommand,
+    },
     /// Add, list and delete the users of a secured cluster, and change their passwords.
     User {
         #[command(subcommand)]

@@ -10,7 +10,7 @@ use corelog_admin::Session;
 use corelog_keys::{ClusterKey, Identity, KeyHolder};
 
 use crate::failure::{ADDRESS_FIX, Exit, Failure, PROFILE_FIX, Result, warn};
-use crate::output::Output;
+use crate::output::{Output, show_progress};
 
 #[derive(Clone)]
 pub struct Context {
@@ -61,6 +61,7 @@ impl Context {
         work: impl FnOnce(&Session) -> corelog_admin::Result<T>,
     ) -> Result<T> {
         let session = self.session()?;
+        let session = if output.json { session } else { session.with_progress(show_progress) };
         let result = work(&session);
         for warning in session.take_warnings() {
             output.warn(warning);

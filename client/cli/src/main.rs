@@ -7,6 +7,7 @@
 mod access;
 mod arguments;
 mod audit;
+mod bucket;
 mod clients;
 mod cluster;
 mod consume;
@@ -96,6 +97,7 @@ fn dispatch(context: &Context, output: &mut Output, command: Command) -> Result<
         Command::WhySlow(command) => why_slow::run(context, output, &command)?,
         Command::Cleaner { action } => space::cleaner(context, output, action)?,
         Command::Cluster { command } => cluster::run(context, output, command)?,
+        Command::Bucket { command } => bucket::run(runner, &command)?,
         Command::User { command } => access::user(context, output, command)?,
         Command::Grant(change) => access::grant(context, output, &change)?,
         Command::Revoke(change) => access::revoke(context, output, &change)?,

@@ -100,11 +100,15 @@ impl Output {
 impl Progress {
     pub fn say(&mut self, line: String) {
         if !self.is_quiet && line != self.last_line {
-            // The work continues even if stderr is closed.
-            let _ = writeln!(io::stderr(), "{line}");
+            show_progress(&line);
             self.last_line = line;
         }
     }
+}
+
+/// Prints a line on stderr. The work continues even if stderr is closed.
+pub fn show_progress(line: &str) {
+    let _ = writeln!(io::stderr(), "{}", line.replace(is_deceptive, "?"));
 }
 
 /// The cells of one row of a table, from values of any types that can be displayed.

@@ -12,6 +12,7 @@ use crate::access::{
     AccessChangeReply, AccessDecision, AccessEdit, AccessQuestion, DiskQuotaUse, Membership, Quota,
     QuotaEntity, QuotaKind, Rule, UserInfo,
 };
+use crate::bucket::{BucketOperate, BucketStatusReply};
 use crate::cluster::{
     ClusterStatusReply, HealthReply, NoPlan, Operation, Standing, bytes_left, standing,
 };
@@ -105,6 +106,8 @@ impl Admin {
         list_clients(filter: &str) -> crate::ClientListReply;
         cluster() -> ClusterStatusReply;
         health() -> HealthReply;
+        bucket() -> BucketStatusReply;
+        operate_bucket(request: BucketOperate) -> u64;
         check(operation: &Operation) -> ();
         operate(operation: &Operation) -> u64;
         create_user(name: &str, password: &str, edits: &[AccessEdit]) -> AccessChangeReply;
@@ -135,6 +138,7 @@ impl Admin {
         queue_settings(topic: &str, queue: &str) -> QueueSettings;
         list_queues(topic: &str) -> Vec<String>;
         describe_queue(topic: &str, queue: &str, oldest: u32) -> Vec<QueueStatus>;
+        unfinished_jobs(topic: &str, queue: &str, partition: u32) -> Vec<Range<Offset>>;
         release_jobs(topic: &str, queue: &str, partition: u32, offsets: Range<Offset>) -> u64;
         cancel_jobs(topic: &str, queue: &str, partition: u32, offsets: Range<Offset>) -> u64;
         purge_queue(topic: &str, queue: &str) -> u64;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_protocol::message::{
-    CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus, Health, Operate,
-    SlowRequests, SlowRequestsReply, Space, Status, TopicAlter, TopicCreate, TopicDelete,
+    BucketStatus, CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus, Health,
+    Operate, SlowRequests, SlowRequestsReply, Space, Status, TopicAlter, TopicCreate, TopicDelete,
     TopicDescribe,
 };
 
 use super::{Completion, Inner};
+use crate::bucket::{BucketAction, BucketOperate, BucketStatusReply, check_bucket_url};
 use crate::cluster::{ClusterStatusReply, HealthReply, Operation};
 use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, Position};
 use crate::error::WRONG_KIND;
@@ -362,6 +363,26 @@ impl AsyncAdmin {
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn health(&self) -> Result<HealthReply, Error> {
         self.call(Health).await
+    }
+
+    /// Returns the state of the cluster's bucket, as known to the broker that answers. Needs no quorum.
+    ///
+    /// # Errors
+    /// A refusal by the broker, or the reason for which no broker could be asked.
+    pub async fn bucket(&self) -> Result<BucketStatusReply, Error> {
+        self.call(BucketStatus).await
+    }
+
+    /// Begins some work on the bucket, and returns the version of the metadata that has the request. The module
+    /// [`bucket`](crate::bucket) has an example.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for a URL with credentials or of an unknown kind. Otherwise as [`Self::bucket`].
+    pub async fn operate_bucket(&self, request: BucketOperate) -> Result<u64, Error> {
+        if request.action == BucketAction::Attach {
+            check_bucket_url(&request.url).map_err(Error::InvalidArgument)?;
+        }
+        Ok(self.call(request).await?.version)
     }
 
     /// Checks whether an operation is possible now. Changes nothing.

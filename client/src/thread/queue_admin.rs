@@ -124,6 +124,48 @@ impl AsyncAdmin {
         Ok(all)
     }
 
+    /// Returns the offsets that a queue has not finished in a partition, as ascending ranges. Offsets without a record may be
+    /// among them. If no worker has reached the partition yet, that is all offsets.
+    ///
+    /// # Errors
+    /// A refusal, or the reason for which the leader could not be asked.
+    pub async fn unfinished_jobs(
+        &self,
+        topic: &str,
+        queue: &str,
+        partition: u32,
+    ) -> Result<Vec<Range<Offset>>, Error> {
+        let mut ranges: Vec<Range<Offset>> = Vec::new();
+        loop {
+            let oldest_from = ranges.last().map_or(Offset(0), |range| range.end);
+            let request = QueueRequest::Describe(QueueDescribe {
+                queue: checked(queue)?,
+                oldest_max: QUEUE_RECORDS_MAX,
+                oldest_from,
+                ..QueueDescribe::default()
+            });
+            let Some(status) = self.ask_status(topic, partition, request).await?.pop() else {
+                return Ok(Vec::from([Offset(0)..Offset(u64::MAX)]));
+            };
+
+            for job in &status.oldest {
+                if job.offset < oldest_from {
+                    return Err(Error::Protocol(
+                        "the broker is too old to list all unfinished jobs",
+                    ));
+                }
+                let end = Offset(job.offset.0.saturating_add(1));
+                match ranges.last_mut() {
+                    Some(last) if last.end == job.offset => last.end = end,
+                    _ => ranges.push(job.offset..end),
+                }
+            }
+            if status.oldest.len() < QUEUE_RECORDS_MAX as usize {
+                return Ok(ranges);
+            }
+        }
+    }
+
     /// Makes the leased and retrying jobs with these offsets due at once. Returns their number. The delivery of a leased job
     /// does not count, and its worker can no longer answer it.
     ///

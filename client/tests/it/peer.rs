@@ -215,6 +215,7 @@ fn topic() -> TopicInfo {
         epoch: Epoch(1),
     };
     TopicInfo {
+        has_bucket: false,
         id: TopicId(1),
         name: "t".into(),
         configs: Vec::new(),

@@ -2466,6 +2466,7 @@ impl<'a> QueueDescribe<'a> {
   pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
   pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
   pub const VT_OLDEST_MAX: ::flatbuffers::VOffsetT = 8;
+  pub const VT_OLDEST_FROM: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2477,6 +2478,7 @@ impl<'a> QueueDescribe<'a> {
     args: &'args QueueDescribeArgs<'args>
   ) -> ::flatbuffers::WIPOffset<QueueDescribe<'bldr>> {
     let mut builder = QueueDescribeBuilder::new(_fbb);
+    builder.add_oldest_from(args.oldest_from);
     builder.add_oldest_max(args.oldest_max);
     if let Some(x) = args.queue { builder.add_queue(x); }
     builder.add_partition(args.partition);
@@ -2505,6 +2507,13 @@ impl<'a> QueueDescribe<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(QueueDescribe::VT_OLDEST_MAX, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn oldest_from(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QueueDescribe::VT_OLDEST_FROM, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for QueueDescribe<'_> {
@@ -2516,6 +2525,7 @@ impl ::flatbuffers::Verifiable for QueueDescribe<'_> {
      .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
      .visit_field::<u32>("oldest_max", Self::VT_OLDEST_MAX, false)?
+     .visit_field::<u64>("oldest_from", Self::VT_OLDEST_FROM, false)?
      .finish();
     Ok(())
   }
@@ -2524,6 +2534,7 @@ pub struct QueueDescribeArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub oldest_max: u32,
+    pub oldest_from: u64,
 }
 impl<'a> Default for QueueDescribeArgs<'a> {
   #[inline]
@@ -2532,6 +2543,7 @@ impl<'a> Default for QueueDescribeArgs<'a> {
       partition: 0,
       queue: None,
       oldest_max: 0,
+      oldest_from: 0,
     }
   }
 }
@@ -2554,6 +2566,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDescribeBuilder<'a, 'b, 
     self.fbb_.push_slot::<u32>(QueueDescribe::VT_OLDEST_MAX, oldest_max, 0);
   }
   #[inline]
+  pub fn add_oldest_from(&mut self, oldest_from: u64) {
+    self.fbb_.push_slot::<u64>(QueueDescribe::VT_OLDEST_FROM, oldest_from, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     QueueDescribeBuilder {
@@ -2574,6 +2590,7 @@ impl ::core::fmt::Debug for QueueDescribe<'_> {
       ds.field("partition", &self.partition());
       ds.field("queue", &self.queue());
       ds.field("oldest_max", &self.oldest_max());
+      ds.field("oldest_from", &self.oldest_from());
       ds.finish()
   }
 }

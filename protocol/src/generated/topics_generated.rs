@@ -1068,6 +1068,7 @@ impl<'a> TopicInfo<'a> {
   pub const VT_REPLICA_PLACES: ::flatbuffers::VOffsetT = 20;
   pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 22;
   pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
+  pub const VT_HAS_BUCKET: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1089,6 +1090,7 @@ impl<'a> TopicInfo<'a> {
     if let Some(x) = args.partitions { builder.add_partitions(x); }
     if let Some(x) = args.name { builder.add_name(x); }
     builder.add_id(args.id);
+    builder.add_has_bucket(args.has_bucket);
     builder.add_replicas(args.replicas);
     builder.finish()
   }
@@ -1171,6 +1173,13 @@ impl<'a> TopicInfo<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicInfo::VT_CONFIGS, None)}
   }
+  #[inline]
+  pub fn has_bucket(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopicInfo::VT_HAS_BUCKET, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
@@ -1190,6 +1199,7 @@ impl ::flatbuffers::Verifiable for TopicInfo<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaPlace>>>("replica_places", Self::VT_REPLICA_PLACES, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
+     .visit_field::<bool>("has_bucket", Self::VT_HAS_BUCKET, false)?
      .finish();
     Ok(())
   }
@@ -1206,6 +1216,7 @@ pub struct TopicInfoArgs<'a> {
     pub replica_places: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ReplicaPlace>>>,
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
     pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
+    pub has_bucket: bool,
 }
 impl<'a> Default for TopicInfoArgs<'a> {
   #[inline]
@@ -1222,6 +1233,7 @@ impl<'a> Default for TopicInfoArgs<'a> {
       replica_places: None,
       cleanup: None,
       configs: None,
+      has_bucket: false,
     }
   }
 }
@@ -1276,6 +1288,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_CONFIGS, configs);
   }
   #[inline]
+  pub fn add_has_bucket(&mut self, has_bucket: bool) {
+    self.fbb_.push_slot::<bool>(TopicInfo::VT_HAS_BUCKET, has_bucket, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicInfoBuilder {
@@ -1304,6 +1320,7 @@ impl ::core::fmt::Debug for TopicInfo<'_> {
       ds.field("replica_places", &self.replica_places());
       ds.field("cleanup", &self.cleanup());
       ds.field("configs", &self.configs());
+      ds.field("has_bucket", &self.has_bucket());
       ds.finish()
   }
 }

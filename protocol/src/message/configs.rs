@@ -37,20 +37,27 @@ pub enum NoEffect {
 }
 
 impl NoEffect {
-    /// `None` if a broker obeys this value, or does not know the name.
+    /// `None` if a broker obeys this value, or does not know the name. `has_bucket`: the cluster writes to one.
     #[must_use]
-    pub fn of(name: &str, value: &str) -> Option<Self> {
+    pub fn of(name: &str, value: &str, has_bucket: bool) -> Option<Self> {
         Some(match (name, value) {
             ("compression.type", "producer")
             | ("local.retention.bytes" | "local.retention.ms", "-2")
             | ("unclean.leader.election.enable", "false")
-            | ("remote.storage.enable", _) => return None,
+            | ("remote.storage.enable" | "remote.log.copy.disable", "false") => return None,
             _ if name.starts_with("compression.") => {
                 Self::Costly("batches are stored as they are sent, so let the producers compress")
             }
-            _ if name.starts_with("local.retention.") => Self::Costly(
-                "records stay on the brokers' disks until retention.ms or retention.bytes deletes them",
-            ),
+            ("remote.storage.enable" | "local.retention.bytes" | "local.retention.ms", _) => {
+                return (!has_bucket).then_some(Self::Costly(
+                    "records stay on the brokers' disks until `corelog bucket attach` gives the cluster a bucket",
+                ));
+            }
+            ("remote.log.copy.disable" | "remote.log.delete.on.disable", "true") if has_bucket => {
+                Self::Costly(
+                    "the bucket keeps a copy of every topic, because restore points need it",
+                )
+            }
             ("unclean.leader.election.enable", _) => Self::Refused(
                 "only a replica with all committed records is elected, so leave it at false",
             ),
@@ -60,7 +67,9 @@ impl NoEffect {
             ("flush.messages" | "flush.ms", _) => Self::Harmless(
                 "a Kafka producer is acknowledged after a flush, and a native one at the level that it asks for",
             ),
-            _ if name.starts_with("remote.") => Self::Harmless("there is no remote storage"),
+            _ if name.starts_with("remote.") => {
+                Self::Harmless("a bucket gets all records of all topics, by the next restore point")
+            }
             _ if name.starts_with("segment.") => Self::Harmless(SHARED_FILES),
             (
                 "file.delete.delay.ms"

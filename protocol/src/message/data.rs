@@ -337,6 +337,8 @@ pub enum OffsetSearch {
     /// The lag of a consumer at `search_start`: the high watermark less the records that it will get, and the age of the first
     /// of them. That is no offset to read from. Markers and aborted records may count if they lie far into a backlog.
     Backlog,
+    /// The first offset that is read from the disks. Older records are only in the bucket. Needs cluster version 3.
+    LocalStart,
 }
 
 impl OffsetSearch {
@@ -351,7 +353,8 @@ impl OffsetSearch {
             (2, _) => Ok(Some(Self::Timestamp(time))),
             (3, 0) => Ok(Some(Self::HighestTimestamp)),
             (4, 0) => Ok(Some(Self::LogEnd)),
-            (0..=4, _) => Err(MalformedError::new("offsets: time without a search by time")),
+            (5, 0) => Ok(Some(Self::LocalStart)),
+            (0..=5, _) => Err(MalformedError::new("offsets: time without a search by time")),
             _ => Err(MalformedError::new("offsets: search")),
         }
     }
@@ -365,6 +368,7 @@ impl OffsetSearch {
             Self::Timestamp(time) => (2, time),
             Self::HighestTimestamp => (3, 0),
             Self::LogEnd => (4, 0),
+            Self::LocalStart => (5, 0),
         }
     }
 }

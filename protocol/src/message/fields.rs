@@ -3,8 +3,8 @@
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
 use super::{
-    AckAction, Assigner, EditAction, GroupState, HealingState, LeaseEnd, PendingState, Severity,
-    SlowOutcome, TransactionState,
+    AckAction, Assigner, BucketAction, BucketIntegrity, BucketState, EditAction, GroupState,
+    HealingState, LeaseEnd, PendingState, Severity, SlowOutcome, TransactionState,
 };
 use crate::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, ProducerId, ShardId, TopicId};
 use crate::malformed::MalformedError;
@@ -72,6 +72,9 @@ field!([] TransactionState, u8, u8, |value| variant(&Self::ALL, value), |own, _|
 field!([] BrokerId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Severity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] HealingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] BucketAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] BucketIntegrity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] BucketState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);

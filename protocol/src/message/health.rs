@@ -3,7 +3,9 @@
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
-use super::{BROKERS_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed};
+use super::{
+    BROKERS_MAX, BucketActivity, TABLES_MAX, check, message, read_root, read_root_within, sealed,
+};
 use crate::generated::health as wire;
 use crate::ids::BrokerId;
 use crate::malformed::MalformedError;
@@ -90,6 +92,8 @@ tables! {
         /// A sentence about hot partitions that share a lane, which no balance can part. Empty: there are none.
         /// It is no finding, since nothing fails.
         uneven_load: String,
+        /// `None`: the cluster has no bucket.
+        bucket: Option<BucketActivity>,
     } where it {
         it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
         it.peers.len() <= BROKERS_MAX => "health reply: too many brokers",

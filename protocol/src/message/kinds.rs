@@ -28,6 +28,8 @@ frame_kinds! {
         AccessChange = 60 => AccessChangeReply = 61, CHANGES;
         AccessDescribe = 62 => AccessDescribeReply = 63, READS;
         ClientList = 88 => ClientListReply = 89, READS;
+        BucketStatus = 90 => BucketStatusReply = 91, READS;
+        BucketOperate = 92 => BucketOperateReply = 93, CHANGES;
     }
 
     // The leader of a partition takes these. Several requests of a family may have the same reply.

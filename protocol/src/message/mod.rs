@@ -10,6 +10,7 @@
 
 mod access;
 mod brokers;
+mod bucket;
 mod cleanup;
 mod clients;
 mod cluster;
@@ -40,6 +41,7 @@ pub use access::*;
 pub use brokers::{
     BROKERS_MAX, BrokerPlace, Brokers, RACK_BYTES_MAX, REPLICA_PLACES_MAX, ReplicaPlace,
 };
+pub use bucket::*;
 pub use cleanup::{Cleanup, CleanupChanges, CleanupPolicy, RETENTION_MS_DEFAULT};
 pub use clients::*;
 pub use cluster::*;

@@ -436,6 +436,8 @@ tables! {
         queue: String,
         /// Unfinished records to list. Ignored without a name.
         oldest_max: u32,
+        /// Lists only records from this offset on. Release 0.3.0 ignores it.
+        oldest_from: Offset,
     } where it {
         it.queue.is_empty() || is_queue_name(&it.queue) => "queue: invalid name",
         it.oldest_max <= QUEUE_RECORDS_MAX => "queue: more than 1,000 records requested",

@@ -56,6 +56,7 @@ fn messages_at_all_limits_decode() {
     });
     let reply = TopicDescribeReply {
         topic: TopicInfo {
+            has_bucket: false,
             id: TopicId(1),
             name: "x".repeat(TOPIC_NAME_BYTES_MAX),
             configs: Vec::new(),

@@ -171,6 +171,8 @@ pub struct TopicInfo {
     /// Replicas of the topic's lanes, ordered by lane, the preferred leader of each lane first. Empty without a
     /// cluster. At most [`REPLICA_PLACES_MAX`](super::REPLICA_PLACES_MAX).
     pub replica_places: Vec<ReplicaPlace>,
+    /// The cluster writes to a bucket, so the configs of tiered storage are in force.
+    pub has_bucket: bool,
 }
 
 impl TopicInfo {
@@ -232,6 +234,7 @@ fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, Malf
         places,
         brokers: brokers_from_wire(&topic)?,
         replica_places: replicas_from_wire(&topic)?,
+        has_bucket: topic.has_bucket(),
     })
 }
 
@@ -264,6 +267,7 @@ fn topic_to_wire<'b>(
         brokers,
         me: topic.brokers.me.0,
         replica_places,
+        has_bucket: topic.has_bucket,
     };
     wire::TopicInfo::create(builder, &args)
 }

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use corelog_protocol::message::Peer;
 
 mod access;
+mod bucket;
 mod cluster;
 mod groups;
 mod login;
@@ -15,6 +16,8 @@ mod transactions;
 
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use access::*;
+#[allow(unused_imports, reason = "each test uses a part")]
+pub use bucket::*;
 pub use cluster::*;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -325,6 +328,7 @@ fn topic_info() -> TopicInfo {
         epoch: Epoch(4),
     };
     TopicInfo {
+        has_bucket: false,
         id: TopicId(5),
         name: "orders".into(),
         configs: Vec::new(),
@@ -496,6 +500,7 @@ pub fn health_reply() -> HealthReply {
         findings: vec![finding],
         peers: vec![peer],
         uneven_load: String::new(),
+        bucket: None,
     }
 }
 
@@ -643,7 +648,11 @@ macro_rules! for_each_message {
         $call!(Space: space);
         $call!(SpaceReply: space_reply, space_reply_files);
         $call!(Health: health);
-        $call!(HealthReply: health_reply, health_reply_uneven);
+        $call!(HealthReply: health_reply, health_reply_uneven, health_reply_bucket);
+        $call!(BucketStatus: bucket_status);
+        $call!(BucketStatusReply: bucket_status_reply, bucket_status_reply_none);
+        $call!(BucketOperate: bucket_operate, bucket_operate_attach);
+        $call!(BucketOperateReply: bucket_operate_reply);
         $call!(Status: status);
         $call!(StatusReply: status_reply);
         $call!(ClientList: client_list);

@@ -79,7 +79,12 @@ pub fn queue_delete() -> QueueDelete {
 }
 
 pub fn queue_describe() -> QueueDescribe {
-    QueueDescribe { partition: PartitionId(7), queue: "mail".into(), oldest_max: 1 }
+    QueueDescribe {
+        partition: PartitionId(7),
+        queue: "mail".into(),
+        oldest_max: 1,
+        ..Default::default()
+    }
 }
 
 pub fn queue_describe_reply() -> QueueDescribeReply {

@@ -28,6 +28,7 @@
 //! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
 //! tag 55 BrokerAdmit:   broker u32, incarnation u64, accepts_loss u8; from cluster version 3 on
 //! tag 60 PauseHealing:  check_only u8, is_paused u8; from cluster version 3 on
+//! tag 65 Bucket:        a change, see `bucket.rs`; from cluster version 3 on
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected
@@ -45,6 +46,7 @@ use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
 use super::admission;
 use super::broker::BrokerRecord;
+use super::bucket::BucketChange;
 use super::command::{Command, read_creator, read_group, read_marks, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
 use super::group_configs::GroupConfigEdit;
@@ -131,6 +133,10 @@ pub enum Change {
     Access {
         now: Wall,
         edits: Vec<AccessEdit>,
+    },
+    /// An operator's request about the bucket.
+    Bucket {
+        change: BucketChange,
     },
 }
 
@@ -237,6 +243,7 @@ impl Change {
                 Ok(_) => Ok(Command::Access { now: *now, edits: edits.clone() }),
                 Err(error) => Err(Outcome::AccessRefused(error)),
             },
+            Self::Bucket { change } => Ok(Command::Bucket { change: change.clone() }),
             Self::Operate { operation, check_only } => {
                 match operation::command(operation, state, observed) {
                     Err(precondition) => Err(Outcome::PreconditionFailed(precondition)),
@@ -279,6 +286,7 @@ impl Variants for Change {
             Self::GroupAlter { .. } => 20,
             Self::TopicDeleteById { .. } => 13,
             Self::Access { .. } => 14,
+            Self::Bucket { .. } => 65,
             Self::Charged { .. } => 40,
             Self::InLanes { .. } => 41,
             Self::Operate { operation, .. } => operation.tag(),
@@ -306,6 +314,7 @@ impl Variants for Change {
                 writer.u8(change.tag());
                 change.write_fields(writer);
             }
+            Self::Bucket { change } => writer.put(change),
             Self::TopicDelete { name } => writer.put(name),
             Self::TopicDeleteById { topic } => writer.put(topic),
             Self::TopicAlter { name, changes, edits } => {
@@ -391,6 +400,7 @@ impl Variants for Change {
             20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
             13 => Self::TopicDeleteById { topic: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
+            65 => Self::Bucket { change: reader.get()? },
             40 => {
                 let account = reader.get()?;
                 let tag =

@@ -133,6 +133,10 @@ impl State {
     pub fn bucket(&self) -> Option<&BucketRecord> {
         self.bucket.as_deref()
     }
+    /// Whether the cluster writes to a bucket.
+    pub fn owns_bucket(&self) -> bool {
+        self.bucket().is_some_and(BucketRecord::is_owner)
+    }
     /// True if the cluster began with this lane.
     pub fn is_first_lane(&self, id: LaneId) -> bool {
         id.0 <= self.first_lanes

@@ -163,6 +163,7 @@ impl Evaluator {
             findings,
             peers: peers.collect(),
             uneven_load: self.uneven_load.clone(),
+            bucket: None,
         }
     }
 

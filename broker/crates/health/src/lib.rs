@@ -16,6 +16,7 @@
 mod access_rules;
 pub mod activity;
 mod broker_rules;
+pub mod bucket;
 pub mod busy_lanes;
 mod cluster_rules;
 mod condition;

@@ -24,7 +24,7 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 pub type Bounds = Result<PartitionOffsets, String>;
 
 results! {
-    struct Topic(id: TopicId, name: &str, settings: TopicSettings, configs: BTreeMap<String, String>) {
+    struct Topic(id: TopicId, name: &str, settings: TopicSettings, configs: BTreeMap<String, String>, has_bucket: bool) {
         name: String = name.into(),
         id: u32 = id.0,
         partitions: u32 = settings.partitions,
@@ -42,7 +42,7 @@ results! {
         /// The configs that are set but not in force, each with the reason.
         configs_without_effect: BTreeMap<String, &'static str> = configs
             .iter()
-            .filter_map(|(name, value)| Some((name.clone(), NoEffect::of(name, value)?.reason())))
+            .filter_map(|(name, value)| Some((name.clone(), NoEffect::of(name, value, has_bucket)?.reason())))
             .collect(),
         /// The configs that are set, under Kafka's names.
         configs: BTreeMap<String, String>,
@@ -100,7 +100,7 @@ results! {
 impl From<&TopicInfo> for Topic {
     fn from(info: &TopicInfo) -> Self {
         let configs = info.configs.iter().map(|config| (config.name.clone(), config.value.clone()));
-        Self::of(info.id, &info.name, info.settings, configs.collect())
+        Self::of(info.id, &info.name, info.settings, configs.collect(), info.has_bucket)
     }
 }
 

@@ -74,9 +74,11 @@ impl Retention {
 }
 
 /// Warns of the configs that a broker accepts, although the topic may then take more space than its owner expects.
-fn warn_of_costly(session: &Session, configs: &[Pair]) {
+fn warn_of_costly(session: &Session, configs: &[Pair], topic: &TopicInfo) {
     for Pair { name, value } in configs {
-        if let Some(NoEffect::Costly(reason)) = NoEffect::of(name, value.trim()) {
+        if let Some(NoEffect::Costly(reason)) =
+            NoEffect::of(name, &value.trim().to_lowercase(), topic.has_bucket)
+        {
             session.warn(format!("{name} has no effect: {reason}"));
         }
     }
@@ -140,7 +142,6 @@ impl Operation for CreateTopic {
     type Output = Created;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
-        warn_of_costly(session, &self.configs);
         let configs =
             self.configs.iter().cloned().map(|Pair { name, value }| TopicConfig { name, value });
         // In the settings, 30 days would stand for the cluster's default.
@@ -154,7 +155,11 @@ impl Operation for CreateTopic {
             Err(error) if self.if_missing && error.code() == Some(ErrorCode::TopicExists) => {
                 Ok(Created::of(&session.admin.describe_topic(&self.topic)?, true))
             }
-            created => Ok(Created::of(&created?, false)),
+            Err(error) => Err(error.into()),
+            Ok(created) => {
+                warn_of_costly(session, &self.configs, &created);
+                Ok(Created::of(&created, false))
+            }
         }
     }
 }
@@ -297,15 +302,14 @@ impl Operation for AlterTopic {
     type Output = Topic;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
-        warn_of_costly(session, &self.configs);
         let deleted = self.deleted_configs.iter().map(|name| ConfigChange::delete(name));
         let set = self.configs.iter().map(|config| ConfigChange::set(&config.name, &config.value));
         let configs: Vec<_> = deleted.chain(set).collect();
-        Ok(Topic::from(&session.admin.alter_topic_with_configs(
-            &self.topic,
-            self.changes()?,
-            &configs,
-        )?))
+        let altered =
+            session.admin.alter_topic_with_configs(&self.topic, self.changes()?, &configs)?;
+
+        warn_of_costly(session, &self.configs, &altered);
+        Ok(Topic::from(&altered))
     }
 }
 

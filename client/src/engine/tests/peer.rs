@@ -437,6 +437,7 @@ pub fn topic(name: &str, shards: &[u16]) -> TopicInfo {
         epoch: Epoch(1),
     };
     TopicInfo {
+        has_bucket: false,
         id: TopicId(1),
         name: name.into(),
         configs: Vec::new(),

@@ -66,6 +66,7 @@ macro_rules! declare {
     };
 }
 
+mod bucket;
 mod cluster;
 mod groups;
 mod queues;

@@ -184,7 +184,7 @@ pub fn invalid_config(name: &str, error: ConfigError) -> Refusal {
             refusal.about(Detail::Config(name.into()))
         }
         // These messages have the name already.
-        ConfigError::Value(_) | ConfigError::NoRemoteStorage => refusal,
+        ConfigError::Value(_) => refusal,
     }
 }
 

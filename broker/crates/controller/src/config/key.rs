@@ -185,7 +185,6 @@ impl ConfigKey {
             {
                 Err(ConfigError::Value(self))
             }
-            (Self::REMOTE_STORAGE_ENABLE, Some("true")) => Err(ConfigError::NoRemoteStorage),
             (_, Some(normal)) => Ok(normal.into()),
         }
     }

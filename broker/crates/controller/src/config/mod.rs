@@ -41,7 +41,6 @@ pub enum ConfigError {
     /// The value breaks the rule of this key.
     Value(ConfigKey),
     NotAList,
-    NoRemoteStorage,
 }
 
 impl ConfigError {
@@ -51,9 +50,6 @@ impl ConfigError {
             Self::UnknownName => "no topic config has this name",
             Self::Value(key) => key.expected(),
             Self::NotAList => "items can be appended and subtracted only if the config is a list",
-            Self::NoRemoteStorage => {
-                "remote.storage.enable must be false: records are stored only on the brokers' disks"
-            }
         }
     }
 }

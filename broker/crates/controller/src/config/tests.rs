@@ -114,10 +114,6 @@ fn unknown_names_and_invalid_values_are_refused() {
     let error = |name, action, value| ConfigEdit::new(name, action, value).unwrap_err();
     assert_eq!(error("retention", ConfigAction::Set, "1"), ConfigError::UnknownName);
     assert_eq!(error("retention.ms", ConfigAction::Append, "1"), ConfigError::NotAList);
-    assert_eq!(
-        error("remote.storage.enable", ConfigAction::Set, "True"),
-        ConfigError::NoRemoteStorage
-    );
     let long = "1".repeat(70_000);
     for (name, value) in [
         ("retention.ms", "-2"),

@@ -9,12 +9,19 @@ use super::{Availability, Context, Progress, Queue};
 impl Queue {
     /// Lists up to `oldest_max` unfinished records.
     pub fn status(&self, cx: &Context<'_>, oldest_max: u32) -> QueueStatus {
+        self.status_from(cx, Offset(0), oldest_max)
+    }
+
+    /// Like [`Self::status`], but lists only records from this offset on.
+    pub fn status_from(&self, cx: &Context<'_>, from: Offset, oldest_max: u32) -> QueueStatus {
         let Progress { finished, attempts, totals, .. } = &self.progress;
         let Totals { accepted, rejected, expired, unreadable } = *totals;
         let (now, end) = (cx.now.wall, cx.readable.end);
         let first = finished.next_missing(Offset(0));
-        let unfinished =
-            std::iter::successors(Some(first), |offset| Some(finished.next_missing(offset.next())));
+        let listed_first = finished.next_missing(from.min(end));
+        let unfinished = std::iter::successors(Some(listed_first), |offset| {
+            Some(finished.next_missing(offset.next()))
+        });
         let oldest = unfinished.take_while(|offset| *offset < end).take(oldest_max as usize);
 
         let waiting = end.0.saturating_sub(finished.count() + attempts.count());

@@ -226,6 +226,7 @@ pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterato
 fn default_value(view: &View, key: ConfigKey) -> String {
     match key {
         ConfigKey::MIN_INSYNC_REPLICAS => view.state().smallest_quorum().to_string(),
+        ConfigKey::REMOTE_STORAGE_ENABLE => view.state().owns_bucket().to_string(),
         _ => key.default_value().into(),
     }
 }
@@ -342,7 +343,8 @@ fn describe(
     include_documentation: bool,
 ) -> DescribeConfigsResponseResourceResult {
     let read_only = config.is_read_only;
-    let documentation = match NoEffect::of(config.name, config.value.as_deref().unwrap_or("")) {
+    let value = config.value.as_deref().unwrap_or("");
+    let documentation = match NoEffect::of(config.name, value, view.state().owns_bucket()) {
         _ if !include_documentation => None,
         _ if read_only => Some(READ_ONLY_HELP.into()),
         no_effect => {

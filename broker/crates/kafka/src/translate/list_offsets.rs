@@ -17,21 +17,23 @@ use crate::{Broker, KafkaError, ids};
 #[derive(Clone, Copy)]
 enum Wanted {
     LogStart,
+    /// The first offset that is read from the disks.
+    LocalStart,
     /// For a client that reads committed records: the last stable offset.
     HighWatermark,
     FirstFrom(i64),
     HighestTimestamp,
-    /// An offset in tiered storage, which no partition has.
+    /// The progress of uploads, which is kept by lane and not reported by partition.
     Tiered,
 }
 
 impl Wanted {
     /// Each negative timestamp is a name, which came with a certain version.
-    fn of(timestamp: i64, version: i16) -> Result<Self, KafkaError> {
+    fn of(timestamp: i64, version: i16, has_bucket: bool) -> Result<Self, KafkaError> {
         match (timestamp, version) {
             (0.., _) => Ok(Self::FirstFrom(timestamp)),
             (-1, _) => Ok(Self::HighWatermark),
-            // -4 is the start of the local part of the log.
+            (-4, 8..) if has_bucket => Ok(Self::LocalStart),
             (-2, _) | (-4, 8..) => Ok(Self::LogStart),
             (-3, 7..) => Ok(Self::HighestTimestamp),
             // The last offset that was uploaded, and the first one that is still to be uploaded.
@@ -44,6 +46,7 @@ impl Wanted {
         match self {
             Self::FirstFrom(timestamp) => Some(OffsetSearch::Timestamp(timestamp)),
             Self::HighestTimestamp => Some(OffsetSearch::HighestTimestamp),
+            Self::LocalStart => Some(OffsetSearch::LocalStart),
             Self::LogStart | Self::HighWatermark | Self::Tiered => None,
         }
     }
@@ -74,7 +77,8 @@ pub(super) async fn list_offsets(
         if mentions.get(&(name, asked.partition_index)) != Some(&1) {
             return Err(KafkaError::INVALID_REQUEST);
         }
-        let wanted = Wanted::of(asked.timestamp, broker.version())?;
+        let has_bucket = resolver.view().state().bucket().is_some();
+        let wanted = Wanted::of(asked.timestamp, broker.version(), has_bucket)?;
         let (_, partition) = resolver.find(name, asked.partition_index)?;
         Ok((wanted, partition))
     };
@@ -132,6 +136,10 @@ pub(super) async fn list_offsets(
 fn fill(response: &mut ListOffsetsResponsePartition, asked: &Asked, answer: &OffsetsAnswer) {
     match (asked.wanted, answer.offset_at) {
         (Wanted::LogStart, _) => response.offset = answer.log_start.0.cast_signed(),
+        // A reader of committed records gets no offset from the last stable one on.
+        (Wanted::LocalStart, offset) => {
+            response.offset = offset.unwrap_or(answer.committed_end).0.cast_signed();
+        }
         (Wanted::HighWatermark, _) => {
             response.offset = answer.committed_end.0.cast_signed();
             response.leader_epoch = asked.leader_epoch;

@@ -187,6 +187,11 @@ impl Log {
         Some(index)
     }
 
+    /// The first offset of a partition that is read from the disk.
+    pub fn disk_start(&self, partition: PartitionId) -> Option<Offset> {
+        self.partitions.get(partition).map(|partition| partition.disk_start())
+    }
+
     /// `None` if the lane has never had a bucket.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let image = self.tail.upkeep.tier.as_ref()?;

@@ -1,6 +1,7 @@
 //! Requests about topics, users, the cluster and this broker.
 
 pub mod access;
+pub mod bucket;
 pub mod freshness;
 pub mod live_view;
 pub mod space;

@@ -233,8 +233,15 @@ fn check_new_values(
             return Err(FACTOR_ABOVE_COPIES);
         }
 
+        // A broker of an older release cannot decode this value.
+        if (key, value) == (ConfigKey::REMOTE_STORAGE_ENABLE, "true")
+            && !cx.view.has_own_topic_configs()
+        {
+            return Err(OWN_CONFIGS_NEED_UPGRADE);
+        }
+
         let config = key.name();
-        match NoEffect::of(config, value) {
+        match NoEffect::of(config, value, cx.view.state().owns_bucket()) {
             Some(NoEffect::Refused(reason)) => {
                 let refusal = Refusal::new(ErrorCode::InvalidConfig, reason);
                 return Err(refusal.about(Detail::Config(config.into())));

@@ -70,6 +70,7 @@ impl ControllerHandler<'_> {
             Change::TopicAlter { .. } => Subject::TopicAlteration,
             Change::GroupAlter { .. } => Subject::GroupAlteration,
             Change::Access { .. } => Subject::Access,
+            Change::Bucket { .. } => Subject::Bucket,
             _ => Subject::Other,
         };
         let Some(local) = self.begin_local(cx, caller, subject) else { return };

@@ -13,12 +13,14 @@ use corelog_controller::{Change, ChangeResult, KeyConflict};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
 use corelog_protocol::message::{
-    AdminAnswer, OperateReply, TopicAlterReply, TopicCreateReply, TopicDeleteReply,
+    AdminAnswer, BucketOperateReply, OperateReply, TopicAlterReply, TopicCreateReply,
+    TopicDeleteReply,
 };
 
 use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
+use crate::admin::bucket::CHANGED_MEANWHILE;
 use crate::lanes::Lanes;
 use crate::step::loan::Places;
 
@@ -62,6 +64,7 @@ pub(super) enum Subject {
     GroupAlteration,
     /// A change of users, roles or rules. If it is made, its reply waits for the other brokers.
     Access,
+    Bucket,
     ClusterStatus {
         lanes_after: LaneId,
     },
@@ -121,12 +124,17 @@ impl Decision {
                 }
                 Subject::GroupAlteration
                 | Subject::Access
+                | Subject::Bucket
                 | Subject::ClusterStatus { .. }
                 | Subject::Other => AdminAnswer::TopicDelete(TopicDeleteReply { id }),
             },
             Outcome::Applied if subject == Subject::GroupAlteration => {
                 return Ok(Reply::GroupAltered);
             }
+            Outcome::Applied if subject == Subject::Bucket => {
+                AdminAnswer::BucketOperate(BucketOperateReply { version })
+            }
+            Outcome::Invalid if subject == Subject::Bucket => return Err(CHANGED_MEANWHILE),
             Outcome::CheckPassed => operated(Ok(0)),
             Outcome::PreconditionFailed(precondition) => operated(Err(precondition)),
             other => match refusal_of_outcome(other) {

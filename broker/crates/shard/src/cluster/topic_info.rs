@@ -78,6 +78,7 @@ fn topic_info(
         false => topic.partitions().map(alone).collect(),
     };
     TopicInfo {
+        has_bucket: view.state().owns_bucket(),
         id: topic.id,
         name: topic.name.to_string(),
         settings: WireSettings {

@@ -273,13 +273,18 @@ impl Searching {
     fn new(lane: &Lane, query: OffsetsQuery) -> Result<Self, ErrorCode> {
         let OffsetsQuery { partition, search, search_start: start } = query;
         let bounds = lane.log().partition(partition).ok_or(ErrorCode::UnknownPartition)?;
+        let offset_at = match search {
+            Some(OffsetSearch::LogEnd) => Some(bounds.next_offset),
+            Some(OffsetSearch::LocalStart) => lane.log().disk_start(partition),
+            _ => None,
+        };
         let mut answer = OffsetsAnswer {
             partition,
             error: None,
             log_start: bounds.log_start,
             committed_end: bounds.committed_end,
             stable_end: lane.log().stable_end(partition, bounds.committed_end),
-            offset_at: (search == Some(OffsetSearch::LogEnd)).then_some(bounds.next_offset),
+            offset_at,
             age_ms: None,
             timestamp: None,
         };
@@ -289,7 +294,7 @@ impl Searching {
             Search::Timestamp(TimestampSearch::new(filter))
         };
         let search = match search {
-            None | Some(OffsetSearch::LogEnd) => Search::Done,
+            None | Some(OffsetSearch::LogEnd | OffsetSearch::LocalStart) => Search::Done,
             Some(OffsetSearch::AppendTime(time)) => Search::AppendTime { start, time },
             Some(OffsetSearch::Timestamp(time)) if is_planted(Bug::LookupByAppendTime) => {
                 Search::AppendTime { start, time }

@@ -6,7 +6,7 @@ use corelog_protocol::message::{AdminAnswer, AdminCall};
 
 use super::Parts;
 use crate::Cx;
-use crate::admin::{access, live_view, topics};
+use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
 
 /// How an admin request goes on after its handler, unless it is refused.
@@ -99,6 +99,9 @@ impl Parts {
             AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),
+            AdminCall::BucketOperate(operate) => {
+                Next::Change(bucket::change(cx.view.state(), &operate)?)
+            }
 
             AdminCall::TopicList(list) => {
                 AdminAnswer::TopicList(topics::list(cx, subject, &list)?).into()
@@ -119,6 +122,12 @@ impl Parts {
             }
             AdminCall::Health(_) => {
                 AdminAnswer::Health(self.health.latest(cx.now.monotonic)?).into()
+            }
+            AdminCall::BucketStatus(_) => {
+                let activity =
+                    self.health.latest(cx.now.monotonic).ok().and_then(|health| health.bucket);
+                let status = corelog_health::bucket::status(cx.view.state(), activity, cx.now.wall);
+                AdminAnswer::BucketStatus(status).into()
             }
 
             // This shard's part of a report.

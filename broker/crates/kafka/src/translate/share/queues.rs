@@ -46,7 +46,7 @@ pub async fn ask_queue(
 }
 
 pub fn describe(partition: PartitionId, group: &str) -> QueueRequest {
-    QueueRequest::Describe(QueueDescribe { partition, queue: group.into(), oldest_max: 0 })
+    QueueRequest::Describe(QueueDescribe { partition, queue: group.into(), ..Default::default() })
 }
 
 /// A request that creates the group's queue at the beginning of a partition, unless the queue exists.

@@ -482,8 +482,8 @@ impl PartitionQueuesHandler<'_> {
             }
 
             while let Some(description) = waiters.pop_description(context, queue) {
-                let Description { caller, subject, oldest_max, .. } = description;
-                let queues = vec![queue.status(context, oldest_max)];
+                let Description { caller, subject, oldest_max, oldest_from, .. } = description;
+                let queues = vec![queue.status_from(context, oldest_from, oldest_max)];
                 let mut reply = QueueDescribeReply { queues, ..QueueDescribeReply::default() };
                 hide_dead_letter_topics(Rights::new(&subject, cx.view.state()), &mut reply);
                 let reply = PendingReply::Other(QueueReply::Describe(reply));

@@ -358,9 +358,13 @@ impl PartitionQueuesHandler<'_> {
         if request.oldest_max == 0 {
             return described([active.queue.status(&self.context, 0)]);
         }
-        let (subject, oldest_max) = (subject.clone(), request.oldest_max);
-        let arrived_at = cx.now.monotonic;
-        active.waiters.add_description(Description { caller, subject, oldest_max, arrived_at });
+        active.waiters.add_description(Description {
+            caller,
+            subject: subject.clone(),
+            oldest_max: request.oldest_max,
+            oldest_from: request.oldest_from,
+            arrived_at: cx.now.monotonic,
+        });
         Ok(None)
     }
 }

@@ -10,6 +10,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::group::ConnectionId;
 use corelog_coordinator::queue::{Availability, Context, Fetcher, Grant, Interest, Queue, Refused};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueFetchReply;
 
 use crate::hosted::held_replies::Recipient;
@@ -92,6 +93,7 @@ pub struct Description {
     pub caller: Caller,
     pub subject: Subject,
     pub oldest_max: u32,
+    pub oldest_from: Offset,
     pub arrived_at: Monotonic,
 }
 

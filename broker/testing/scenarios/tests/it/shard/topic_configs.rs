@@ -69,7 +69,7 @@ const KAFKA_CONFIGS: [(&str, &str, Fate); 38] = [
     ("remote.copy.lag.ms", "5", Marked),
     ("remote.log.copy.disable", "true", Marked),
     ("remote.log.delete.on.disable", "true", Marked),
-    ("remote.storage.enable", "true", Refused),
+    ("remote.storage.enable", "true", Warned),
     ("retention.bytes", "5", Obeyed("crates/log/src/tests/space.rs", "retention_by_size_keeps_at_least_the_configured_bytes")),
     ("retention.ms", "5", Obeyed(SPACE, "expired_and_deleted_records_free_their_space_beside_records_that_stay")),
     ("segment.bytes", "1048576", Marked),
@@ -102,7 +102,7 @@ fn each_topic_config_of_kafka_is_obeyed_refused_or_marked() {
         let stored = stored.iter().find(|config| config.name == name).map(|config| &*config.value);
         assert_eq!(stored, refusal.is_none().then_some(value), "{name}");
 
-        match (fate, refusal, NoEffect::of(name, value)) {
+        match (fate, refusal, NoEffect::of(name, value, false)) {
             (Obeyed(file, test), None, None) => {
                 let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
                 let source = std::fs::read_to_string(path).unwrap();

@@ -103,7 +103,7 @@ impl Scene {
 
     fn accepted_and_rejected(&mut self) -> (u64, u64) {
         let describe =
-            QueueDescribe { partition: self.partition, queue: "q".into(), oldest_max: 0 };
+            QueueDescribe { partition: self.partition, queue: "q".into(), ..Default::default() };
         let reply =
             QueueDescribeReply::decode(&self.world.call(self.admin, 1, &describe).control).unwrap();
         (reply.queues[0].accepted, reply.queues[0].rejected)

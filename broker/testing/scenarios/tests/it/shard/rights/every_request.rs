@@ -141,6 +141,11 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
         FrameKind::ClusterStatus => sample!(ClusterStatus::default(), &[on_cluster(Describe)]),
         FrameKind::Operate => sample!(drain(), &[on_cluster(AlterConfigs)]),
         FrameKind::Health => sample!(Health, &report),
+        FrameKind::BucketStatus => sample!(BucketStatus, &report),
+        FrameKind::BucketOperate => sample!(
+            BucketOperate::attach("file:///mnt/archive"),
+            &[on_cluster(AlterConfigs), on_cluster(Alter)]
+        ),
         FrameKind::SlowRequests => sample!(SlowRequests::default(), &report),
         FrameKind::Space => sample!(
             with!(Space { pause_cleaner: Some(true) }),

@@ -1,0 +1,66 @@
+//! Requests about the cluster's bucket.
+
+use corelog_protocol::ErrorCode;
+use corelog_protocol::access::Operation::{Alter, AlterConfigs};
+use corelog_protocol::message::{BucketAction, BucketOperate, BucketStatus, check_bucket_url};
+
+use super::{AdminRoute, Cost, Freshness};
+use crate::{ChangeDescription, Refusal};
+
+declare!(BucketStatus {
+    // Its failures and findings name topics.
+    rights: |_, check| check.all_names(),
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |_, _| None,
+    route: AdminRoute::Here,
+    freshness: |_, _| Freshness::CaughtUp,
+});
+
+declare!(BucketOperate {
+    rights: |operate, check| {
+        check.cluster(AlterConfigs)?;
+        match operate.action {
+            // A bucket gets all records and verifiers. So its choice needs the right that can grant all others.
+            BucketAction::Attach | BucketAction::Detach | BucketAction::AcceptLoss => {
+                check.cluster(Alter)
+            }
+            BucketAction::Checkpoint
+            | BucketAction::Verify
+            | BucketAction::Hold
+            | BucketAction::Release => Ok(()),
+        }
+    },
+    cost: |_| Cost::Request,
+    validate: |operate| match (operate.action, check_bucket_url(&operate.url)) {
+        (BucketAction::Attach, Err(reason)) => {
+            Err(Refusal::new(ErrorCode::InvalidConfig, reason).into())
+        }
+        _ => Ok(()),
+    },
+    audit: |operate, _| Some(describe(operate)),
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
+});
+
+fn describe(operate: &BucketOperate) -> ChangeDescription {
+    let change = ChangeDescription::of_cluster;
+    match operate.action {
+        BucketAction::Attach => {
+            // A refused URL may have a secret (I22).
+            let url = check_bucket_url(&operate.url).ok().map(|()| &operate.url);
+            change("attach bucket")
+                .with_some("url", url)
+                .with_some("local_retention_ms", operate.local_retention_ms)
+                .with_some("point_interval_ms", operate.point_interval_ms)
+                .with_some("points_kept_ms", operate.points_kept_ms)
+                .with("takes_over", operate.takes_over)
+        }
+        BucketAction::Detach => change("detach bucket"),
+        BucketAction::Checkpoint => change("take restore point"),
+        BucketAction::Verify => change("verify bucket"),
+        BucketAction::Hold => change("hold bucket"),
+        BucketAction::Release => change("release bucket"),
+        BucketAction::AcceptLoss => change("accept loss in bucket"),
+    }
+}

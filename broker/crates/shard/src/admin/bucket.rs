@@ -1,0 +1,91 @@
+//! An operator's requests about the bucket. The metadata decides whether a change fits, but gives no reason. So the
+//! common mistakes are found here, and get their next step.
+
+use corelog_api::Refusal;
+use corelog_base::limits::BUCKET_VERSION;
+use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, BucketSettings};
+use corelog_controller::{Change, State};
+use corelog_protocol::ErrorCode;
+use corelog_protocol::message::{BucketAction, BucketOperate};
+
+const NEEDS_UPGRADE: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "a bucket needs cluster version 3: run `corelog cluster upgrade`",
+);
+
+const NO_BUCKET: Refusal =
+    invalid("the cluster has no bucket: give it one with `corelog bucket attach URL`");
+
+const NOT_OWNER: Refusal = invalid(
+    "the cluster does not write to a bucket now: `corelog bucket status` says why, and `corelog \
+     bucket attach URL` begins that",
+);
+
+const OTHER_URL: Refusal = invalid(
+    "the cluster has another bucket. To move it, run `corelog bucket detach`, copy all objects to \
+     the new place, and attach that",
+);
+
+const BAD_SETTINGS: Refusal = invalid(
+    "restore points are from a second to a day apart, and at most 20,000 are kept: choose another \
+     interval, or keep them for less time",
+);
+
+const NOT_DAMAGED: Refusal =
+    invalid("no loss is known: `corelog bucket verify` looks for missing and corrupt objects");
+
+/// The refusal of a change that has passed the checks here, and no longer fits when it is applied.
+pub(crate) const CHANGED_MEANWHILE: Refusal = invalid(
+    "the state of the bucket has just changed: see `corelog bucket status`, and repeat the command",
+);
+
+const fn invalid(message: &'static str) -> Refusal {
+    Refusal::new(ErrorCode::InvalidConfig, message)
+}
+
+pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, Refusal> {
+    if state.settings().version < BUCKET_VERSION {
+        return Err(NEEDS_UPGRADE);
+    }
+
+    let change = match (operate.action, state.bucket()) {
+        (BucketAction::Attach, record) => attachment(record, operate)?,
+        (_, None) => return Err(NO_BUCKET),
+        (BucketAction::Checkpoint | BucketAction::Verify, Some(record)) if !record.is_owner() => {
+            return Err(NOT_OWNER);
+        }
+        (BucketAction::Checkpoint, _) => BucketChange::WantPoint,
+        (BucketAction::Verify, _) => BucketChange::WantVerification,
+        (BucketAction::Hold, _) => BucketChange::Hold { is_held: true },
+        (BucketAction::Release, _) => BucketChange::Hold { is_held: false },
+        (BucketAction::Detach, _) => BucketChange::Detach,
+        (BucketAction::AcceptLoss, Some(record)) => match record.inspections.condition {
+            BucketCondition::Damaged { .. } => BucketChange::AcceptLoss,
+            BucketCondition::Unchecked | BucketCondition::Intact => return Err(NOT_DAMAGED),
+        },
+    };
+    Ok(Change::Bucket { change })
+}
+
+fn attachment(
+    record: Option<&BucketRecord>,
+    operate: &BucketOperate,
+) -> Result<BucketChange, Refusal> {
+    let url = operate.url.trim_end_matches('/');
+    if record.is_some_and(|record| record.is_owner() && *record.url != *url) {
+        return Err(OTHER_URL);
+    }
+
+    // The settings of a failed first attachment were never in force.
+    let claimed = record.filter(|record| record.generation > 0);
+    let old = claimed.map(|record| record.settings).unwrap_or_default();
+    let settings = BucketSettings {
+        local_retention_ms: operate.local_retention_ms.unwrap_or(old.local_retention_ms),
+        point_interval_ms: operate.point_interval_ms.unwrap_or(old.point_interval_ms),
+        points_kept_ms: operate.points_kept_ms.unwrap_or(old.points_kept_ms),
+    };
+    if !settings.is_valid() {
+        return Err(BAD_SETTINGS);
+    }
+    Ok(BucketChange::Attach { url: url.into(), settings, takes_over: operate.takes_over })
+}

@@ -1,0 +1,223 @@
+//! Operations on the cluster's bucket. Each one records a request in the metadata, and then watches the status until the
+//! controller has done the work. So the work goes on if the command is interrupted.
+
+mod attach;
+mod status;
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+pub use attach::{AttachBucket, DetachBucket};
+use corelog::bucket::{
+    BucketAction, BucketActivity, BucketIntegrity, BucketOperate, BucketState, BucketStatusReply,
+};
+pub use status::{Bucket, BucketFigures, RestorePoint, ShowBucket};
+
+use crate::units::{Span, bytes};
+use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+input! {
+    /// Take a restore point now, and wait until it is in the bucket. It has all records that were acknowledged before.
+    pub struct TakePoint {
+        /// Fail if the work has not ended after this time. It goes on then. Default: no limit.
+        #[arg(long, value_name = "TIME")]
+        pub wait: Option<Span>,
+    }
+}
+
+impl Operation for TakePoint {
+    type Output = RestorePoint;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Checkpoint))?;
+
+        let wait = Wait { work: "the restore point", version, time_max: self.wait };
+        let status = wait_until(session, wait, |status| {
+            let is_pending = status.state == BucketState::Owner && status.point_version < version;
+            is_pending.then(|| upload_progress(&status.activity.clone().unwrap_or_default()))
+        })?;
+
+        let point = RestorePoint::newest(&status).filter(|_| status.point_version >= version);
+        point.ok_or_else(|| given_up(&status))
+    }
+}
+
+impl Change for TakePoint {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        Ok(Preview::default())
+    }
+}
+
+fn upload_progress(activity: &BucketActivity) -> String {
+    let progress = match activity.backlog_bytes {
+        0 => "taking the restore point".into(),
+        backlog => format!("{} are left to upload", bytes(backlog)),
+    };
+    with_cause(progress, [&activity.upload_failure, &activity.point_failure])
+}
+
+input! {
+    /// Keep all restore points and objects, for example while a topic is copied back from an old point.
+    ///
+    /// The bucket grows meanwhile, and erasures do not end.
+    pub struct HoldBucket {
+        /// End the hold. Restore points that are too old then expire.
+        #[arg(long)]
+        #[serde(default)]
+        pub release: bool,
+    }
+}
+
+impl Operation for HoldBucket {
+    type Output = Bucket;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        apply(session, if self.release { BucketAction::Release } else { BucketAction::Hold })
+    }
+}
+
+impl Change for HoldBucket {
+    fn preview(&self, _: &Session) -> Result<Preview> {
+        Ok(Preview::default())
+    }
+}
+
+input! {
+    /// Read every object that the restore points need, and check it. This downloads the whole bucket.
+    pub struct VerifyBucket {
+        /// Verify nothing, and give up the objects that are known to be missing or corrupt. Records then leave the
+        /// disks again.
+        #[arg(long)]
+        #[serde(default)]
+        pub accept_loss: bool,
+        /// Fail if the work has not ended after this time. It goes on then. Default: no limit.
+        #[arg(long, value_name = "TIME")]
+        pub wait: Option<Span>,
+    }
+}
+
+impl Operation for VerifyBucket {
+    type Output = Bucket;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        if self.accept_loss {
+            return apply(session, BucketAction::AcceptLoss);
+        }
+        let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Verify))?;
+
+        let wait = Wait { work: "the verification", version, time_max: self.wait };
+        let status = wait_until(session, wait, |status| {
+            let is_pending =
+                status.state == BucketState::Owner && status.verified_version < version;
+            is_pending.then(|| verification_progress(&status.activity.clone().unwrap_or_default()))
+        })?;
+
+        if status.verified_version < version {
+            return Err(given_up(&status));
+        }
+        Ok(Bucket::of(&status))
+    }
+
+    fn check_complete(&self, bucket: &Bucket) -> Result<()> {
+        if bucket.integrity != BucketIntegrity::Damaged.name() {
+            return Ok(());
+        }
+        let fix = "put the objects back from the bucket's older versions, and verify again; or give them \
+                   up with --accept-loss";
+        Err(ErrorKind::Refused
+            .error("objects are missing or corrupt, so no record leaves the disks", fix))
+    }
+}
+
+impl Change for VerifyBucket {
+    fn preview(&self, session: &Session) -> Result<Preview> {
+        if !self.accept_loss {
+            return Ok(Preview::default());
+        }
+
+        let status = session.admin.bucket()?;
+        if status.integrity != BucketIntegrity::Damaged {
+            let refusal = "no loss is known: run `corelog bucket verify` without --accept-loss";
+            return Ok(Preview { refusal: Some(refusal.into()), ..Preview::default() });
+        }
+        let text = format!("These objects are given up, with their records: {}.", status.finding);
+        Ok(Preview::default().loss(None, "records", text).note(
+            "Readers stop at a lost record until `corelog topic trim` or the retention has removed it.",
+        ))
+    }
+}
+
+fn verification_progress(activity: &BucketActivity) -> String {
+    let progress = match status::inspection_percent(activity) {
+        Some(percent) => format!("{percent} % verified"),
+        None => "the verification is about to begin".into(),
+    };
+    with_cause(progress, [&activity.inspection_failure])
+}
+
+/// Appends the first failure that is not empty.
+fn with_cause<const N: usize>(progress: String, failures: [&String; N]) -> String {
+    match failures.into_iter().find(|failure| !failure.is_empty()) {
+        Some(cause) => format!("{progress}; {cause}"),
+        None => progress,
+    }
+}
+
+fn given_up(status: &BucketStatusReply) -> crate::Error {
+    let message = format!("the cluster no longer writes to its bucket: {}", status.reason);
+    ErrorKind::Refused.error(message, "see `corelog bucket status`")
+}
+
+/// Sends a request that needs no further work, and returns the status that has it.
+fn apply(session: &Session, action: BucketAction) -> Result<Bucket> {
+    let version = session.admin.operate_bucket(BucketOperate::of(action))?;
+
+    let time_max = Some(Span { ms: session.timeout.as_millis() as u64 });
+    let status = wait_until(session, Wait { work: "the change", version, time_max }, |_| None)?;
+    Ok(Bucket::of(&status))
+}
+
+/// Work that an operator has asked for.
+#[derive(Clone, Copy)]
+struct Wait {
+    work: &'static str,
+    /// Version of the metadata that has the request.
+    version: u64,
+    time_max: Option<Span>,
+}
+
+/// Returns the first status for which `pending` returns no progress. Each new line of progress is shown.
+fn wait_until(
+    session: &Session,
+    wait: Wait,
+    pending: impl Fn(&BucketStatusReply) -> Option<String>,
+) -> Result<BucketStatusReply> {
+    let started = Instant::now();
+    let time_max = wait.time_max.map_or(Duration::MAX, |span| Duration::from_millis(span.ms));
+    let time_max = time_max.min(session.time_left());
+    let mut shown = String::new();
+
+    loop {
+        let status = session.admin.bucket()?;
+        // After a reconnection, another broker answers, which may be behind.
+        let progress = match status.version < wait.version {
+            true => Some("the answering broker has not got the request yet".into()),
+            false => pending(&status),
+        };
+        let Some(progress) = progress else { return Ok(status) };
+
+        if started.elapsed() >= time_max {
+            let message = format!("{} has not ended yet ({progress})", wait.work);
+            return Err(
+                ErrorKind::Unreachable.error(message, "it goes on, see `corelog bucket status`")
+            );
+        }
+        if progress != shown {
+            session.show_progress(&progress);
+            shown = progress;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,197 @@
+//! The status of the bucket, as JSON and in sentences.
+
+use corelog::bucket::{BucketActivity, BucketIntegrity, BucketState, BucketStatusReply};
+
+use crate::units::{bytes, count, counted, millis, rough_duration};
+use crate::{Operation, Result, Session, input, results};
+
+input! {
+    /// Show the bucket: its newest restore point, the backlog of uploads, its size, and its problems.
+    pub struct ShowBucket {}
+}
+
+impl Operation for ShowBucket {
+    type Output = Bucket;
+
+    fn run(&self, session: &Session) -> Result<Self::Output> {
+        Ok(Bucket::of(&session.admin.bucket()?))
+    }
+}
+
+results! {
+    struct Bucket(status: &BucketStatusReply) {
+        /// `none`, `attaching`, `owner` or `read_only`.
+        state: &'static str = status.state.name(),
+        url: Option<String> = unless_empty(&status.url),
+        summary: String = summary(status),
+        /// Number of the cluster's claim on the bucket. Each restore and each attachment takes the next one.
+        generation: u64 = status.generation,
+        /// How long records stay on the disks, unless their topic says otherwise.
+        local_retention_ms: u64 = status.local_retention_ms,
+        point_interval_ms: u64 = status.point_interval_ms,
+        points_kept_ms: u64 = status.points_kept_ms,
+        /// No restore point expires, and no object is deleted.
+        held: bool = status.is_held,
+        /// Null until this generation has a restore point.
+        newest_point: Option<RestorePoint> = RestorePoint::newest(status),
+        /// `unchecked`, `intact` or `damaged`. Records leave the disks only while the bucket is intact.
+        integrity: &'static str = status.integrity.name(),
+        /// One sentence for each thing that fails now.
+        problems: Vec<String> = problems(status),
+        /// Null if the broker has no current figures.
+        activity: Option<BucketFigures> = status.activity.as_ref().map(BucketFigures::of),
+    }
+
+    struct RestorePoint(number: u64, time_ms: i64, age_ms: u64) {
+        number: u64,
+        /// In UTC, as `corelogd restore --point` takes it.
+        time: String = jiff::Timestamp::from_millisecond(time_ms).unwrap_or_default().to_string(),
+        time_ms: i64,
+        age_ms: u64,
+    }
+
+    /// Sums over the reachable brokers. The counts of requests begin at each broker's start.
+    struct BucketFigures(activity: &BucketActivity) {
+        /// Estimate of the bytes that are not uploaded yet.
+        backlog_bytes: u64 = activity.backlog_bytes,
+        /// Records of topics with the policy `delete`.
+        history_bytes: u64 = activity.history_bytes,
+        /// Compacted topics, queues, and the state of groups. They also stay on the disks.
+        backup_bytes: u64 = activity.backup_bytes,
+        /// Partitions that have records only in the bucket.
+        evicted_partitions: u32 = activity.evicted_partitions,
+        /// Lanes that the numbers above lack, because no leader has reported them.
+        lanes_unknown: u32 = activity.lanes_unknown,
+        /// Of the first disk that fills up at its present growth. Null if none grows.
+        seconds_until_full: Option<u64> = activity.seconds_until_full,
+        puts: u64 = activity.puts,
+        gets: u64 = activity.gets,
+        lists: u64 = activity.lists,
+        deleted_objects: u64 = activity.deleted_objects,
+        put_bytes: u64 = activity.put_bytes,
+        get_bytes: u64 = activity.get_bytes,
+        failed_requests: u64 = activity.failures,
+        /// Null unless an inspection is running.
+        inspection_percent: Option<u64> = inspection_percent(activity),
+    }
+}
+
+impl RestorePoint {
+    pub(super) fn newest(status: &BucketStatusReply) -> Option<Self> {
+        Some(Self::of(status.point_number, status.point_time_ms, status.point_age_ms()?))
+    }
+}
+
+impl Bucket {
+    /// The facts for people, each with its label. Empty without a bucket.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        if self.url.is_none() || self.generation == 0 {
+            return Vec::new();
+        }
+
+        let newest = self.newest_point.as_ref().map_or("none yet".into(), |point| {
+            let age = rough_duration(point.age_ms / 1_000);
+            format!("{age} old (number {}, {})", point.number, point.time)
+        });
+        let kept = match self.held {
+            true => "all are held until `corelog bucket hold --release`".into(),
+            false => format!("kept for {}", millis(self.points_kept_ms)),
+        };
+        let integrity = match self.activity.as_ref().and_then(|figures| figures.inspection_percent)
+        {
+            Some(percent) => format!("{}; an inspection is at {percent} %", self.integrity),
+            None => self.integrity.into(),
+        };
+
+        let mut facts = vec![("newest point", newest)];
+        if self.state == BucketState::Owner.name() {
+            facts.push((
+                "restore points",
+                format!("every {}, {kept}", millis(self.point_interval_ms)),
+            ));
+            facts.push(("local retention", millis(self.local_retention_ms)));
+        }
+        facts.push(("objects", integrity));
+        facts.extend(self.activity.iter().flat_map(BucketFigures::facts));
+        facts
+    }
+}
+
+impl BucketFigures {
+    fn facts(&self) -> [(&'static str, String); 5] {
+        let lack = match self.lanes_unknown {
+            0 => String::new(),
+            lanes => format!(", without {}", counted(lanes.into(), "silent lane")),
+        };
+        let stored = format!(
+            "{} of history, {} of backup{lack}",
+            bytes(self.history_bytes),
+            bytes(self.backup_bytes)
+        );
+        let evicted =
+            format!("old records of {}", counted(self.evicted_partitions.into(), "partition"));
+        let disks = self.seconds_until_full.map_or("do not grow".into(), |seconds| {
+            format!("full in {} at their present growth", rough_duration(seconds))
+        });
+        let requests = format!(
+            "{} PUT ({}), {} GET ({}), {} LIST, {} deleted, {} failed",
+            count(self.puts),
+            bytes(self.put_bytes),
+            count(self.gets),
+            bytes(self.get_bytes),
+            count(self.lists),
+            count(self.deleted_objects),
+            count(self.failed_requests),
+        );
+
+        [
+            ("backlog", format!("{}{lack}", bytes(self.backlog_bytes))),
+            ("stored", stored),
+            ("only in the bucket", evicted),
+            ("disks", disks),
+            ("requests", requests),
+        ]
+    }
+}
+
+fn unless_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.into())
+}
+
+pub(super) fn inspection_percent(activity: &BucketActivity) -> Option<u64> {
+    activity.inspection_done.saturating_mul(100).checked_div(activity.inspection_total)
+}
+
+fn summary(status: &BucketStatusReply) -> String {
+    let BucketStatusReply { url, reason, .. } = status;
+    match status.state {
+        BucketState::None if reason.is_empty() => {
+            "the cluster has no bucket: `corelog bucket attach URL` gives it one".into()
+        }
+        BucketState::None => {
+            format!("the cluster has no bucket, since its attachment has ended: {reason}")
+        }
+        BucketState::Attaching => format!("the brokers are testing {url}"),
+        BucketState::Owner => format!("the cluster writes to {url}"),
+        BucketState::ReadOnly => format!(
+            "the cluster only reads {url}, and takes no restore points: {reason}. Do not delete the \
+             bucket: it has the only copy of the records that have left the disks"
+        ),
+    }
+}
+
+fn problems(status: &BucketStatusReply) -> Vec<String> {
+    let mut problems = Vec::new();
+    if status.integrity == BucketIntegrity::Damaged {
+        problems.push(format!("the bucket is damaged: {}", status.finding));
+    }
+
+    if let Some(activity) = &status.activity {
+        let BucketActivity {
+            read_failure, upload_failure, point_failure, inspection_failure, ..
+        } = activity;
+        let failures = [read_failure, upload_failure, point_failure, inspection_failure];
+        problems.extend(failures.into_iter().filter_map(|failure| unless_empty(failure)));
+    }
+    problems
+}

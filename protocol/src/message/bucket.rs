@@ -1,0 +1,308 @@
+//! Messages about the cluster's bucket: its status, and an operator's requests.
+
+use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
+
+use super::fields::{Field, Mirror, messages, tables};
+use super::{STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed};
+use crate::generated::health as wire;
+use crate::malformed::MalformedError;
+
+/// Maximum length of a bucket's URL, bytes.
+pub const BUCKET_URL_BYTES_MAX: usize = 512;
+
+/// Checks that a URL names a known kind of bucket, and cannot contain credentials.
+///
+/// # Errors
+/// The reason, as a text for the user. It never repeats the URL.
+pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
+    const SCHEMES: &str = "a bucket's URL is s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, \
+        az://CONTAINER/FOLDER or file:///ABSOLUTE/PATH";
+    const CREDENTIALS: &str = "a bucket's URL must have no credentials or options, since it is \
+        stored and shown: put them into the environment of the brokers";
+
+    if url.len() > BUCKET_URL_BYTES_MAX || url.contains(char::is_control) {
+        return Err("a bucket's URL has at most 512 bytes, and no control characters");
+    }
+
+    let (scheme, place) = url.split_once("://").ok_or(SCHEMES)?;
+    let (host, path) = place.split_once('/').unwrap_or((place, ""));
+    // A secret may contain a slash, so its `@` may look like a part of the path.
+    let has_user = host.contains(':') || (!host.is_empty() && place.contains('@'));
+    if has_user || place.contains(['?', '#']) {
+        return Err(CREDENTIALS);
+    }
+
+    match scheme {
+        "s3" | "gs" | "az" if !host.is_empty() => Ok(()),
+        "file" if host.is_empty() && !path.trim_matches('/').is_empty() => Ok(()),
+        _ => Err(SCHEMES),
+    }
+}
+
+/// The cluster's relation to its bucket.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum BucketState {
+    /// The cluster has never had a bucket.
+    #[default]
+    None,
+    /// The brokers test whether they can write, read and delete there.
+    Attaching,
+    /// The cluster uploads, evicts and takes restore points.
+    Owner,
+    /// The cluster only reads the records that have left its disks before.
+    ReadOnly,
+}
+
+impl BucketState {
+    /// All states, in the order of their numbers on the wire.
+    pub const ALL: [Self; 4] = [Self::None, Self::Attaching, Self::Owner, Self::ReadOnly];
+
+    /// The name in JSON and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Attaching => "attaching",
+            Self::Owner => "owner",
+            Self::ReadOnly => "read_only",
+        }
+    }
+}
+
+/// Result of the last inspection of the bucket. Records leave the disks only while it is intact.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum BucketIntegrity {
+    /// An inspection is due.
+    #[default]
+    Unchecked,
+    /// The bucket has all objects that the cluster needs.
+    Intact,
+    /// Objects are missing or corrupt.
+    Damaged,
+}
+
+impl BucketIntegrity {
+    /// All values, in the order of their numbers on the wire.
+    pub const ALL: [Self; 3] = [Self::Unchecked, Self::Intact, Self::Damaged];
+
+    /// The name in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unchecked => "unchecked",
+            Self::Intact => "intact",
+            Self::Damaged => "damaged",
+        }
+    }
+}
+
+/// An operator's request about the bucket. The work goes on after the reply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum BucketAction {
+    /// Takes a restore point.
+    #[default]
+    Checkpoint,
+    /// Reads all objects that the restore points need.
+    Verify,
+    /// Keeps all restore points and objects, until `Release`.
+    Hold,
+    /// Ends `Hold`.
+    Release,
+    /// Attaches a bucket. For the present bucket, this only changes the settings.
+    Attach,
+    /// Stops all writes to the bucket. Records that have left the disks are still read from it.
+    Detach,
+    /// Goes on without the objects that the last inspection has missed.
+    AcceptLoss,
+}
+
+impl BucketAction {
+    /// All actions, in the order of their numbers on the wire.
+    pub const ALL: [Self; 7] = [
+        Self::Checkpoint,
+        Self::Verify,
+        Self::Hold,
+        Self::Release,
+        Self::Attach,
+        Self::Detach,
+        Self::AcceptLoss,
+    ];
+}
+
+/// Request for the state of the bucket. A broker answers it also without a quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BucketStatus;
+
+impl BucketStatus {
+    /// Reads a control part.
+    pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
+        read_root::<wire::BucketStatus>(control, TABLES_MAX).map(|_| Self)
+    }
+}
+
+impl sealed::Table for BucketStatus {
+    fn build(&self, builder: &mut FlatBufferBuilder<'_>) -> WIPOffset<UnionWIPOffset> {
+        wire::BucketStatus::create(builder, &wire::BucketStatusArgs {}).as_union_value()
+    }
+}
+
+tables! {
+    /// The work on the bucket, summed over the reachable brokers. It is a few seconds old.
+    BucketActivity, BucketActivityArgs {
+        /// Estimate of the bytes that are not uploaded yet.
+        backlog_bytes: u64,
+        /// Stored records of topics with the policy `delete`.
+        history_bytes: u64,
+        /// Stored records of all other partitions, which also stay on the disks.
+        backup_bytes: u64,
+        /// Partitions that have records only in the bucket.
+        evicted_partitions: u32,
+        /// Lanes that the numbers above lack, because no leader has reported them.
+        lanes_unknown: u32,
+        /// Time until the first disk is full at its present growth. `None`: no disk grows.
+        seconds_until_full: Option<u64>,
+        /// Requests that store an object. This count and the next ones begin at each broker's start.
+        puts: u64,
+        /// Requests that read an object, or a part of it.
+        gets: u64,
+        /// Listings of a folder.
+        lists: u64,
+        /// Objects that were deleted.
+        deleted_objects: u64,
+        /// Bytes that were uploaded.
+        put_bytes: u64,
+        /// Bytes that were downloaded.
+        get_bytes: u64,
+        /// Requests that have failed after all their retries.
+        failures: u64,
+        /// Why uploads fail. Each failure is a sentence, and empty if there is none now.
+        upload_failure: String,
+        /// A read that has failed within the last minute, with its topic and offset.
+        read_failure: String,
+        /// Why the last attempt of a restore point has failed.
+        point_failure: String,
+        /// Why the last inspection has not ended.
+        inspection_failure: String,
+        /// Finished steps of the running inspection.
+        inspection_done: u64,
+        /// All its steps that are known so far. 0: no inspection is running.
+        inspection_total: u64,
+    };
+
+    /// The state of the bucket, as one broker knows it. Times are in ms since the Unix epoch.
+    BucketStatusReply, BucketStatusReplyArgs {
+        /// Version of the metadata.
+        version: u64,
+        /// The answering broker's clock.
+        now_ms: i64,
+        /// The cluster's relation to the bucket.
+        state: BucketState,
+        /// The bucket, or the one that is being attached.
+        url: String,
+        /// Why the cluster does not write to a bucket: an attachment has failed, or has ended.
+        reason: String,
+        /// Number of the cluster's claim on the bucket.
+        generation: u64,
+        /// How long records stay on the disks, unless their topic says otherwise.
+        local_retention_ms: u64,
+        /// Time between two restore points.
+        point_interval_ms: u64,
+        /// How long restore points are kept.
+        points_kept_ms: u64,
+        /// No restore point expires, and no object is deleted.
+        is_held: bool,
+        /// Number of the newest restore point. 0: this generation has none.
+        point_number: u64,
+        /// Time of that point.
+        point_time_ms: i64,
+        /// That point answers each `Checkpoint` up to this version of the metadata.
+        point_version: u64,
+        /// Result of the last inspection.
+        integrity: BucketIntegrity,
+        /// The first defects, with their topics and offsets.
+        finding: String,
+        /// End of the last inspection, or the time of the claim.
+        inspected_at_ms: i64,
+        /// The last verification answers each `Verify` up to this version of the metadata.
+        verified_version: u64,
+        /// `None`: the broker has no current figures.
+        activity: Option<BucketActivity>,
+    };
+
+    /// Request to change the cluster's bucket, or to begin some work on it.
+    BucketOperate, BucketOperateArgs {
+        /// The request.
+        action: BucketAction,
+        /// The bucket: see [`check_bucket_url`]. This field and the next ones are only for `Attach`.
+        url: String,
+        /// As in [`BucketStatusReply`]. `None`: as before, or one day.
+        local_retention_ms: Option<u64>,
+        /// `None`: as before, or five minutes.
+        point_interval_ms: Option<u64>,
+        /// `None`: as before, or two days.
+        points_kept_ms: Option<u64>,
+        /// Claims the bucket although another copy of this cluster has claimed it last.
+        takes_over: bool,
+    } where it {
+        it.url.len() <= STRING_BYTES_MAX => "bucket operate: length of URL",
+    };
+
+    /// Confirms that the metadata has the request.
+    #[derive(Copy)]
+    BucketOperateReply, BucketOperateReplyArgs {
+        /// Version of the metadata that has the request.
+        version: u64,
+    };
+}
+
+impl BucketStatusReply {
+    /// Age of the newest restore point, in ms. `None` if this generation has none.
+    #[must_use]
+    pub fn point_age_ms(&self) -> Option<u64> {
+        let age_ms = self.now_ms.saturating_sub(self.point_time_ms).max(0);
+        (self.point_number > 0).then_some(age_ms.cast_unsigned())
+    }
+}
+
+impl BucketOperate {
+    /// A request without further fields.
+    #[must_use]
+    pub fn of(action: BucketAction) -> Self {
+        Self { action, ..Self::default() }
+    }
+
+    /// The request to attach this bucket, with the settings as they are.
+    #[must_use]
+    pub fn attach(url: &str) -> Self {
+        Self { url: url.into(), ..Self::of(BucketAction::Attach) }
+    }
+}
+
+message!(BucketStatus);
+
+messages! {
+    BucketStatusReply,
+    BucketOperate,
+    BucketOperateReply,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_bucket_url;
+
+    #[test]
+    fn url_with_credentials_or_an_unknown_scheme_is_refused() {
+        for url in ["s3://company", "gs://company/corelog/", "az://a/b", "file:///mnt/a@b/c"] {
+            assert_eq!(check_bucket_url(url), Ok(()), "{url}");
+        }
+
+        for url in ["s3://key:secret@b", "s3://key:se/cret@b", "s3://k/s@b", "az://a/b?sig=secret"]
+        {
+            assert!(check_bucket_url(url).unwrap_err().contains("credentials"), "{url}");
+        }
+
+        for url in ["", "/mnt/a", "https://a/b", "s3:///a", "file://a/b", "file:///", "s3://a\n"] {
+            assert!(check_bucket_url(url).is_err(), "{url}");
+        }
+    }
+}
