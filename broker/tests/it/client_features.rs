@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use corelog::{
     Builder, Client, Compression, ConsumedRecord, Consumer, ConsumerConfig, Durability, Error,
-    Header, ObjectiveState, Offset, OutOfRange, PackFault, Position, Record, UNPACKED_BYTES_MAX,
-    pack_batch, partition_of_key,
+    Header, ObjectiveState, Offset, OutOfRange, PackFault, Position, Record, TopicSettings,
+    UNPACKED_BYTES_MAX, pack_batch, partition_of_key,
 };
 use corelog_broker::Broker;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRecord};
@@ -575,4 +575,20 @@ fn consumer_far_behind_is_served_from_read_ahead() {
 
     assert!(read(&client, 0, 1_000) == values);
     assert!(client.admin().status("").unwrap().total("log_reads_ahead_served") > Some(0));
+}
+
+#[test]
+fn thirty_days_in_the_settings_hold_although_the_default_retention_is_shorter() {
+    let Some(directory) = real_directory() else { return };
+    let mut config = small_config(directory.path());
+    config.log.retention_ms = 60_000;
+    let broker = Broker::start(config).expect("it starts");
+    let client = Client::builder().address(broker.address()).connect().expect("a client");
+
+    let usual = client.admin().create_topic("usual", 1).expect("created");
+    assert_eq!(usual.settings.retention_ms, Some(60_000));
+
+    let settings = TopicSettings { retention_ms: Some(30 * 86_400_000), ..TopicSettings::new(1) };
+    let month = client.admin().create_topic_with("month", settings).expect("created");
+    assert_eq!(month.settings.retention_ms, settings.retention_ms);
 }

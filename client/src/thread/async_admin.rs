@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use corelog_protocol::message::{
     BucketStatus, CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus, Health,
-    Operate, SlowRequests, SlowRequestsReply, Space, Status, TopicAlter, TopicCreate, TopicDelete,
-    TopicDescribe,
+    Operate, RETENTION_MS_DEFAULT, SlowRequests, SlowRequestsReply, Space, Status, TopicAlter,
+    TopicCreate, TopicDelete, TopicDescribe,
 };
 
 use super::{Completion, Inner};
@@ -78,7 +78,10 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
     pub async fn create_topic(&self, name: &str, partitions: u32) -> Result<TopicInfo, Error> {
-        self.create_topic_with(name, TopicSettings::new(partitions)).await
+        let settings = TopicSettings::new(partitions);
+        let request =
+            TopicCreate { name: name.to_owned(), settings, configs: Vec::new(), timeout_ms: 0 };
+        Ok(self.call(request).await?.topic)
     }
 
     /// Returns a topic, after creating it with the cluster's retention if necessary. An existing topic keeps its settings.
@@ -103,6 +106,7 @@ impl AsyncAdmin {
     }
 
     /// Creates a topic with these settings, such as [`TopicSettings::unlimited`] or [`TopicSettings::compacted`].
+    /// Their retention holds whatever the cluster's default is.
     ///
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked.
@@ -126,7 +130,16 @@ impl AsyncAdmin {
         settings: TopicSettings,
         configs: &[TopicConfig],
     ) -> Result<TopicInfo, Error> {
-        let configs = configs.to_vec();
+        let mut configs = configs.to_vec();
+        // In a request's settings, 30 days stand for the cluster's default.
+        let name_of_retention = "retention.ms";
+        if settings.retention_ms == Some(RETENTION_MS_DEFAULT)
+            && configs.iter().all(|config| config.name != name_of_retention)
+        {
+            let value = RETENTION_MS_DEFAULT.to_string();
+            configs.push(TopicConfig { name: name_of_retention.into(), value });
+        }
+
         let request = TopicCreate { name: name.to_owned(), settings, configs, timeout_ms: 0 };
         Ok(self.call(request).await?.topic)
     }

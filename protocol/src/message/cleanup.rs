@@ -12,8 +12,8 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The default retention: 30 days.
 ///
-/// In the settings of a new topic it stands for the brokers' `log.retention_ms`, which an operator can change. The config
-/// `retention.ms` asks for 30 days whatever that says.
+/// In a request that creates a topic it stands for the brokers' `log.retention_ms`, which an operator can change. The config
+/// `retention.ms` asks for 30 days whatever that says, so the client adds it to settings that its caller has given.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
 /// Which records a topic removes, as Kafka's `cleanup.policy`.

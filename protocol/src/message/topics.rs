@@ -77,7 +77,7 @@ pub struct TopicSettings {
 }
 
 impl TopicSettings {
-    /// The default settings. A new topic gets the cluster's retention with them: see [`RETENTION_MS_DEFAULT`].
+    /// The default settings: records are kept for 30 days.
     #[must_use]
     pub fn new(partitions: u32) -> Self {
         Self { retention_ms: Some(RETENTION_MS_DEFAULT), ..Self::unlimited(partitions) }

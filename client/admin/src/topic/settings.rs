@@ -6,7 +6,7 @@ use corelog::{
     Cleanup, CleanupChanges, CleanupPolicy, ConfigChange, ErrorCode, NoEffect,
     PARTITIONS_PER_TOPIC_MAX, Position, TopicChanges, TopicConfig, TopicInfo, TopicSettings,
 };
-use corelog_protocol::message::RETENTION_MS_DEFAULT;
+use corelog_protocol::message::{RETENTION_MS_DEFAULT, TopicCreate};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -151,14 +151,16 @@ impl Operation for CreateTopic {
         let pinned = pinned.filter(|pinned| self.configs.iter().all(|it| it.name != pinned.name));
         let beside = self.beside.as_deref().map(corelog::transaction::beside);
         let configs: Vec<_> = configs.chain(pinned).chain(beside).collect();
-        match session.admin.create_topic_with_configs(&self.topic, self.settings()?, &configs) {
+        let name = self.topic.clone();
+        let request = TopicCreate { name, settings: self.settings()?, configs, timeout_ms: 0 };
+        match session.admin.call(request) {
             Err(error) if self.if_missing && error.code() == Some(ErrorCode::TopicExists) => {
                 Ok(Created::of(&session.admin.describe_topic(&self.topic)?, true))
             }
             Err(error) => Err(error.into()),
             Ok(created) => {
-                warn_of_costly(session, &self.configs, &created);
-                Ok(Created::of(&created, false))
+                warn_of_costly(session, &self.configs, &created.topic);
+                Ok(Created::of(&created.topic, false))
             }
         }
     }
