@@ -124,6 +124,7 @@ impl LocalCluster {
             config.data = vec![folder.join(number.to_string())];
             // The ports may differ at each start, and the folder can only move with all its brokers.
             config.is_moved = true;
+            config.lists_all_brokers = true;
             config.cluster.broker = number;
             config.cluster.brokers.clone_from(&brokers);
             if config.cluster.id.is_empty() {

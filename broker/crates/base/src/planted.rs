@@ -309,6 +309,10 @@ pub enum Bug {
     RetiredDiskAccepted,
     /// Empty disks start a new cluster without asking all configured brokers.
     EmptyDisksStartAfresh,
+    /// An empty disk claims its number although a broker has said that the former one runs.
+    TwinAsksControllerOnly,
+    /// An outdated copy of a broker's disks passes for a restart.
+    OutdatedCopyAccepted,
     /// The cleaner removes a segment while the manifest still lists it.
     SegmentRemovedBeforeManifest,
     /// A second process of a broker is let in while the registered one is connected.
@@ -594,6 +598,8 @@ impl Bug {
         Bug::DiskRetiredWithoutQuorum,
         Bug::RetiredDiskAccepted,
         Bug::EmptyDisksStartAfresh,
+        Bug::TwinAsksControllerOnly,
+        Bug::OutdatedCopyAccepted,
     ];
     /// Bugs that give an outdated final answer (I19).
     pub const STALE_ANSWERS: &[Bug] = &[Bug::LeadershipNotConfirmed, Bug::ViewNotConfirmed];

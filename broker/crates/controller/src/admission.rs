@@ -11,7 +11,7 @@
 //! one is committed. So a quorum rejects the former incarnation before the new one votes.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::ADMISSIONS_VERSION;
+use corelog_base::limits::{ADMISSIONS_VERSION, REDIAL_MS_MAX};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Incarnation};
 
@@ -24,6 +24,10 @@ use super::supervision::PROGRESS_VALID_FOR;
 
 /// How long the former incarnation must have been unreachable. No valid progress report is then from its time.
 const SILENCE_MIN: Nanos = Nanos::from_secs(5);
+
+/// How long empty brokers wait before they found a cluster. A running member of an older one dials them within this time:
+/// a failed attempt takes a second, and a pause follows.
+pub const FOUNDING_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX + 1_500);
 
 const _: () = assert!(SILENCE_MIN.0 > PROGRESS_VALID_FOR.0);
 
@@ -39,18 +43,15 @@ pub enum AdmissionWait {
 }
 
 impl AdmissionWait {
-    /// `is_linked`: this broker has a link to the former incarnation. `has_leader`: it knows a controller leader.
+    /// `is_linked`: this broker has a link to the former incarnation. `has_leader`: it reaches a controller leader.
     pub fn of(state: &State, id: BrokerId, is_linked: bool, has_leader: bool) -> Self {
-        let needs_it = |lane: &LaneRecord| {
-            lane.replica(id).is_some() && (!lane.is_replicated() || lane.leader.is_none())
-        };
         if is_linked {
             Self::FormerRuns
         } else if !has_leader {
             Self::NoMetadataQuorum
         } else if state.settings().version < ADMISSIONS_VERSION {
             Self::OldClusterVersion
-        } else if state.lanes().iter().any(needs_it) {
+        } else if state.lanes().iter().any(|lane| waits_for(lane, id)) {
             Self::NoLaneQuorum
         } else {
             Self::Pending
@@ -82,15 +83,37 @@ impl AdmissionWait {
             }
             Self::NoLaneQuorum => {
                 "start the other brokers, or put the former disk back; to give up the records that only \
-                 it had, start this broker once with --accept-lost-files"
+                 it had, start this broker once with --accept-lost-files, while the other brokers run"
             }
             Self::Pending => "keep the other brokers running: it then copies its data by itself",
         }
     }
 }
 
+/// True if the lane is on this broker, and is not served without it.
+fn waits_for(lane: &LaneRecord, id: BrokerId) -> bool {
+    let is_there = voting_replicas(lane).any(|replica| replica.broker == id);
+    is_there && (!lane.is_replicated() || lane.leader.is_none())
+}
+
+/// The replicas that count in a quorum of the lane.
+fn voting_replicas(lane: &LaneRecord) -> impl Iterator<Item = &LaneReplica> {
+    lane.replicas.iter().chain(lane.previous_replicas.as_deref().unwrap_or_default())
+}
+
+/// True if no lane that waits for this broker has a replica on a silent one. Such a replica may have the records that an
+/// operator would give up. `answers`: the broker runs, with its data or with an empty disk.
+pub fn is_every_copy_at_hand(
+    state: &State,
+    id: BrokerId,
+    answers: impl Fn(BrokerId) -> bool,
+) -> bool {
+    let waiting = state.lanes().iter().filter(|lane| waits_for(lane, id));
+    waiting.flat_map(voting_replicas).all(|replica| replica.broker == id || answers(replica.broker))
+}
+
 /// Returns the command that admits this incarnation, if the controller leader finds that possible now.
-/// `accepts_loss`: the operator gives up the records that only the former one had.
+/// `accepts_loss`: the operator gives up the records that only the former one had, in the lanes that wait for it.
 pub(super) fn command(
     state: &State,
     id: BrokerId,
@@ -107,8 +130,9 @@ pub(super) fn command(
     let is_possible = if state.is_removed(id) {
         !cluster.members.all().contains(&member_id(id))
     } else {
-        let is_unneeded = |lane| has_quorum_without(lane, id, cluster);
-        let skips_lanes = accepts_loss || is_planted(Bug::DiskRetiredWithoutQuorum);
+        let is_unneeded =
+            |lane| has_quorum_without(lane, id, cluster) || accepts_loss && waits_for(lane, id);
+        let skips_lanes = is_planted(Bug::DiskRetiredWithoutQuorum);
         state.incarnation_of(id).is_some()
             && cluster.failover.brokers.is_unreachable_for(id, SILENCE_MIN, cluster.now)
             && (skips_lanes || state.lanes().iter().all(is_unneeded))
@@ -123,7 +147,7 @@ pub(super) fn command(
 fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>) -> bool {
     let LiveCluster { failover, now, .. } = cluster;
     let previous = lane.previous_replicas.as_deref().unwrap_or_default();
-    if lane.replicas.iter().chain(previous).all(|replica| replica.broker != id) {
+    if voting_replicas(lane).all(|replica| replica.broker != id) {
         return true;
     }
     let Some(progress) = failover.progress(lane, now) else { return false };

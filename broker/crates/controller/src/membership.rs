@@ -79,7 +79,8 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     if voters.len() < wanted {
         // Keeps the number of voters odd. With a second voter alone, the stop of either one would stop the cluster.
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2 };
-        let next = facts.candidates(&learners, &voters);
+        let mut next = facts.candidates(&learners, &voters);
+        next.retain(|id| !state.is_draining(*id));
         let changes: Vec<MemberChange> =
             next.iter().take(count).map(|id| MemberChange::AddVoter(member_id(*id))).collect();
         return (changes.len() == count).then_some(MembershipStep::Change(changes));
@@ -184,14 +185,24 @@ impl Facts<'_> {
         ))
     }
 
-    /// Learners that can become voters now. Those in racks with the fewest voters come first.
-    fn candidates(&self, learners: &[BrokerId], voters: &[BrokerId]) -> Vec<BrokerId> {
-        let rack = |id: BrokerId| self.state.broker(id).map_or("", |record| &record.rack);
-        let in_rack = |of: BrokerId| voters.iter().filter(|id| rack(**id) == rack(of)).count();
-        let could = |id: &BrokerId| (self.is_alive)(*id) && (self.is_caught_up)(*id);
-        let mut could: Vec<BrokerId> = learners.iter().copied().filter(could).collect();
-        could.sort_by_key(|id| (in_rack(*id), *id));
+    /// Learners that can become voters now. Those in racks with the fewest voters come first. Drained ones come last,
+    /// since an operator is about to stop them: they only succeed a removed voter, which has to go.
+    pub(crate) fn candidates(&self, learners: &[BrokerId], voters: &[BrokerId]) -> Vec<BrokerId> {
+        let mut could: Vec<BrokerId> =
+            learners.iter().copied().filter(|id| self.works(*id)).collect();
+        could.sort_by_key(|id| (self.state.is_draining(*id), self.in_rack(*id, voters), *id));
         could
+    }
+
+    /// True if the broker is reachable, and has every committed entry.
+    pub(crate) fn works(&self, id: BrokerId) -> bool {
+        (self.is_alive)(id) && (self.is_caught_up)(id)
+    }
+
+    /// Number of these voters in the broker's rack. 0 for a broker without a rack.
+    pub(crate) fn in_rack(&self, of: BrokerId, voters: &[BrokerId]) -> usize {
+        let rack = |id: BrokerId| self.state.broker(id).map_or("", |record| &record.rack);
+        voters.iter().filter(|id| !rack(of).is_empty() && rack(**id) == rack(of)).count()
     }
 }
 
@@ -202,7 +213,7 @@ fn split_removed(ids: &[ReplicaId], state: &State) -> (Vec<BrokerId>, Vec<Broker
     brokers.partition(|id| !state.is_removed(*id))
 }
 
-fn is_majority_alive(voters: &[BrokerId], is_alive: impl Fn(BrokerId) -> bool) -> bool {
+pub(crate) fn is_majority_alive(voters: &[BrokerId], is_alive: impl Fn(BrokerId) -> bool) -> bool {
     2 * voters.iter().filter(|id| is_alive(**id)).count() > voters.len()
 }
 

@@ -40,7 +40,7 @@ impl Supervisor {
             balancer.reset(now);
         }
         if let Some(healer) = &mut self.healer {
-            *healer = Healer::new(healer.replace_after(), now);
+            healer.on_elected(now);
         }
     }
 

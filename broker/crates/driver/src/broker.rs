@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::BrokerOptions;
+use corelog_controller::admission::FOUNDING_DELAY;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::{ClusterId, ShardId};
@@ -538,6 +539,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         age: identity.age,
         cluster_brokers: addresses.brokers.clone(),
         join: config.cluster.join,
+        founding_delay: if config.lists_all_brokers { Nanos(0) } else { FOUNDING_DELAY },
         accepts_lost_files: config.accepts_lost_files,
         advertise: addresses.advertise,
         kafka: corelog_shard::KafkaSettings {

@@ -38,6 +38,7 @@ pub fn apply(round: &mut Round<'_>) {
         report_cut_off(round);
     } else {
         report_unreachable(round);
+        report_twins(round);
         let absent = check_replicas(round, &unreachable);
         check_quorums(round, &absent);
         check_replica_count(round);
@@ -70,6 +71,15 @@ fn check_membership(round: &mut Round<'_>) {
     for (id, report) in round.reports() {
         let (state, advice) = match report.membership {
             Membership::Member => continue,
+            Membership::Removed
+                if id == facts.me
+                    && let Some((by, reason)) = &facts.rejection =>
+            {
+                (
+                    format!("has given up, as it is not accepted by {}", round.broker(*by)),
+                    reason.as_str(),
+                )
+            }
             Membership::Removed => (
                 "was removed from the cluster".into(),
                 "stop it once its log says that it can be stopped",
@@ -173,6 +183,20 @@ fn report_unreachable(round: &mut Round<'_>) {
             replacement.unwrap_or_default()
         );
         round.add(Condition::BrokerUnreachable, id, summary, &advice);
+    }
+}
+
+/// Reports processes with other data directories under the number of a running broker.
+fn report_twins(round: &mut Round<'_>) {
+    for &(id, wait) in &round.facts.waiting_empty {
+        if wait == AdmissionWait::FormerRuns && !round.unreachable.contains(&id) {
+            let summary = format!(
+                "a process with other data directories has the number of {}, and is refused",
+                round.broker(id)
+            );
+            let advice = "give the new process another number, or stop one of the two";
+            round.add(Condition::BrokerNotReady, format!("{id}/twin"), summary, advice);
+        }
     }
 }
 

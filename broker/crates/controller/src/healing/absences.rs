@@ -15,6 +15,8 @@ pub(super) struct Absences {
     disks: BTreeMap<(BrokerId, u16), Monotonic>,
     /// An operator wants the brokers replaced that were absent at this time, however many they are.
     accepted_at: Option<Monotonic>,
+    /// Since when this broker has had no link to another one. Also kept while it is no leader.
+    link_lost_at: BTreeMap<BrokerId, Monotonic>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +39,19 @@ pub(super) struct Changes {
 }
 
 impl Absences {
+    /// Forgets all but the lost links.
+    pub fn restart(self) -> Self {
+        Self { link_lost_at: self.link_lost_at, ..Self::default() }
+    }
+
+    pub fn on_link_lost(&mut self, broker: BrokerId, now: Monotonic) {
+        self.link_lost_at.entry(broker).or_insert(now);
+    }
+
+    pub fn on_link_up(&mut self, broker: BrokerId) {
+        self.link_lost_at.remove(&broker);
+    }
+
     /// `proof`: a broker that is back for less than this is in a crash loop, and its absence goes on.
     pub fn update(&mut self, now: Monotonic, status: &ClusterStatusReply, proof: Nanos) -> Changes {
         let before = std::mem::take(&mut self.brokers);
@@ -128,9 +143,14 @@ impl Absences {
                 || status.lanes.iter().any(|lane| lane.replica(broker.id).is_some())
         };
         let brokers: Vec<&BrokerStatus> = status.brokers.iter().filter(counts).collect();
-        let mut starts: Vec<Monotonic> =
-            brokers.iter().filter_map(|it| self.of_broker(it.id)).collect();
-        starts.retain(|start| self.accepted_at.is_none_or(|accepted| *start > accepted));
+        // For a new leader all absences start with its election. Its lost links tell the earlier deaths apart.
+        let vanished_at = |broker: &&BrokerStatus| {
+            let start = self.of_broker(broker.id)?;
+            let is_accepted = self.accepted_at.is_some_and(|accepted| start <= accepted);
+            let link_lost_at = self.link_lost_at.get(&broker.id).copied();
+            (!is_accepted).then(|| link_lost_at.map_or(start, |lost_at| lost_at.min(start)))
+        };
+        let starts: Vec<Monotonic> = brokers.iter().filter_map(vanished_at).collect();
 
         starts.iter().any(|first| {
             let together =

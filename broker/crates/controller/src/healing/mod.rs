@@ -35,7 +35,7 @@ const RETRY_AFTER: Nanos = Nanos::from_secs(30);
 /// An operator's command that has begun no step for so long has ended.
 const OPERATOR_PATIENCE: Nanos = Nanos::from_secs(30);
 
-/// Heals the cluster, see the top of this file. Used only while this broker is the controller leader.
+/// Heals the cluster, see the top of this file. Acts only while this broker is the controller leader.
 #[derive(Clone, Debug)]
 pub struct Healer {
     replace_after: Nanos,
@@ -83,8 +83,19 @@ impl Healer {
         healer
     }
 
-    pub fn replace_after(&self) -> Nanos {
-        self.replace_after
+    /// This broker has become the controller leader. All waits begin again.
+    pub fn on_elected(&mut self, now: Monotonic) {
+        let absences = std::mem::take(&mut self.absences).restart();
+        *self = Self { absences, ..Self::new(self.replace_after, now) };
+    }
+
+    /// The link to a broker is lost. Also called on a follower, which may be the next leader.
+    pub fn on_link_lost(&mut self, broker: BrokerId, now: Monotonic) {
+        self.absences.on_link_lost(broker, now);
+    }
+
+    pub fn on_link_up(&mut self, broker: BrokerId) {
+        self.absences.on_link_up(broker);
     }
 
     pub fn is_check_due(&self, now: Monotonic) -> bool {

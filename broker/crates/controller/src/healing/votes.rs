@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use corelog_protocol::ids::BrokerId;
 
-use crate::membership::{Facts, broker_of, member_id};
+use crate::membership::{Facts, broker_of, is_majority_alive, member_id};
 use crate::raft::{MemberChange, ReplicaId};
 
 /// `has_lasted`: the broker has been present for a while, so that a vote may move there for the sake of the racks.
@@ -27,14 +27,11 @@ pub(super) fn next_change(
         return None;
     }
 
-    let works = |id: BrokerId| (facts.is_alive)(id) && (facts.is_caught_up)(id);
     let mut learners = brokers(&facts.members.learners);
-    learners.retain(|id| {
-        works(*id) && facts.state.broker(*id).is_some() && !facts.state.is_draining(*id)
-    });
+    learners.retain(|id| facts.state.broker(*id).is_some() && !facts.state.is_draining(*id));
     let group = Group { facts, voters, learners };
 
-    let is_gone = |id: &BrokerId| *id != facts.leader && is_dead(*id) && !works(*id);
+    let is_gone = |id: &BrokerId| *id != facts.leader && is_dead(*id) && !facts.works(*id);
     let (promoted, demoted) = match group.voters.iter().copied().find(is_gone) {
         Some(dead) => match group.successor(dead) {
             Some(successor) => (Some(successor), vec![dead]),
@@ -49,10 +46,8 @@ pub(super) fn next_change(
     // Both the old and the new voters must commit the change.
     let staying = group.voters.iter().copied().filter(|id| !demoted.contains(id));
     let next: Vec<BrokerId> = staying.chain(promoted).collect();
-    let has_quorum = |voters: &[BrokerId]| {
-        2 * voters.iter().filter(|id| **id == facts.leader || works(**id)).count() > voters.len()
-    };
-    if !has_quorum(&group.voters) || !has_quorum(&next) {
+    let works = |id: BrokerId| id == facts.leader || facts.works(id);
+    if !is_majority_alive(&group.voters, works) || !is_majority_alive(&next, works) {
         return None;
     }
 
@@ -64,24 +59,22 @@ pub(super) fn next_change(
 struct Group<'a> {
     facts: &'a Facts<'a>,
     voters: Vec<BrokerId>,
-    /// The learners that could vote now.
+    /// The learners that are neither removed nor drained.
     learners: Vec<BrokerId>,
 }
 
 impl Group<'_> {
-    fn rack(&self, id: BrokerId) -> &str {
-        self.facts.state.broker(id).map_or("", |record| &record.rack)
+    fn voters_except(&self, except: BrokerId) -> Vec<BrokerId> {
+        self.voters.iter().copied().filter(|id| *id != except).collect()
     }
 
-    /// Number of voters in the broker's rack, other than `except`. 0 for a broker without a rack.
+    /// Number of voters in the broker's rack, other than `except`.
     fn in_rack(&self, of: BrokerId, except: BrokerId) -> usize {
-        let rack = self.rack(of);
-        let others = self.voters.iter().filter(|id| **id != except);
-        others.filter(|id| !rack.is_empty() && self.rack(**id) == rack).count()
+        self.facts.in_rack(of, &self.voters_except(except))
     }
 
     fn successor(&self, of: BrokerId) -> Option<BrokerId> {
-        self.learners.iter().copied().min_by_key(|id| (self.in_rack(*id, of), *id))
+        self.facts.candidates(&self.learners, &self.voters_except(of)).first().copied()
     }
 
     /// The voters to demote, so that an odd number of at least three is left without the dead one.

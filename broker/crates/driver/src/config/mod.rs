@@ -83,6 +83,10 @@ pub struct Config {
     /// Applies to one start and is not read from the file: give up the records that only lost files had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
+    /// The cluster never has other brokers than `cluster.brokers`, so a first start waits for no others. Set for a
+    /// cluster in one process, and never read from a file.
+    #[serde(skip)]
+    pub lists_all_brokers: bool,
     /// Not read from the file: the numbers of data directories that are gone for good.
     #[serde(skip)]
     pub lost_disks: Vec<u8>,
@@ -218,6 +222,7 @@ impl Default for Config {
             runtime: RuntimeSettings::default(),
             is_moved: false,
             accepts_lost_files: false,
+            lists_all_brokers: false,
             lost_disks: Vec::new(),
             is_volatile: false,
         }

@@ -233,6 +233,25 @@ fn empty_majority_is_named_with_its_reason_and_is_no_network_cut() {
 }
 
 #[test]
+fn empty_disk_beside_a_running_broker_is_reported_and_that_broker_stays_ready() {
+    let mut rig = Rig::new(3, 3);
+    rig.facts.waiting_empty = vec![(BrokerId(3), AdmissionWait::FormerRuns)];
+    assert_eq!(rig.after(1), "broker_not_ready");
+    assert_eq!(rig.evaluator.reply().findings[0].subject, "3/twin");
+}
+
+#[test]
+fn copy_that_has_given_up_is_not_called_removed() {
+    let mut rig = Rig::new(3, 3);
+    rig.facts.membership = Membership::Removed;
+    rig.reports[0].membership = Membership::Removed;
+    rig.facts.rejection = Some((BrokerId(2), "an outdated copy".into()));
+    assert_eq!(rig.after(1), "broker_not_ready");
+    let finding = &rig.evaluator.reply().findings[0];
+    assert!(finding.summary.contains("has given up"), "{finding:?}");
+}
+
+#[test]
 fn new_disk_is_one_finding_and_counts_in_no_quorum_while_it_copies() {
     let mut rig = Rig::new(3, 3);
     rig.reports[2].faults = (1..=3).map(|lane| Fault::FirstCopy { lane: LaneId(lane) }).collect();

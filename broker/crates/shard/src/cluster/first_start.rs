@@ -4,6 +4,9 @@
 //! new cluster only if every other configured broker says that it would too. One broker with data, or one that is down,
 //! therefore keeps any number of empty disks from starting afresh.
 //!
+//! The configuration need not list the brokers that have joined later. But these dial every member, and tell an empty
+//! one their address. So the broker also waits for `founding_delay`, and only joins once one of them has dialed it.
+//!
 //! If the cluster knows this number with other data directories, the broker claims their place in its hello. The other
 //! brokers pass the claim on to the controller leader, which decides: see `corelog_controller::admission`.
 
@@ -15,7 +18,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::REDIAL_MS_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::Change;
-use corelog_controller::admission::AdmissionWait;
+use corelog_controller::admission::{AdmissionWait, is_every_copy_at_hand};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::peer::{PeerClaim, PeerHello, PeerIdentity, PeerRelation};
 
@@ -28,21 +31,21 @@ const CLAIM_VALID_FOR: Nanos = Nanos::from_millis(4 * REDIAL_MS_MAX);
 /// The state of this broker until it has metadata.
 #[derive(Debug)]
 pub(super) struct FirstStart {
-    /// The other brokers with which this one would start a new cluster. Empty if it only joins.
-    founders: BTreeSet<BrokerId>,
-    /// The founders whose last answer has agreed to that.
+    /// The other brokers with which this one would start a new cluster. `None` if it only joins.
+    founders: Option<BTreeSet<BrokerId>>,
+    /// The brokers whose last answer has agreed to that.
     agreed: BTreeSet<BrokerId>,
 }
 
 impl FirstStart {
     pub fn new(config: &ShardConfig, may_found: bool) -> Self {
         let listed = config.cluster_brokers.iter().map(|(id, _)| *id);
-        let founders = listed.filter(|id| may_found && *id != config.broker).collect();
+        let founders = may_found.then(|| listed.filter(|id| *id != config.broker).collect());
         Self { founders, agreed: BTreeSet::new() }
     }
 
     pub fn relation_to(&self, other: BrokerId) -> PeerRelation {
-        match self.founders.contains(&other) {
+        match self.founders.as_ref().is_some_and(|founders| founders.contains(&other)) {
             true => PeerRelation::Undecided,
             false => PeerRelation::Joining,
         }
@@ -53,15 +56,20 @@ impl FirstStart {
         self.agreed.remove(&broker);
     }
 
-    /// Notes how another broker sees this one. True if all founders now agree to start a new cluster.
-    fn on_answer(&mut self, from: BrokerId, relation: PeerRelation) -> bool {
-        let agrees = matches!(relation, PeerRelation::Undecided | PeerRelation::Founder);
-        if !agrees || !self.founders.contains(&from) {
-            self.agreed.remove(&from);
-            return false;
-        }
-        self.agreed.insert(from);
-        self.agreed == self.founders || is_planted(Bug::EmptyDisksStartAfresh)
+    /// Notes how another broker sees this one.
+    fn on_answer(&mut self, from: BrokerId, relation: PeerRelation) {
+        match relation {
+            PeerRelation::Undecided | PeerRelation::Founder => self.agreed.insert(from),
+            _ => self.agreed.remove(&from),
+        };
+    }
+
+    /// True if all founders agree to start a new cluster.
+    fn is_agreed(&self) -> bool {
+        self.founders.as_ref().is_some_and(|founders| {
+            let is_hasty = is_planted(Bug::EmptyDisksStartAfresh) && !self.agreed.is_empty();
+            founders.is_subset(&self.agreed) || is_hasty
+        })
     }
 }
 
@@ -84,7 +92,7 @@ impl Controller {
 
 impl ControllerHandler<'_> {
     /// Another broker has identified itself, and its identity is checked next.
-    pub fn on_greeting(&mut self, cx: &Cx<'_>, from: &PeerIdentity, claim: PeerClaim) {
+    pub fn on_greeting(&mut self, cx: &mut Cx<'_>, from: &PeerIdentity, claim: PeerClaim) {
         let first_start = self.controller.first_start.as_mut();
         let Some(first_start) = first_start.filter(|_| from.cluster == cx.config.cluster) else {
             return;
@@ -92,23 +100,32 @@ impl ControllerHandler<'_> {
 
         // The other broker may have been empty too, and be back with its former disk.
         self.connections.links_mut().forget_other_disks(from);
-        // It need not be in this broker's configuration.
-        if claim == PeerClaim::HasData {
-            first_start.founders.clear();
+        if claim == PeerClaim::HasData && first_start.founders.take().is_some() {
+            // The other founders may not be dialed in time. They lose this broker's consent with their link.
+            self.connections.close_inbound_links(cx);
         }
     }
 
     /// Shard 0 of another broker has accepted a link, and said how it sees this one. True if the group has to work.
     pub fn on_relation(&mut self, cx: &mut Cx<'_>, from: BrokerId, relation: PeerRelation) -> bool {
         self.controller.claims.0.remove(&from);
+        self.controller.on_link_up(from);
 
-        let first_start = self.controller.first_start.as_mut();
-        let all_agree = first_start.is_some_and(|start| start.on_answer(from, relation));
+        if let Some(first_start) = &mut self.controller.first_start {
+            first_start.on_answer(from, relation);
+        }
+        self.found_if_due(cx)
+    }
+
+    /// Starts a new cluster if no broker has objected in time. True if the group has to work.
+    pub fn found_if_due(&mut self, cx: &mut Cx<'_>) -> bool {
+        let all_agree = self.controller.first_start.as_ref().is_some_and(FirstStart::is_agreed);
+        let has_waited = self.controller.time() >= Monotonic(0) + cx.config.founding_delay;
         // A broker that stops, or whose directory has failed, has left the group.
-        if !all_agree || !self.controller.is_joining() {
+        if !all_agree || !has_waited || !self.controller.is_joining() {
             return false;
         }
-        tracing::info!("no configured broker has data: starting a new cluster");
+        tracing::info!("no broker has data: starting a new cluster");
         self.controller.found(cx.config, Random::new(cx.random.next_u64()));
         true
     }
@@ -117,16 +134,35 @@ impl ControllerHandler<'_> {
     /// leader if it may succeed, and returns why the broker has to wait.
     pub fn on_claim(&mut self, cx: &mut Cx<'_>, hello: &PeerHello) -> AdmissionWait {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
-        let is_linked = self.connections.links().brokers_up().contains(&id);
+        let linked = self.connections.links().brokers_up();
         let state = self.controller.metadata.state();
-        let wait = AdmissionWait::of(state, id, is_linked, self.controller.knows_leader());
+        // A learner never stands for election, and so never forgets a dead leader.
+        let has_leader = self.controller.is_leading()
+            || self.controller.leader_elsewhere().is_some_and(|leader| linked.contains(&leader));
+        let wait = AdmissionWait::of(state, id, linked.contains(&id), has_leader);
         self.controller.claims.0.insert(id, (cx.now.monotonic, wait));
 
         if matches!(wait, AdmissionWait::Pending | AdmissionWait::NoLaneQuorum) {
-            let accepts_loss = hello.claim == PeerClaim::EmptyAcceptingLoss;
+            let empty = self.controller.waiting_claims(cx.now.monotonic);
+            let answers = |other: BrokerId| {
+                other == cx.config.broker
+                    || linked.contains(&other)
+                    || empty.iter().any(|(waiting, _)| *waiting == other)
+            };
+            let accepts_loss = hello.claim == PeerClaim::EmptyAcceptingLoss
+                && is_every_copy_at_hand(state, id, answers);
             let change = Change::BrokerAdmit { id, incarnation, accepts_loss };
             self.on_change(cx, Caller::Broker, change);
         }
         wait
+    }
+
+    /// A process was refused, because another one runs under its number. Notes it for the health, if it has other disks.
+    pub fn on_second_process(&mut self, cx: &Cx<'_>, second: &PeerIdentity) {
+        let known = self.controller.metadata.state().incarnation_of(second.broker);
+        if known != Some(second.incarnation) {
+            let claim = (cx.now.monotonic, AdmissionWait::FormerRuns);
+            self.controller.claims.0.insert(second.broker, claim);
+        }
     }
 }

@@ -35,6 +35,23 @@ impl Controller {
         self.supervisor.as_ref()?.healer.as_ref().filter(|_| self.may_heal())
     }
 
+    fn healer_mut(&mut self) -> Option<&mut Healer> {
+        self.supervisor.as_mut()?.healer.as_mut()
+    }
+
+    pub(super) fn on_link_lost(&mut self, broker: BrokerId) {
+        let now = self.time();
+        if let Some(healer) = self.healer_mut() {
+            healer.on_link_lost(broker, now);
+        }
+    }
+
+    pub(super) fn on_link_up(&mut self, broker: BrokerId) {
+        if let Some(healer) = self.healer_mut() {
+            healer.on_link_up(broker);
+        }
+    }
+
     /// The commands that heal the cluster, if a check is due. None while a proposal is in flight: the status lacks it.
     pub fn due_healing_commands(&mut self, cx: &Cx<'_>) -> Vec<Command> {
         let now = self.time();
@@ -97,7 +114,7 @@ impl Controller {
         let present: Vec<BrokerId> = replicas.map(|replica| replica.broker).collect();
 
         let now = self.time();
-        if let Some(healer) = self.supervisor.as_mut().and_then(|it| it.healer.as_mut()) {
+        if let Some(healer) = self.healer_mut() {
             healer.on_operation(now, operation, &present);
         }
     }

@@ -1,5 +1,6 @@
 //! The controller and the other brokers: messages of the Raft group, and registrations.
 
+use corelog_base::io::connection::Conn;
 use corelog_controller::membership::{broker_of, member_id};
 use corelog_controller::raft::{PeerBody, PeerMessage, Refused};
 use corelog_controller::status::AppliedMessage;
@@ -150,9 +151,7 @@ impl ControllerHandler<'_> {
     }
 
     fn send_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
-        let change = Change::BrokerRegister { record };
-        let body = ChangeRequest { token: 0, change }.encode();
-        self.send(cx, to, FrameKind::PeerChange, &body)
+        self.send(cx, to, FrameKind::PeerChange, &encode_record(record))
     }
 
     /// Sends the record of this broker to another one, because a connection to its shard 0 is up. The other broker
@@ -161,6 +160,15 @@ impl ControllerHandler<'_> {
         if self.controller.may_announce() {
             let record = self.controller.record_to_register(cx.config);
             self.send_record(cx, to, record);
+        }
+    }
+
+    /// Sends the record of this broker to an empty disk, on a connection that ends next. The empty broker needs the
+    /// address for its claim: its configuration may list no broker that runs.
+    pub(crate) fn announce_self_on(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        if self.controller.may_announce() {
+            let body = encode_record(self.controller.record_to_register(cx.config));
+            self.connections.send_on_link(cx, Some(conn), FrameKind::PeerChange, &body, &[]);
         }
     }
 
@@ -209,4 +217,8 @@ impl ControllerHandler<'_> {
         }
         is_registered || !is_leading
     }
+}
+
+fn encode_record(record: BrokerRecord) -> Vec<u8> {
+    ChangeRequest { token: 0, change: Change::BrokerRegister { record } }.encode()
 }

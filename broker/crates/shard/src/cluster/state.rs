@@ -243,8 +243,10 @@ impl Controller {
 
         // A crash may have left the term of the first snapshot without the snapshot itself.
         let has_no_metadata = replay.salvage().0.is_none() && replay.salvage().1.next().is_none();
-        let has_others = config.cluster_brokers.len() > 1 && config.recovered_metadata.is_none();
-        if has_no_metadata && has_others && !self.metadata.is_failed() {
+        let may_have_others = config.cluster_brokers.len() > 1
+            || config.is_clustered() && config.founding_delay > Nanos(0);
+        let is_recovered = config.recovered_metadata.is_some();
+        if has_no_metadata && may_have_others && !is_recovered && !self.metadata.is_failed() {
             self.first_start = Some(FirstStart::new(config, !config.join && replay.is_empty()));
             self.rejoin = Some(Rejoin::default());
             return self.group.start(RaftNode::join(node, random));

@@ -139,6 +139,7 @@ impl ControllerHandler<'_> {
     /// The link to shard 0 of a broker is lost, and messages in flight with it. The group has to work.
     pub fn on_link_lost(&mut self, broker: BrokerId) {
         self.controller.on_send_failed(member_id(broker), true);
+        self.controller.on_link_lost(broker);
         if let Some(first_start) = &mut self.controller.first_start {
             first_start.on_link_lost(broker);
         }

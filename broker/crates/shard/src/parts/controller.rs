@@ -174,6 +174,9 @@ impl Parts {
     pub(super) fn tick_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(controller) = &mut self.controller else { return };
         controller.on_tick();
+        if let Some(mut handler) = self.controller() {
+            handler.found_if_due(cx);
+        }
         self.process_group_work(cx);
         let command = self.controller().and_then(|mut handler| handler.register_broker(cx));
         if let Some(command) = command {
@@ -294,7 +297,8 @@ impl Parts {
         self.unconfirmed.wake();
     }
 
-    /// This broker was removed from the cluster. It has seen that in its own state, or other brokers have reported it.
+    /// This broker was removed from the cluster, by its own state or by the report of other brokers. Or it has given up,
+    /// as a second process under the number of a running broker.
     pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
         if !self.controller().is_some_and(|mut handler| handler.leave_cluster(cx)) {
             return;
@@ -302,6 +306,8 @@ impl Parts {
         self.publish_view(cx);
         self.connections.links_mut().invalidate_links();
         let broker = cx.config.broker;
-        tracing::warn!(%broker, "this broker was removed from the cluster and can be stopped");
+        if !self.connections.links().has_given_up() {
+            tracing::warn!(%broker, "this broker was removed from the cluster and can be stopped");
+        }
     }
 }

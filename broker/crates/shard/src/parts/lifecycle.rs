@@ -235,7 +235,7 @@ impl Parts {
         if !self.connections.are_clients_dismissed() || !is_answered() {
             return;
         }
-        if self.controller.is_some() {
+        if self.controller.is_some() && !self.connections.links().has_given_up() {
             let broker = cx.config.broker;
             tracing::error!(
                 %broker,

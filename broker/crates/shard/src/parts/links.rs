@@ -105,6 +105,11 @@ impl Parts {
                 if let Some(mut handler) = self.controller() {
                     handler.on_greeting(cx, &reply.from, PeerClaim::None);
                 }
+                if self.connections.links().is_unadmitted(cx, &reply)
+                    && let Some(mut handler) = self.controller()
+                {
+                    handler.announce_self_on(cx, conn);
+                }
                 let broker = reply.from.broker;
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
                 let established = self
@@ -175,6 +180,7 @@ impl Parts {
             && let Some(mut controller) = self.controller()
         {
             controller.announce_self(cx, new.broker);
+            controller.on_second_process(cx, new);
         }
     }
 
@@ -215,15 +221,11 @@ impl Parts {
         };
 
         // The cluster may know this number with other data directories. The answer to the claim says more.
-        let is_removed = error.code == ErrorCode::BrokerRemoved;
         let is_empty = controller.is_at_first_start();
-        if is_empty
-            && (is_removed || error.code == ErrorCode::WrongCluster)
-            && self.connections.links_mut().begin_claiming()
-        {
+        if is_empty && self.connections.links_mut().plan_claim(cx, error) {
             return;
         }
-        if is_removed && !is_empty {
+        if error.code == ErrorCode::BrokerRemoved {
             return self.leave_cluster(cx);
         }
         self.connections.links_mut().on_rejected(dialed, error);

@@ -82,6 +82,8 @@ pub struct ShardConfig {
     pub cluster_brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     /// Join an existing cluster: without metadata of its own, this broker never founds a new one.
     pub join: bool,
+    /// How long a broker without metadata waits for members that it does not list, before it founds a cluster.
+    pub founding_delay: Nanos,
     /// The operator gives up the records that only lost files had. Otherwise their lanes are not served.
     pub accepts_lost_files: bool,
     /// Address that other brokers and clients connect to.
@@ -168,6 +170,7 @@ impl ShardConfig {
             age: 0,
             cluster_brokers: Vec::new(),
             join: false,
+            founding_delay: Nanos(0),
             accepts_lost_files: false,
             default_retention_ms: Some(RETENTION_MS_DEFAULT),
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),

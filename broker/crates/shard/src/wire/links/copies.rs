@@ -50,13 +50,25 @@ impl Links {
 
     /// Shard 0 of another broker has refused this one. Returns true once it is certain that this broker is a copy.
     pub fn count_refusal(&mut self, by: BrokerId, error: &ErrorReply) -> bool {
-        let is_as_copy = [OUTDATED, STILL_RUNNING].iter().any(|it| error.message == it.message)
-            || error.message.contains(AdmissionWait::FormerRuns.reason());
+        let is_as_copy = error.message == OUTDATED.message || says_original_runs(error);
         let Some(link) = self.links.get_mut(&(by, ShardId(0))).filter(|_| is_as_copy) else {
             return false;
         };
 
         link.refusals_as_copy += 1;
-        link.refusals_as_copy >= REFUSALS_AS_COPY_MAX && !is_planted(Bug::RefusedCopyWaits)
+        if link.refusals_as_copy >= REFUSALS_AS_COPY_MAX && !is_planted(Bug::RefusedCopyWaits) {
+            self.final_rejection = Some((by, error.message.clone()));
+        }
+        self.has_given_up()
     }
+
+    pub fn has_given_up(&self) -> bool {
+        self.final_rejection.is_some()
+    }
+}
+
+/// True if the refusing broker has a link to another process under this broker's number.
+pub(super) fn says_original_runs(error: &ErrorReply) -> bool {
+    error.message == STILL_RUNNING.message
+        || error.message.contains(AdmissionWait::FormerRuns.reason())
 }

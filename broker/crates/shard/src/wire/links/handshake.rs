@@ -19,7 +19,7 @@ use corelog_protocol::peer::{
     UNDECIDED_PEER_VERSION, common_peer_version,
 };
 
-use super::copies::{OUTDATED, STILL_RUNNING};
+use super::copies::{OUTDATED, STILL_RUNNING, says_original_runs};
 use super::{Incoming, LinkState, Links, PeerShard};
 use crate::Cx;
 use crate::wire::Connections;
@@ -27,6 +27,17 @@ use crate::wire::session::{Phase, Role};
 
 /// Maximum number of rejection reasons that a process logs.
 const REFUSALS_LOGGED_MAX: usize = 16;
+
+const OTHER_DISKS: Refusal = Refusal::new(
+    ErrorCode::WrongCluster,
+    "another data directory has the place of this broker: put that one back, or empty this one so that it copies its \
+     data again. `corelogd recover` still accepts its files",
+);
+
+/// Time from the first rejection of empty data directories to their claim. The other brokers answer within it.
+const CLAIM_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX);
+/// Time without a claim after a broker has said that the former one runs. That broker says so again within it.
+const CLAIM_PAUSE: Nanos = Nanos::from_millis(3 * REDIAL_MS_MAX);
 
 fn identity(cx: &Cx<'_>) -> PeerIdentity {
     let config = &*cx.config;
@@ -71,10 +82,7 @@ impl Links {
             return Err(REMOVED);
         }
         if self.has_other_disks(cx, from) {
-            return refuse(
-                "another data directory has the place of this broker: put that one back, or empty this one \
-                 so that it copies its data again. `corelogd recover` still accepts its files",
-            );
+            return Err(OTHER_DISKS);
         }
         if has_stale_disks(cx.view, from) {
             return Err(OUTDATED);
@@ -150,13 +158,30 @@ impl Links {
         }
     }
 
-    /// Lets all further hellos ask for an admission, while this broker has no metadata. False if they do so already.
-    pub fn begin_claiming(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_claiming, true)
+    /// This broker has never had metadata, and is rejected: lets later hellos ask for an admission. True if the rejection
+    /// says no more than that the number has had other data directories.
+    ///
+    /// The controller leader may be cut off from a running broker. So no hello claims while any broker reaches that one.
+    pub fn plan_claim(&mut self, cx: &Cx<'_>, error: &ErrorReply) -> bool {
+        let now = cx.now.monotonic;
+        if says_original_runs(error) && !is_planted(Bug::TwinAsksControllerOnly) {
+            self.claims_from = Some(now + CLAIM_PAUSE);
+        } else if matches!(error.code, ErrorCode::BrokerRemoved | ErrorCode::WrongCluster) {
+            self.claims_from.get_or_insert(now + CLAIM_DELAY);
+        }
+        error.code == ErrorCode::BrokerRemoved || error.message == OTHER_DISKS.message
+    }
+
+    /// Whether the dialed broker has empty data directories that are not admitted yet.
+    pub fn is_unadmitted(&self, cx: &Cx<'_>, reply: &PeerHelloReply) -> bool {
+        reply.relation == PeerRelation::Joining
+            && reply.from.cluster == cx.config.cluster
+            && self.has_other_disks(cx, &reply.from)
     }
 
     fn claim(&self, cx: &Cx<'_>) -> PeerClaim {
-        match (self.is_claiming && cx.view.version() == 0, cx.config.accepts_lost_files) {
+        let is_claiming = self.claims_from.is_some_and(|from| cx.now.monotonic >= from);
+        match (is_claiming && cx.view.version() == 0, cx.config.accepts_lost_files) {
             (false, _) if cx.view.state().settings().version >= ADMISSIONS_VERSION => {
                 PeerClaim::HasData
             }
@@ -369,11 +394,19 @@ impl Connections {
         true
     }
 
-    /// The handshake failed: closes the connection, and waits long before the next attempt.
+    /// Closes all links from other brokers. They dial again, and get a new answer to their hello.
+    pub fn close_inbound_links(&mut self, cx: &mut Cx<'_>) {
+        let inbound: Vec<Conn> = self.links.incoming.values().map(|link| link.conn).collect();
+        for conn in inbound {
+            self.close(cx, conn, false);
+        }
+    }
+
+    /// The handshake failed: closes the connection after its last frame, and waits long before the next attempt.
     pub fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
         if let Some(link) = self.links.links.get_mut(&place) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
         }
-        self.close(cx, conn, false);
+        self.close(cx, conn, true);
     }
 }

@@ -51,8 +51,10 @@ pub(crate) struct Links {
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this one. Each is logged once.
     refusals: BTreeSet<String>,
-    /// This broker has started with empty data directories, and was rejected: the cluster knows its number with former ones.
-    is_claiming: bool,
+    /// From when this broker claims the place of its former data directories. Set once it is rejected with empty ones.
+    claims_from: Option<Monotonic>,
+    /// The rejection after which this process has given up, see [`copies`].
+    final_rejection: Option<(BrokerId, String)>,
     /// The shards to which transactions have sent messages. They need not share a lane with this one.
     demanded: BTreeSet<PeerShard>,
 }
@@ -112,7 +114,8 @@ impl Default for Links {
             control: Vec::new(),
             announced_addresses: BTreeMap::new(),
             refusals: BTreeSet::new(),
-            is_claiming: false,
+            claims_from: None,
+            final_rejection: None,
             demanded: BTreeSet::new(),
         }
     }
@@ -172,7 +175,8 @@ impl Links {
 
     /// A broker that rejects this one, and its reason.
     pub fn rejection(&self) -> Option<(BrokerId, String)> {
-        self.links.iter().find_map(|((broker, _), link)| Some((*broker, link.rejection.clone()?)))
+        let of_link = |(place, link): (&PeerShard, &Link)| Some((place.0, link.rejection.clone()?));
+        self.final_rejection.clone().or_else(|| self.links.iter().find_map(of_link))
     }
 
     /// Number of established links.

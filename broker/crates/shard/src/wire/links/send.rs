@@ -33,9 +33,20 @@ impl Connections {
         control: &[u8],
         payload: &[Piece],
     ) -> bool {
+        self.send_on_link(cx, self.links.conn_to((to, shard)), kind, control, payload)
+    }
+
+    /// As [`Self::send_peer`], on a connection whose handshake need not be complete.
+    pub(crate) fn send_on_link(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Option<Conn>,
+        kind: FrameKind,
+        control: &[u8],
+        payload: &[Piece],
+    ) -> bool {
         let payload_bytes: usize = payload.iter().map(|piece| piece.len as usize).sum();
         assert!(control.len() + payload_bytes <= FRAME_BYTES_HARD, "{kind} is too long");
-        let conn = self.links.conn_to((to, shard));
         let has_room = |conn: &Conn| {
             self.sessions
                 .get(*conn)

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
-use corelog_controller::admission::AdmissionWait;
+use corelog_controller::admission::{AdmissionWait, FOUNDING_DELAY};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::Operation;
@@ -67,6 +67,18 @@ fn every_disk_is_replaced_in_turn_and_no_record_is_lost() {
 }
 
 #[test]
+fn disk_of_a_drained_broker_is_replaced() {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    story.operate(Operation::Drain { broker: number(2) });
+    story.cluster.pass(Nanos::from_secs(2));
+    story.empty_disk_of(2);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(2));
+    assert!(story.cluster.shard(2).view().state().is_draining(number(2)));
+    story.check();
+}
+
+#[test]
 fn former_disk_returns_before_its_retirement() {
     let mut story = Story::with_records(Cluster::new(3), 3);
     let former = story.empty_disk_of(2);
@@ -96,10 +108,8 @@ fn retired_disk_is_rejected_although_its_successor_is_down() {
     assert_eq!(planted::with(Bug::RetiredDiskAccepted, links_of_retired_disk), 2);
 }
 
-/// Starts an empty disk under the number of the running broker 3, which is killed after `overlap`. Returns whether the
-/// empty disk takes its place.
-fn twin_takes_over(overlap: Nanos) -> bool {
-    // The fourth process has the number of the third, at an address of its own.
+/// Three brokers. The next process that joins has the number of the third, at an address of its own.
+fn awaiting_a_twin() -> Story {
     let cluster = Cluster::with(&[1, 1, 1], |config| {
         if config.broker == number(3) {
             config.broker = number(2);
@@ -107,7 +117,13 @@ fn twin_takes_over(overlap: Nanos) -> bool {
                 [(0, 0), (1, 1), (2, 3)].map(|(id, at)| (number(id), Some(address(at)))).into();
         }
     });
-    let mut story = Story::with_records(cluster, 3);
+    Story::with_records(cluster, 3)
+}
+
+/// Starts an empty disk under the number of the running broker 3, which is killed after `overlap`. Returns whether the
+/// empty disk takes its place.
+fn twin_takes_over(overlap: Nanos) -> bool {
+    let mut story = awaiting_a_twin();
     let twin = story.cluster.join(&[0, 1]);
     story.cluster.pass(Nanos::from_secs(3));
     assert_eq!(story.waiting(0), [(number(2), AdmissionWait::FormerRuns)]);
@@ -129,6 +145,30 @@ fn empty_disk_at_another_address_takes_over_once_the_former_broker_has_ended() {
 #[test]
 fn empty_disk_beside_a_running_broker_gives_up() {
     assert!(!twin_takes_over(Nanos::from_secs(17)));
+}
+
+/// Only the controller leader is cut off from broker 3 when its twin starts. Returns whether the twin is admitted.
+fn twin_displaces_a_broker_that_another_one_reaches() -> bool {
+    let mut story = awaiting_a_twin();
+    story.cluster.kill(2);
+    story.cluster.pass(Nanos::from_secs(2));
+    story.cluster.restart(2);
+    story.cluster.pass(Nanos::from_secs(2));
+
+    let controller = story.metadata_leader();
+    story.cluster.cut(controller, 2);
+    story.cluster.reset(controller, 2);
+    story.cluster.pass(Nanos::from_secs(7));
+    let twin = story.cluster.join(&[0, 1]);
+    story.cluster.pass(ADMISSION);
+    story.is_registered(twin)
+}
+
+#[test]
+fn empty_disk_waits_while_any_broker_reaches_the_former_one() {
+    let displaces = twin_displaces_a_broker_that_another_one_reaches;
+    assert!(!displaces());
+    assert!(planted::with(Bug::TwinAsksControllerOnly, displaces));
 }
 
 /// Two of three brokers lose their disks. Returns whether they have elected a controller leader.
@@ -170,17 +210,53 @@ fn empty_majority_waits_and_does_not_start_afresh() {
 
 #[test]
 fn empty_founders_do_not_start_afresh_beside_a_broker_that_they_do_not_list() {
-    let mut story = Story::with_records(Cluster::new(3), 3);
+    // The unlisted broker may reach only one of the founders.
+    for unreached in [0..0, 1..3] {
+        let mut story = founded_with_delay(3);
+        let unlisted = story.cluster.join(&[0]);
+        story.cluster.pass(Nanos::from_secs(3));
+
+        (0..3).for_each(|broker| story.cluster.kill(broker));
+        unreached.for_each(|broker| story.cluster.cut(unlisted, broker));
+        story.cluster.pass(Nanos::from_secs(3));
+        (0..3).for_each(|broker| story.cluster.restart_wiped(broker));
+        story.cluster.pass(ADMISSION);
+        assert_eq!(story.cluster.metadata_leader(), None);
+        assert!(story.waiting(unlisted).contains(&(number(0), AdmissionWait::NoMetadataQuorum)));
+    }
+}
+
+/// A cluster whose brokers wait before they found one, as real ones do.
+fn founded_with_delay(brokers: usize) -> Story {
+    let mut cluster =
+        Cluster::with(&vec![1; brokers], |config| config.founding_delay = FOUNDING_DELAY);
+    cluster.pass(FOUNDING_DELAY);
+    Story::with_records(cluster, 3)
+}
+
+#[test]
+fn empty_first_broker_that_lists_only_itself_joins_the_later_ones() {
+    let mut story = founded_with_delay(1);
+    story.cluster.join(&[0]);
     story.cluster.join(&[0]);
     story.cluster.pass(Nanos::from_secs(3));
+    story.empty_disk_of(0);
+    story.cluster.pass(ADMISSION);
 
-    (0..3).for_each(|broker| story.cluster.kill(broker));
-    for broker in 0..3 {
-        story.cluster.restart_wiped(broker);
-        story.cluster.pass(Nanos::from_secs(2));
-    }
+    // Its lanes have one copy, so it waits for the operator.
+    assert!(!story.is_registered(0));
+    assert_eq!(story.waiting(1), [(number(0), AdmissionWait::NoLaneQuorum)]);
+}
+
+#[test]
+fn empty_disk_joins_although_all_brokers_that_it_lists_are_dead() {
+    let mut story = Story::with_records(Cluster::new(3), 3);
+    let added = story.cluster.join(&[0]);
     story.cluster.pass(Nanos::from_secs(3));
-    assert_eq!(story.cluster.metadata_leader(), None);
+    story.cluster.kill(0);
+    story.empty_disk_of(added);
+    story.cluster.pass(Nanos::from_secs(12));
+    assert!(story.is_registered(added));
 }
 
 /// Of five brokers, two replicas of one lane lose their disks. Returns whether one of the empty disks is admitted.
@@ -264,6 +340,44 @@ fn lane_with_one_copy_waits_until_the_operator_gives_it_up() {
     assert!(story.is_registered(2));
     story.run_under_load(1);
     assert_eq!(story.refused, 0);
+}
+
+#[test]
+fn operator_gives_up_no_lane_while_one_of_its_replicas_is_only_down() {
+    let accepts = Rc::new(Cell::new(false));
+    let of_start = Rc::clone(&accepts);
+    let cluster = Cluster::with(&[1; 5], move |config| config.accepts_lost_files = of_start.get());
+    let mut story = Story::with_records(cluster, 5);
+    let replicas = story.lane(story.partitions[0].1).replicas;
+    let [down, emptied] = [0, 1].map(|at| replicas[at].broker.0 as usize - 1);
+
+    story.cluster.kill(down);
+    accepts.set(true);
+    story.empty_disk_of(emptied);
+    accepts.set(false);
+    story.cluster.pass(Nanos::from_secs(12));
+    assert!(!story.is_registered(emptied));
+
+    story.cluster.restart(down);
+    story.cluster.pass(ADMISSION);
+    assert!(story.is_registered(emptied));
+    story.check();
+}
+
+#[test]
+fn operator_gives_up_two_lost_replicas_of_a_lane_and_the_third_keeps_its_records() {
+    let accepts = Rc::new(Cell::new(false));
+    let of_start = Rc::clone(&accepts);
+    let cluster = Cluster::with(&[1; 5], move |config| config.accepts_lost_files = of_start.get());
+    let mut story = Story::with_records(cluster, 5);
+    let replicas = story.lane(story.partitions[0].1).replicas;
+    let emptied = [0, 1].map(|at| replicas[at].broker.0 as usize - 1);
+
+    accepts.set(true);
+    emptied.into_iter().for_each(|broker| _ = story.empty_disk_of(broker));
+    story.cluster.pass(Nanos::from_secs(15));
+    assert!(emptied.into_iter().all(|broker| story.is_registered(broker)));
+    story.check();
 }
 
 /// Only the brokers with new disks can tell the returning one about them.

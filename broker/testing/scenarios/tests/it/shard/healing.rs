@@ -6,6 +6,7 @@ use std::rc::Rc;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{ClusterStatusReply, HealingState, Operation};
 use corelog_shard::ShardConfig;
 use corelog_shard::event::{DirectoryMeasure, Event};
@@ -151,6 +152,38 @@ fn heals_after_a_mass_failure() -> bool {
 fn healing_stops_when_a_third_of_the_brokers_vanish_together() {
     assert!(!heals_after_a_mass_failure());
     assert!(planted::with(Bug::HealsMassFailure, heals_after_a_mass_failure));
+}
+
+#[test]
+fn new_controller_does_not_take_an_earlier_death_for_a_part_of_a_mass_failure() {
+    let mut story = Story::healing(5);
+    story.operate(Operation::PauseHealing { is_paused: true });
+    let controller = story.metadata_leader();
+    story.lose((controller + 1) % 5);
+    story.live(2 * REPLACE_AFTER_SECONDS);
+
+    // The resumption accepts the first death, but only in the memory of the controller that dies next.
+    story.cluster.withhold(|said| said.kind == FrameKind::PeerLane);
+    story.operate(Operation::PauseHealing { is_paused: false });
+    story.cluster.kill(controller);
+    story.cluster.stop_withholding();
+    story.cluster.pass(Nanos::from_secs(3));
+    assert_eq!(story.healing_state(), HealingState::Waiting);
+}
+
+#[test]
+fn drained_learner_gets_no_vote_until_it_is_back_in_service() {
+    let mut story = Story::with(Cluster::new(3), 3);
+    let drained = story.cluster.join(&[0]);
+    story.live(3);
+    story.operate(Operation::Drain { broker: number(drained) });
+    story.cluster.join(&[0]);
+    story.live(3);
+    assert_eq!(story.controller_status().voters.len(), 3);
+
+    story.operate(Operation::Undrain { broker: number(drained) });
+    story.live(3);
+    assert_eq!(story.controller_status().voters.len(), 5);
 }
 
 fn replaces_a_drained_broker() -> bool {
