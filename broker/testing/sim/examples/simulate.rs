@@ -87,6 +87,7 @@ struct Options {
     #[arg(long)]
     lost_files: bool,
     /// One of at least three brokers starts with an empty disk. Its former disk may return, before or after its retirement.
+    /// In every third seed it starts with an outdated copy of its disk instead.
     #[arg(long, requires = "brokers")]
     empty_disk: bool,
     /// An operator changes the number of replicas, moves replicas between disks and erases topics, with power cuts at each

@@ -86,6 +86,11 @@ fn empty_disks_lose_nothing_and_one_that_votes_is_caught() {
     assert!(seeds_until_caught(Bug::EmptyDiskVotes, 3, 1, 30).is_some());
 }
 
+#[test]
+fn outdated_copy_that_is_let_in_is_caught() {
+    assert!(seeds_until_caught(Bug::OutdatedCopyAccepted, 3, 200_001, 30).is_some());
+}
+
 /// `simulate --brokers 3 --planted` prints how many seeds they take, and `--plant` accepts all bugs.
 #[test]
 fn planted_bugs_are_caught() {

@@ -124,6 +124,7 @@ impl World {
         self.check_healed();
         self.ending.began = self.now;
         self.return_needed_disks();
+        (0..self.plan.brokers).for_each(|broker| self.end_restore(broker));
         self.heal();
         self.leave_broken();
         self.enter(Phase::Progress);

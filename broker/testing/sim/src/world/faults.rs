@@ -1,6 +1,7 @@
 //! Carries out the planned faults.
 
 use super::machine::DueCut;
+use super::plan::empty_disk::BackupStep;
 use super::plan::{CutWay, FaultKind};
 use super::streams::{Owner, Stream};
 use super::{Action, World};
@@ -31,6 +32,11 @@ impl World {
                 self.plan_file_loss(broker, loss, after_stop)
             }
             FaultKind::SwapDisk { broker } => self.swap_disk(broker),
+            FaultKind::Backup { broker, step } => match step {
+                BackupStep::Take => self.back_up(broker),
+                BackupStep::Restore => self.restore_backup(broker),
+                BackupStep::End => self.end_restore(broker),
+            },
             FaultKind::CorruptEverywhere => self.corrupt_everywhere(),
             FaultKind::CorruptApart => self.corrupt_apart(),
             FaultKind::PowerCutAll { style, down } => {

@@ -16,6 +16,7 @@ use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
 use corelog_testkit::SimMemory;
 
+use super::backups::Backup;
 use super::lost_files::FileLoss;
 use super::plan::{CutStyle, DiskFault, Theme, rack_name};
 use super::security::security_config;
@@ -92,6 +93,7 @@ pub struct Machine {
     pub disk: SimDisk,
     pub incarnation: Incarnation,
     pub other_disk: Option<OtherDisk>,
+    pub backup: Option<Backup>,
     pub process: Option<Process>,
     pub is_on: bool,
     pub paused_until: Option<u64>,
@@ -134,6 +136,7 @@ impl Machine {
             disk: SimDisk::new(),
             incarnation: incarnation(broker),
             other_disk: None,
+            backup: None,
             process: None,
             is_on: true,
             paused_until: None,
@@ -146,6 +149,11 @@ impl Machine {
             stays_down: false,
             lives: 0,
         }
+    }
+
+    /// The age of the disk in use. It grows with each start, unless the disk is a copy.
+    pub fn age(&self) -> u32 {
+        self.backup.as_ref().and_then(Backup::age_in_use).unwrap_or(self.lives as u32)
     }
 
     pub fn life(&self) -> Option<u64> {
@@ -257,7 +265,7 @@ impl World {
             self.plan.kafka_listeners().map(|layout| crate::kafka::endpoint(broker, layout));
         config.security = self.plan.is_secured.then(|| security_config(seed));
         config.life = seed | 1;
-        config.age = self.machines[broker].lives as u32;
+        config.age = self.machines[broker].age();
         if broker > 0 || !self.plan.is_alone_at(self.now) {
             config.scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
             let first = 0..self.plan.first();

@@ -13,6 +13,7 @@
 
 mod aim;
 mod answers;
+mod backups;
 mod bucket;
 mod bytes;
 mod clients;

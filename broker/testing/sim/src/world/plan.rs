@@ -1,7 +1,7 @@
 //! Draws the sizes, the workload and the faults of a seed, for a single broker or a cluster. Small sizes, so that limits
 //! are reached soon.
 
-mod empty_disk;
+pub mod empty_disk;
 mod faults;
 mod growth;
 mod healing;
@@ -18,6 +18,7 @@ use corelog_controller::nodes::NodeLayout;
 use faults::Faults;
 pub use healing::{Healing, Trial};
 
+use self::empty_disk::BackupStep;
 use crate::check::history::Kept;
 use crate::check::reserve::reserve_bytes;
 use crate::disk::loss::Loss;
@@ -173,6 +174,11 @@ pub enum FaultKind {
     SwapDisk {
         broker: usize,
     },
+    /// A step of [`super::backups`].
+    Backup {
+        broker: usize,
+        step: BackupStep,
+    },
     /// Every copy of a committed batch is corrupted.
     CorruptEverywhere,
     /// Some committed batches are corrupted on each disk, different ones on each.
@@ -282,6 +288,7 @@ impl FaultKind {
             Self::CopyFiles { .. } => ".backups made",
             Self::LoseFiles { .. } => ".fault lost files planned",
             Self::SwapDisk { .. } => "fault swapped disk",
+            Self::Backup { .. } => "fault backup",
             Self::Pause { .. } => "fault pause",
             Self::Restart { .. } => "fault restart",
             Self::StallDisk { .. } => "fault stalled disk",
