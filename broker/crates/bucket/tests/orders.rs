@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use corelog_base::io::bucket::{BucketErrorKind, BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder, BucketResult};
 use corelog_bucket::Worker;
 use corelog_testkit::bucket::check_orders;
 
@@ -39,7 +39,17 @@ fn directory_obeys_all_orders() {
 #[ignore = "needs a server"]
 fn s3_obeys_all_orders() {
     let url = std::env::var(S3_URL).expect(S3_URL);
-    check_orders(executor(url, &[]));
+    let execute = executor(url.clone(), &[]);
+    check_orders(&execute);
+
+    // S3 lists and deletes 1,000 objects in one request.
+    let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
+    let list = || execute(BucketOrder::List { folder: "many".into() });
+    Worker::new(Vec::new(), || {})
+        .execute_all(names.iter().map(|name| (url.as_str().into(), put(name))));
+    assert!(matches!(list(), Ok(BucketDone::Listed(objects)) if objects.len() == names.len()));
+    execute(BucketOrder::Delete { names }).unwrap();
+    assert_eq!(list(), Ok(BucketDone::Listed(Vec::new())));
 
     let execute = executor("s3://corelog-has-no-such-bucket".into(), &[]);
     let get = BucketOrder::Get { name: "claims/1".into(), range: None };
