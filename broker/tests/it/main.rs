@@ -2,6 +2,7 @@
 
 mod backends;
 mod bad_input;
+mod bucket;
 mod client_features;
 mod cluster;
 mod corelogd;

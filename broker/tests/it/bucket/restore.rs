@@ -1,0 +1,292 @@
+//! `corelogd restore`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use corelog::bucket::{BucketIntegrity, BucketState};
+use corelog::group::ResetTo;
+use corelog::queue::QueueConfig;
+use corelog::transaction::TransactionalConfig;
+use corelog::{Client, Login, Offset, Position, Profile, Record, TopicSettings};
+use corelog_broker::config::Config;
+use corelog_broker::{Broker, LocalCluster, StartError};
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::{
+    EndTxnRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+
+use super::{attach, await_status, checkpoint, connect, files_below, url_in, values};
+use crate::kafka_nodes::ask;
+use crate::support::{PATIENCE, eventually, real_directory, send_numbered, small_config};
+
+/// Runs `corelogd restore` in `root`, with its bucket. Returns what it has printed: the report, or the refusal.
+fn restore(root: &Path, options: &str) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
+    let output = command
+        .current_dir(root)
+        .args(["restore", &url_in(root)])
+        .args(options.split(' '))
+        .output()
+        .unwrap();
+
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Starts a broker on a directory in `root`.
+fn start(root: &Path, data: &str) -> (Client, Broker) {
+    let broker = Broker::start(small_config(&root.join(data))).unwrap();
+    (connect(&broker), broker)
+}
+
+/// A broker with the bucket in `root`, and 20 records in the topic `orders`.
+fn start_shop(root: &Path) -> (Client, Broker) {
+    let (client, broker) = start(root, "live");
+    client.admin().create_topic("orders", 2).unwrap();
+    send_numbered(&client.producer(), "orders", &mut 0, 20);
+    attach(&client, &url_in(root));
+    (client, broker)
+}
+
+fn committed_offsets(client: &Client, group: &str) -> Vec<Offset> {
+    let partitions = eventually(PATIENCE, || client.admin().group_offsets(group));
+    partitions.into_iter().filter_map(|partition| Some(partition.committed?.offset)).collect()
+}
+
+/// Fills the topics `orders`, `prices` and `jobs`, a group and a queue.
+fn fill(client: &Client) {
+    let admin = client.admin();
+    eventually(PATIENCE, || admin.create_topic_if_missing("orders", 6));
+    admin.create_topic_with("prices", TopicSettings::compacted(3)).unwrap();
+    admin.create_topic("jobs", 1).unwrap();
+    for (topic, count) in [("orders", 60), ("prices", 10), ("jobs", 3)] {
+        send_numbered(&client.producer(), topic, &mut 0, count);
+    }
+
+    let plan = admin.plan_reset("billing", "orders", ResetTo::Position(Position::End)).unwrap();
+    admin.reset_group("billing", &plan).unwrap();
+
+    let mut worker = client.queue(QueueConfig::new("jobs")).unwrap();
+    worker.recv_blocking(PATIENCE).unwrap().unwrap().accept().wait().unwrap();
+    worker.close().wait().unwrap();
+}
+
+#[test]
+fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions() {
+    let Some(root) = real_directory() else { return };
+    let (root, old) = (root.path(), root.path().join("old"));
+    let mut cluster = LocalCluster::start_secure(&old, 3, &small_config(&old)).unwrap();
+    let mut profile = cluster.admin_profile().unwrap();
+    let client = Client::builder().profile(&profile).connect().unwrap();
+    fill(&client);
+    client.admin().create_user("shop", "secret", &[]).unwrap();
+    attach(&client, &url_in(root));
+
+    let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
+    let mut transact = |value: &str, is_committed| {
+        let mut transaction = producer.begin();
+        for (topic, partition) in [("orders", 0), ("orders", 1), ("orders", 2), ("prices", 0)] {
+            transaction
+                .send(&Record::to(topic).partition(partition).key(value).value(value))
+                .unwrap();
+        }
+        transaction.flush_blocking().unwrap();
+        checkpoint(&client);
+        if is_committed {
+            transaction.commit_blocking().unwrap()
+        } else {
+            std::mem::forget(transaction)
+        }
+    };
+    transact("committed", true);
+    transact("open", false);
+    let (orders, prices) = (values(&client, "orders"), values(&client, "prices"));
+    assert_eq!((orders.len(), prices.len()), (63, 11));
+    let offsets = committed_offsets(&client, "billing");
+    send_numbered(&client.producer(), "jobs", &mut 3, 1);
+
+    (0..3).for_each(|at| cluster.kill(at));
+    ["1", "2", "3"].iter().for_each(|number| fs::remove_dir_all(old.join(number)).unwrap());
+    let report = restore(root, "--data a --data b --take-over").unwrap();
+    assert!(
+        report.contains("  jobs: 3\n") && report.contains("Open transactions that abort: 1."),
+        "{report}"
+    );
+
+    let mut config = Config { data: vec![root.join("a"), root.join("b")], ..small_config(root) };
+    assert!(matches!(Broker::start(config.clone()), Err(StartError::KeyMissing { .. })));
+    config.security.key = old.join("cluster.key");
+    let broker = Broker::start(config).unwrap();
+    profile.addresses = vec![broker.address().to_string()];
+    let client = Client::builder().profile(&profile).connect().unwrap();
+
+    eventually(PATIENCE, || match client.admin().list_transactions(true) {
+        Ok(unfinished) if unfinished.is_empty() => Ok(()),
+        other => Err(other),
+    });
+    assert_eq!((values(&client, "orders"), values(&client, "prices")), (orders, prices));
+    assert_eq!(committed_offsets(&client, "billing"), offsets);
+
+    let mut worker = client.queue(QueueConfig::new("jobs")).unwrap();
+    let jobs = [(); 2].map(|()| worker.recv_blocking(PATIENCE).unwrap().unwrap());
+    assert_eq!(BTreeSet::from(jobs.map(|job| job.receipt().offset.0)), [1, 2].into());
+
+    let user = Profile { login: Some(Login::password("shop", "secret")), ..profile };
+    Client::builder().profile(&user).connect().unwrap().admin().login().unwrap();
+    assert_eq!(checkpoint(&client).generation, 2);
+    await_status(&client, |status| status.integrity == BucketIntegrity::Intact);
+}
+
+#[test]
+fn clients_that_outlive_the_cluster_commit_no_half_transaction_and_skip_no_record() {
+    let Some(root) = real_directory() else { return };
+    let root = root.path();
+    let (client, broker) = start_shop(root);
+    eventually(PATIENCE, || client.admin().describe_topic("__groups"));
+
+    let partitions =
+        vec![OffsetCommitRequestPartition { committed_offset: 1_000, ..Default::default() }];
+    let topics =
+        vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
+    let commit = OffsetCommitRequest { group_id: "ahead".into(), topics, ..Default::default() };
+    eventually(PATIENCE, || {
+        match ask(broker.kafka_addresses()[0], &commit, 8).unwrap().topics[0].partitions[0]
+            .error_code
+        {
+            KafkaError::NONE => Ok(()),
+            code => Err(code),
+        }
+    });
+
+    let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
+    let mut transaction = producer.begin();
+    transaction
+        .send(&Record::to("orders").partition(1).value("first half"))
+        .unwrap()
+        .flush_blocking()
+        .unwrap();
+    checkpoint(&client);
+    transaction
+        .send(&Record::to("orders").partition(1).value("second half"))
+        .unwrap()
+        .flush_blocking()
+        .unwrap();
+    let survivor = client.admin().describe_transaction("shop").unwrap();
+    transaction.commit_blocking().unwrap();
+    broker.stop();
+
+    restore(root, "--data new --take-over").unwrap();
+    let (client, broker) = start(root, "new");
+    eventually(PATIENCE, || client.admin().describe_transaction("shop"));
+    let end = EndTxnRequest {
+        transactional_id: "shop".into(),
+        producer_id: survivor.producer.0.cast_signed(),
+        producer_epoch: survivor.epoch.cast_signed(),
+        committed: true,
+    };
+    let code = ask(broker.kafka_addresses()[0], &end, 5).unwrap().error_code;
+    assert!(
+        [KafkaError::PRODUCER_FENCED, KafkaError::INVALID_PRODUCER_ID_MAPPING].contains(&code),
+        "{code:?}"
+    );
+
+    let end = client.admin().offsets("orders", 0, Position::End).unwrap().committed_end;
+    assert_eq!(committed_offsets(&client, "ahead"), [end]);
+
+    // The id serves its next producer. A restore of the restored cluster has the records of both generations.
+    let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
+    let mut transaction = producer.begin();
+    transaction.send(&Record::to("orders").partition(1).value("again")).unwrap();
+    transaction.commit_blocking().unwrap();
+    checkpoint(&client);
+
+    restore(root, "--data newer --take-over").unwrap();
+    let (client, _broker) = start(root, "newer");
+    let others = eventually(PATIENCE, || {
+        let (numbered, others): (Vec<_>, Vec<_>) =
+            values(&client, "orders").into_iter().partition(|it| it.starts_with("record"));
+        if numbered.len() == 20 && !others.is_empty() { Ok(others) } else { Err(numbered) }
+    });
+    assert_eq!(others, ["again"]);
+}
+
+#[test]
+fn drill_finds_a_deleted_topic_and_leaves_the_bucket_to_its_owner() {
+    let Some(root) = real_directory() else { return };
+    let root = root.path();
+    let (live, broker) = start_shop(root);
+    let orders = values(&live, "orders");
+    let with_topic = checkpoint(&live);
+    live.admin().delete_topic("orders").unwrap();
+    checkpoint(&live);
+    broker.stop();
+    let objects = files_below(&root.join("bucket"));
+
+    let id = format!("1-{}", with_topic.point_number);
+    assert!(restore(root, "--list").unwrap().contains(&format!("\n{id} ")));
+    for (options, refusal) in [
+        ("--data side", "add --take-over"),
+        ("--data side --take-over --point 1-999", "no such restore point"),
+        ("--data side --take-over --point 2001-01-01T00:00:00Z", "no such restore point"),
+        ("--data side --read-only --topic other", "has the topic other"),
+        ("--data live --take-over", "is not empty"),
+        ("--data bucket/data --take-over", "overlaps"),
+    ] {
+        let text = restore(root, options).unwrap_err();
+        assert!(text.contains(refusal), "{options}: {text}");
+    }
+
+    let report = restore(root, "--data side --read-only --topic orders").unwrap();
+    assert!(report.contains(&format!("Restored point {id} ")), "{report}");
+    let time = report.split(' ').nth(4).unwrap().trim_end_matches('.');
+    let by_time = restore(root, &format!("--data by-time --read-only --point {time}")).unwrap();
+    assert_eq!(by_time.lines().next(), report.lines().next());
+
+    let (side, broker) = start(root, "side");
+    assert_eq!(values(&side, "orders"), orders);
+    assert_eq!(side.admin().describe_topic("orders").unwrap().settings.retention_ms, None);
+    assert_eq!(side.admin().bucket().unwrap().state, BucketState::ReadOnly);
+    send_numbered(&side.producer(), "orders", &mut 0, 1);
+    broker.stop();
+    assert_eq!(files_below(&root.join("bucket")), objects);
+
+    let (live, _broker) = start(root, "live");
+    assert_eq!(checkpoint(&live).generation, 1);
+}
+
+#[test]
+fn restore_names_missing_records_and_is_repeated_after_its_failure() {
+    let Some(root) = real_directory() else { return };
+    let root = root.path();
+    let (client, broker) = start_shop(root);
+    checkpoint(&client);
+    broker.stop();
+
+    let objects = files_below(&root.join("bucket"));
+    let has_record =
+        |path: &&PathBuf| fs::read(path).unwrap().windows(9).any(|bytes| bytes == b"record 20");
+    let pack = objects.iter().find(has_record).unwrap();
+    let content = fs::read(pack).unwrap();
+    fs::remove_file(pack).unwrap();
+
+    let refusal = restore(root, "--data new --take-over").unwrap_err();
+    assert!(
+        refusal.contains(".pack is missing, with orders/") && refusal.contains("from offset 0"),
+        "{refusal}"
+    );
+    let Err(refusal) = Broker::start(small_config(&root.join("new"))) else {
+        panic!("it has no data")
+    };
+    assert!(matches!(refusal, StartError::RestoreUnfinished { .. }), "{refusal}");
+
+    let report = restore(root, "--data new --take-over --accept-lost-objects").unwrap();
+    assert!(report.contains(".pack is missing"), "{report}");
+
+    // A crash before the restore's last step leaves all files, and the mark.
+    fs::write(pack, content).unwrap();
+    fs::write(root.join("new/restore.unfinished"), "").unwrap();
+    restore(root, "--data new --take-over").unwrap();
+    assert_eq!(values(&start(root, "new").0, "orders").len(), 20);
+}
