@@ -18,6 +18,7 @@ use corelog_model::search::{Counterexample, count_states, explore, shortest_coun
 use corelog_model::transactions::compaction::{self, Compaction};
 use corelog_model::transactions::one_lane::{self, OneLane};
 use corelog_model::transactions::protocol::{self, Protocol};
+use corelog_model::transactions::restore::{Restore, Rule};
 use stateright::Model;
 
 fn main() -> ExitCode {
@@ -27,6 +28,7 @@ fn main() -> ExitCode {
         [] => explore_each(&SMALL, "") && explore_cleaning(),
         ["cleaning"] => explore_cleaning(),
         ["transactions"] => explore_transactions(),
+        ["restore"] => explore_restore(),
         ["small"] => explore_each(&SMALL, ""),
         ["small", name] => explore_each(&SMALL, name),
         ["large"] => explore_each(&LARGE, ""),
@@ -35,7 +37,7 @@ fn main() -> ExitCode {
         ["show", name] => show(name),
         _ => {
             eprintln!(
-                "corelog-model small [name] | large [name] | cleaning | transactions | planted | show <error>"
+                "corelog-model small [name] | large [name] | cleaning | transactions | restore | planted | show <error>"
             );
             false
         }
@@ -82,6 +84,12 @@ fn explore_transactions() -> bool {
         && compaction::Error::ALL.map(compaction).into_iter().all(|planted| !holds(planted))
         && holds(Compaction::LARGE)
         && Protocol::LARGE.into_iter().all(holds)
+}
+
+fn explore_restore() -> bool {
+    holds(Restore::TWO_LANES)
+        && Rule::SIMPLER.into_iter().all(|rule| !holds(Restore { rule, ..Restore::TWO_LANES }))
+        && Restore::LARGE.into_iter().all(holds)
 }
 
 /// Explores one of the smaller models, and prints the result. True if it has no counterexample.

@@ -4,6 +4,7 @@
 //! - [`protocol`]: producers, their coordinator and the lanes.
 //! - [`one_lane`]: a transaction that needs no coordinator.
 //! - [`compaction`]: cleaning of a partition with aborted records.
+//! - [`restore`]: the cuts of a restore point, with the rule in `RESTORE.md`.
 //!
 //! The rules are in `TRANSACTIONS.md`.
 
@@ -13,6 +14,7 @@ mod lane;
 pub mod one_lane;
 mod properties;
 pub mod protocol;
+pub mod restore;
 
 /// How a transaction ends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

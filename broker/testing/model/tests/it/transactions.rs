@@ -4,6 +4,7 @@ use corelog_model::search::count_states;
 use corelog_model::transactions::compaction::{self, Compaction};
 use corelog_model::transactions::one_lane::{self, OneLane};
 use corelog_model::transactions::protocol::{self, Protocol, Version};
+use corelog_model::transactions::restore::{Restore, Rule};
 
 /// An example that never occurred has no steps, and is no counterexample.
 fn is_counterexample<Action>(found: Result<usize, (&str, Vec<Action>)>) -> bool {
@@ -40,4 +41,17 @@ fn abandoned_batch_of_version_1_can_enter_the_next_transaction() {
     let bounds = Protocol { version: Version::OneWithAbandonedBatches, ..Protocol::VERSION_ONE };
     let (property, _) = count_states(bounds).expect_err("no broker can prevent that");
     assert_eq!(property, "T1: nothing is committed without a request");
+}
+
+#[test]
+fn restore_point_keeps_transactions_whole_and_each_simpler_rule_does_not() {
+    let states = count_states(Restore::TWO_LANES).expect("the rule holds");
+    assert!(states > 10_000, "{states} states say too little");
+
+    for rule in Rule::SIMPLER {
+        assert!(
+            is_counterexample(count_states(Restore { rule, ..Restore::TWO_LANES })),
+            "{rule:?}"
+        );
+    }
 }
