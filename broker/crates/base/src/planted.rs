@@ -436,6 +436,30 @@ pub enum Bug {
 }
 
 impl Bug {
+    /// Bugs of the bucket and of restores. A named scenario catches each.
+    pub const BUCKET: &[Bug] = &[
+        Bug::UploadsUncommitted,
+        Bug::EvictsBeforeRoot,
+        Bug::CatalogBeforeOutcome,
+        Bug::PurgeIgnoresBucket,
+        Bug::GapNewerThanPoint,
+        Bug::TombstoneAboveBucket,
+        Bug::PointAfterDrop,
+        Bug::JournalChangeIgnored,
+        Bug::BucketErrorIsCorruption,
+        Bug::BytesCountedTwice,
+        Bug::SweepIgnoresClaim,
+        Bug::SweepByForeignPoint,
+        Bug::SweepAfterFailedRead,
+        Bug::SweepsUnfinishedUpload,
+        Bug::PointsExpireByClock,
+        Bug::RollbackKeepsGeneration,
+        Bug::EmptyClusterAdoptsBucket,
+        Bug::RestoreBesideLiveCluster,
+        Bug::RestoreTrustsPoint,
+        Bug::RestoreKeepsProducer,
+        Bug::RestoreDropsTombstonesEarly,
+    ];
     /// Bugs of consumer groups, caught by the simulator with `--groups`.
     pub const GROUPS: &[Bug] = &[
         Bug::OwnedPartitionGranted,

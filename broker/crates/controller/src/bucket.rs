@@ -25,7 +25,7 @@ pub struct BucketRecord {
     pub role: BucketRole,
     /// The generation that this cluster, or the one that it was made from, has claimed last. 0: none.
     pub generation: u64,
-    /// The cluster of the bucket's first claim. Only a bucket with this founder has the objects that the lanes name.
+    /// Names the bucket's first claim. Only a bucket with this founder has the objects that the lanes name.
     pub founder: ClusterId,
     pub points: Points,
     /// No restore point expires and no object is deleted.
@@ -45,11 +45,21 @@ pub struct BucketSettings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketRole {
     /// The brokers probe this URL. `attempt` is the version of the metadata at which that began.
-    Attaching { url: Box<str>, attempt: u64, takes_over: bool },
+    Attaching { url: Box<str>, attempt: u64, consent: Consent },
     /// The cluster uploads, evicts and deletes.
     Owner,
     /// The cluster only reads the records that it has evicted before.
     ReadOnly { reason: Box<str> },
+}
+
+/// The loss that an operator has agreed to for an attachment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Consent {
+    None,
+    /// A copy of this cluster, or one that was restored from it, loses the bucket.
+    TakeOver,
+    /// The cluster's own bucket was emptied, and the lanes give up the records that they have evicted.
+    StartEmpty,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -92,7 +102,7 @@ pub enum BucketCondition {
     #[default]
     Unchecked,
     Intact,
-    /// `finding` names the first defects with their topics and offsets. `objects` has the nonces of all.
+    /// `finding` names the first defects with their topics and offsets. `objects` has the nonces of all, or none if the claim is missing.
     /// If a verification has found them, only another one can clear them: an ordinary inspection reads no pack.
     Damaged {
         finding: Box<str>,
@@ -205,6 +215,11 @@ impl BucketRecord {
         !matches!(self.role, BucketRole::ReadOnly { .. })
     }
 
+    /// Whether the cluster's claim is missing, and presumably all its objects.
+    pub fn is_emptied(&self) -> bool {
+        self.inspections.condition.is_emptied()
+    }
+
     pub fn may_evict(&self) -> bool {
         self.is_owner() && self.inspections.condition == BucketCondition::Intact
     }
@@ -236,7 +251,8 @@ impl BucketRecord {
         takes_over: bool,
         version: u64,
     ) -> Option<Self> {
-        let role = BucketRole::Attaching { url: url.into(), attempt: version, takes_over };
+        let consent = if takes_over { Consent::TakeOver } else { Consent::None };
+        let role = BucketRole::Attaching { url: url.into(), attempt: version, consent };
         match old {
             _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
             // An owner may change its URL only when it is detached, so that the objects can be copied completely.
@@ -274,7 +290,15 @@ impl BucketRecord {
             BucketChange::WantVerification if is_owner => {
                 self.inspections.verify_wanted_at = version
             }
-            BucketChange::AcceptLoss => return self.inspections.accept_loss(),
+            BucketChange::AcceptLoss if self.is_emptied() || is_owner => {
+                if !self.is_emptied() && !self.inspections.accept_loss() {
+                    return false;
+                }
+                // A new generation renews the backups, which may have lost objects too.
+                let consent = if self.is_emptied() { Consent::StartEmpty } else { Consent::None };
+                self.role =
+                    BucketRole::Attaching { url: self.url.clone(), attempt: version, consent };
+            }
             BucketChange::Attached { attempt, generation, founder, time }
                 if let Some((url, _)) = url_of(attempt) =>
             {
@@ -321,7 +345,7 @@ impl BucketRecord {
     }
 
     fn on_claimed(&mut self, url: Box<str>, generation: u64, founder: ClusterId, time: Wall) {
-        let is_new = self.generation == 0;
+        let is_new = self.generation == 0 || self.founder != founder;
         self.inspections.condition =
             if is_new { BucketCondition::Intact } else { BucketCondition::Unchecked };
         self.inspections.ended_at = time;
@@ -348,11 +372,17 @@ impl BucketRecord {
     }
 }
 
+impl BucketCondition {
+    fn is_emptied(&self) -> bool {
+        matches!(self, Self::Damaged { objects, .. } if objects.is_empty())
+    }
+}
+
 impl Inspections {
     fn on_ended(&mut self, result: &InspectionResult) {
         let needs_verification =
             matches!(self.condition, BucketCondition::Damaged { is_from_verification: true, .. });
-        if result.verified_at > 0 || !needs_verification {
+        if result.verified_at > 0 || !needs_verification || result.condition.is_emptied() {
             self.condition = result.condition.clone();
         }
         self.ended_at = result.ended_at;
@@ -386,9 +416,14 @@ fields!(StoredPoint { number, time, version });
 fields!(Inspections { condition, ended_at, verify_wanted_at, verified_at, accepted, erased });
 fields!(InspectionResult { condition, ended_at, verified_at, erased });
 variants!(BucketRole {
-    0 => Attaching { url, attempt, takes_over },
+    0 => Attaching { url, attempt, consent },
     1 => Owner,
     2 => ReadOnly { reason },
+});
+variants!(Consent {
+    0 => None,
+    1 => TakeOver,
+    2 => StartEmpty,
 });
 variants!(BucketCondition {
     0 => Unchecked,

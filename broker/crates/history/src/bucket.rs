@@ -13,9 +13,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use corelog_base::io::bucket::{BucketDone, BucketError, BucketOrder, BucketResult, ListedObject};
+use corelog_base::io::bucket::{
+    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+};
 use corelog_base::io::disk::OpId;
 
+use crate::ObjectRef;
 use crate::semaphore::{Permit, Semaphore};
 
 /// Unwanted bytes between two reads that cost less than a second request.
@@ -27,6 +30,8 @@ const MERGED_BYTES_MAX: u32 = 2 << 20;
 #[derive(Clone, Debug)]
 pub struct Bucket {
     url: Arc<str>,
+    /// The nonces of the objects whose loss an operator has accepted.
+    lost: Arc<[u64]>,
     calls: Rc<RefCell<Calls>>,
     uploads: Rc<Semaphore>,
     read_memory: Rc<Semaphore>,
@@ -82,6 +87,7 @@ impl Bucket {
     pub fn new(read_bytes_max: usize) -> Self {
         Self {
             url: "".into(),
+            lost: Arc::default(),
             calls: Rc::default(),
             uploads: Semaphore::new(1),
             read_memory: Semaphore::new(read_bytes_max),
@@ -91,6 +97,24 @@ impl Bucket {
     /// A clone whose orders go to this URL.
     pub fn at(&self, url: &str) -> Self {
         Self { url: url.into(), ..self.clone() }
+    }
+
+    /// A clone whose work goes on without the objects that have these nonces.
+    pub fn without(&self, lost: &[u64]) -> Self {
+        Self { lost: lost.into(), ..self.clone() }
+    }
+
+    pub fn has_lost_objects(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    pub(crate) fn is_lost(&self, object: ObjectRef) -> bool {
+        self.lost.contains(&object.id.nonce)
+    }
+
+    /// Whether this failure to read an object is a loss that an operator has accepted.
+    pub fn is_accepted(&self, object: ObjectRef, error: &BucketError) -> bool {
+        error.kind != BucketErrorKind::Unavailable && self.is_lost(object)
     }
 
     pub fn counts(&self) -> BucketCounts {
@@ -338,8 +362,6 @@ fn part_of(
 
 #[cfg(test)]
 mod tests {
-    use corelog_base::io::bucket::BucketErrorKind;
-
     use super::*;
     use crate::try_join_all;
 

@@ -17,7 +17,7 @@ pub struct Claim {
     /// Counts from 1.
     pub generation: u64,
     pub owner: ClusterId,
-    /// The owner of the first claim. All later ones descend from it, by restores or by copies of its disks.
+    /// A random id from the first claim. All later ones descend from it, by restores or by copies of its disks.
     pub founder: ClusterId,
     /// Tells the claims of one owner apart, so that a repeated attempt recognizes its own.
     pub attempt: u64,

@@ -167,9 +167,16 @@ impl Index {
     }
 
     pub(crate) async fn root(&self) -> Result<Rc<Root>, BucketError> {
+        if self.bucket.is_lost(self.root) {
+            return Ok(Rc::default());
+        }
+
         let ObjectRef { id, bytes } = self.root;
         let decode = |bytes: &[u8]| Root::decode(id, bytes).map(|root| Item::Root(root.into()));
         match self.load(id, ObjectKind::Root, 0..bytes, decode).await? {
+            Item::Root(root) if self.bucket.has_lost_objects() => {
+                Ok(Root::clone(&root).without_lost(&self.bucket).into())
+            }
             Item::Root(root) => Ok(root),
             _ => Err(self.unlisted()),
         }

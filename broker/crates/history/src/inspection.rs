@@ -190,7 +190,13 @@ impl Inspection {
             if is_planted(Bug::PointsExpireByClock) { 1 } else { self.successors_min.max(1) };
 
         let candidates = &points[..points.len().saturating_sub(successors_min)];
-        candidates.iter().take_while(|point| point.written_at < self.expired_before).count()
+        // A point that has arrived after its successor may have come after the sweep of its objects too.
+        let with_successors = candidates.iter().zip(points.iter().skip(1));
+        with_successors
+            .take_while(|(point, next)| {
+                point.written_at < self.expired_before || point.written_at > next.written_at
+            })
+            .count()
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {

@@ -55,7 +55,8 @@ fields!(LanePoint { folder, root, state, erased });
 fields!(RestorePoint { id, time, lanes, metadata });
 
 impl PointId {
-    pub(crate) fn name(self) -> String {
+    /// The name of the point's object.
+    pub fn name(self) -> String {
         format!("{FOLDER}/{:08}-{:012}", self.generation, self.number)
     }
 

@@ -98,7 +98,10 @@ async fn rewrite(
         extents.retain(|(partition, _)| live.binary_search(partition).is_ok());
         let copy =
             |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
-        pack.read_all(&bucket, folder, &extents, copy).await?;
+        match pack.read_all(&bucket, folder, &extents, copy).await {
+            Err(error) if !bucket.is_accepted(pack.object, &error) => return Err(error),
+            _ => {}
+        }
 
         if 2 * builder.bytes() >= pack_bytes {
             new.add(upload.put_pack(std::mem::take(&mut builder)).await?);

@@ -33,7 +33,7 @@ impl Root {
         encode(ROOT_TAG, id.nonce, self)
     }
 
-    /// Reads a root. That of a lane which has uploaded nothing is empty.
+    /// Reads a root. That of a lane which has uploaded nothing is empty, and so is one whose loss is accepted.
     ///
     /// # Errors
     /// The root is missing or damaged, or the bucket fails.
@@ -42,11 +42,20 @@ impl Root {
         folder: LaneFolder,
         root: Option<ObjectRef>,
     ) -> Result<Self, BucketError> {
-        let Some(root) = root else { return Ok(Self::default()) };
+        let Some(root) = root.filter(|root| !bucket.is_lost(*root)) else {
+            return Ok(Self::default());
+        };
 
         let bytes = folder.get(bucket, root, ObjectKind::Root).await?;
         let damaged = |_| BucketError::damaged(&folder.name(root.id, ObjectKind::Root));
-        Self::decode(root.id, &bytes).map_err(damaged)
+        Ok(Self::decode(root.id, &bytes).map_err(damaged)?.without_lost(bucket))
+    }
+
+    pub(crate) fn without_lost(mut self, bucket: &Bucket) -> Self {
+        for catalogs in [&mut self.history, &mut self.backup, &mut self.next_backup] {
+            catalogs.retain(|catalog| !bucket.is_lost(catalog.object));
+        }
+        self
     }
 
     pub(crate) fn catalogs(&self) -> impl Iterator<Item = &CatalogRef> {

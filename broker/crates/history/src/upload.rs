@@ -16,22 +16,14 @@ use crate::{
 
 pub type AbortedRanges = BTreeMap<PartitionId, Vec<AbortedRange>>;
 
-/// Says which records a new root may leave out.
+/// Says which records a new root may leave out. A partition that is not listed is deleted.
 #[derive(Clone, Debug)]
-pub enum LogStarts {
-    /// The root is for a restore point, whose cut may lie before the present log starts.
-    KeepAll,
-    /// A partition that is not listed is deleted.
-    Of(BTreeMap<PartitionId, Offset>),
-}
+pub struct LogStarts(pub BTreeMap<PartitionId, Offset>);
 
 impl LogStarts {
     /// Whether all records of a partition below this offset are dead.
     pub fn is_dead(&self, partition: PartitionId, end: Offset) -> bool {
-        match self {
-            Self::KeepAll => false,
-            Self::Of(starts) => starts.get(&partition).is_none_or(|start| end <= *start),
-        }
+        self.0.get(&partition).is_none_or(|start| end <= *start)
     }
 
     pub(crate) fn is_deleted(&self, partition: PartitionId) -> bool {

@@ -38,6 +38,10 @@ pub struct ErasureState {
 }
 
 impl Erasure {
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
     fn may_be_reused(&self, sequence: u64) -> bool {
         sequence < self.fresh_from && !is_planted(Bug::ErasureSkipsReusedFiles)
     }

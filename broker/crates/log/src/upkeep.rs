@@ -383,8 +383,9 @@ impl Log {
                 .any(|sealed| !is_full || sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes)
             || points != image.compactions
             || tier != image.tier
-            // Each replica seals its last tainted segment at a time of its own.
-            || !is_full && self.upkeep.cleaner.erasure.is_some()
+            // Each replica seals its last tainted segment at a time of its own. In the days that an erasure then waits for
+            // the bucket, the checkpoints of restore points are enough.
+            || !is_full && self.upkeep.cleaner.erasure.is_some_and(|erasure| !self.is_bucket_erased(erasure.number()))
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
 
         if is_due && self.may_have_room_for_checkpoint(io) {

@@ -8,7 +8,7 @@ use corelog_base::codec::{
 };
 use corelog_base::io::time::Wall;
 use corelog_history::{LaneFolder, ObjectRef};
-use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::ids::{ClusterId, LaneId, Lsn, Offset, PartitionId};
 
 use super::POSITION_MAX;
 
@@ -21,6 +21,8 @@ const PARTITION_BYTES: usize = 32;
 pub struct TierImage {
     /// See [`LaneFolder::chain`].
     pub chain: u64,
+    /// Names the bucket that has the objects.
+    pub founder: ClusterId,
     /// `None` until the first upload.
     pub root: Option<ObjectRef>,
     /// The root has all live batches below this LSN.
@@ -78,6 +80,7 @@ fields!(TierPartition {
 } if |partition| partition.local_start <= partition.history_end && partition.history_end <= partition.end);
 fields!(TierImage {
     chain,
+    founder,
     root(read_optional, write_optional),
     uploaded_end,
     backup,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corelog_base::io::bucket::BucketErrorKind;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
@@ -58,7 +59,8 @@ impl Log {
         let access = self.common.config.bucket.as_ref();
         BucketNeeds {
             image,
-            may_write: access.is_some_and(|access| access.generation.is_some()),
+            // A lane with an image and no access runs on metadata that is out of date.
+            may_write: access.is_none_or(|access| access.generation.is_some()),
             is_uploading: self.tier.uploader.is_uploading(),
         }
     }
@@ -70,9 +72,16 @@ impl Log {
         let mut image = uploader.proposed().or(self.tail.upkeep.tier.as_ref()).cloned()?;
 
         // An upload in progress has a copy of the image, which would take the local starts back.
-        let access = self.common.config.bucket.as_ref();
-        let Some(access) = access.filter(|access| access.may_evict && !uploader.is_uploading())
-        else {
+        // One that has failed may have missed the root.
+        let is_root_in_doubt =
+            uploader.failure().is_some_and(|error| error.kind != BucketErrorKind::Unavailable);
+        let access = self
+            .common
+            .config
+            .bucket
+            .as_ref()
+            .filter(|access| access.may_evict && access.founder == image.founder);
+        let Some(access) = access.filter(|_| !uploader.is_uploading() && !is_root_in_doubt) else {
             return Some(image);
         };
 

@@ -28,7 +28,7 @@ mod uploader;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_history::{Bucket, Index};
-use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use corelog_protocol::ids::{ClusterId, Lsn, Offset, PartitionId};
 pub use eviction::BucketNeeds;
 use expiry::Expiry;
 pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
@@ -47,6 +47,8 @@ pub struct BucketAccess {
     pub bucket: Bucket,
     /// The generation of the cluster's claim. `None`: the log may only read.
     pub generation: Option<u64>,
+    /// Changes when an empty bucket replaces a lost one.
+    pub founder: ClusterId,
     pub may_evict: bool,
     /// Local retention of the partitions without their own, in ms.
     pub local_age_ms: u64,

@@ -47,7 +47,7 @@ pub struct Scan {
     pace: Pace,
     /// The limit of the speed allows the next read at this time.
     allowed_at: Monotonic,
-    /// A lane with one copy gives up entries from this LSN on if they are unreadable, since an earlier scan has failed there.
+    /// A lane with one copy gives up entries up to this LSN if they are unreadable, since an earlier scan has failed there.
     suspect: Option<Lsn>,
 }
 
@@ -255,7 +255,7 @@ impl Scan {
     /// A replica waits for the repair: eviction would remove the intact copies too. A lane with one copy has none, and
     /// goes on behind the entry. Readers of the bucket then find its offsets lost, as they do on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
-        if cx.common.config.replicated || self.suspect != Some(lsn) {
+        if cx.common.config.replicated || self.suspect < Some(lsn) {
             self.wait = Wait::Unreadable(lsn);
             return;
         }
@@ -267,7 +267,7 @@ impl Scan {
         let next = next_segment.filter(|_| is_file_lost).unwrap_or(lsn.next());
 
         self.position = next.min(self.end);
-        self.suspect = Some(next);
+        self.suspect = self.suspect.max(Some(next));
     }
 
     /// Decides where an entry goes, and notes that in the image. `None`: the bucket does not need it.

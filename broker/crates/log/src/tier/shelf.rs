@@ -1,10 +1,10 @@
 //! Reads below the local start. A *load* brings some extents of a partition from the bucket, and leaves them on the shelf
-//! as a *chunk*. The reader is told `Busy` meanwhile, and asks again after [`LogEvent::ReadRoom`](crate::LogEvent).
+//! as a *chunk*. The reader is told `Busy` meanwhile, and asks again after [`LogEvent::ReadRoom`].
 //!
 //! So a load outlives the fetch that has begun it, and even fetches that never wait make progress. While a reader goes on
 //! from chunk to chunk, each load is twice as large as the one before, and runs ahead of the reader.
 //!
-//! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog says that offsets are lost.
+//! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog, or an operator, says that offsets are lost.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
 use super::ReadFailure;
-use crate::{Io, Log, Read};
+use crate::{Io, Log, LogEvent, Read};
 
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;
@@ -32,6 +32,9 @@ const LOADS_MAX: usize = 256;
 /// How long a chunk waits for its reader, and how long if other readers wait for its memory.
 const CHUNK_LIFETIME: Nanos = Nanos::from_secs(10);
 const CONTENDED_CHUNK_LIFETIME: Nanos = Nanos::from_secs(1);
+/// How long, and for how many chunks, the shelf remembers that their reader came too late.
+const MISSED_LIFETIME: Nanos = Nanos::from_secs(900);
+const MISSED_MAX: usize = 4_096;
 /// How long readers get the error of a load, before it is tried again.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
@@ -42,6 +45,8 @@ pub struct Shelf {
     chunks: BTreeMap<(PartitionId, Offset), Chunk>,
     /// Each failed load with the time of its failure.
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
+    /// Each chunk that was dropped before its reader came back, with that time.
+    missed: BTreeMap<(PartitionId, Offset), Monotonic>,
 }
 
 /// Verified batches of one partition. It has all that exist from its key up to `end`.
@@ -54,6 +59,7 @@ struct Chunk {
     /// The size that was asked for.
     load_bytes: usize,
     used_at: Monotonic,
+    is_read: bool,
     memory: Permit,
 }
 
@@ -82,6 +88,11 @@ impl Log {
         }
     }
 
+    /// Whether this offset was loaded before, and its reader came too late. Such a reader has to wait for the next load.
+    pub fn has_missed_load(&self, partition: PartitionId, offset: Offset) -> bool {
+        self.tier.shelf.missed.contains_key(&(partition, offset))
+    }
+
     /// The aborted transaction to which a batch belongs. The batch must have been read in this step. `head`: its beginning.
     pub fn aborted_range(
         &self,
@@ -94,7 +105,8 @@ impl Log {
         }
         self.tail.transactions.aborted_range(partition, offset, head).or_else(|| {
             let producer = BatchHeader::decode(head).ok()?.producer_id;
-            let chunks = self.tier.shelf.chunks_of(partition, offset);
+            // A chunk that was loaded for an offset inside a batch has its key above the batch's offset.
+            let chunks = self.tier.shelf.chunks_of(partition, Offset(u64::MAX));
             chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
                 let key = |range: &AbortedRange| (range.producer, range.last);
                 let at = chunk.aborted.partition_point(|range| key(range) < (producer, offset));
@@ -181,10 +193,14 @@ impl Log {
         let load = Load { partition: partition.id, from, limit, bytes, aborted: aborted.collect() };
         let mut job = Job::new(load.run(index));
         match job.poll() {
-            // A load needs at least one answer of the bucket, unless its catalog lacks the offset.
-            Some(_) => return false,
-            None => shelf.loads.insert((partition.id, from), job),
-        };
+            None => _ = shelf.loads.insert((partition.id, from), job),
+            // A load needs at least one answer of the bucket, unless its offset is in no catalog.
+            Some(Ok(chunk)) => {
+                shelf.chunks.insert((partition.id, from), Chunk { used_at: now, ..chunk });
+                self.common.events.push_back(LogEvent::ReadRoom);
+            }
+            Some(Err(_)) => return false,
+        }
         true
     }
 }
@@ -197,10 +213,15 @@ impl Shelf {
     /// Continues the loads, and drops old chunks. Returns whether a load has ended.
     pub fn advance(&mut self, now: Monotonic, on_failure: &mut impl FnMut(ReadFailure)) -> bool {
         self.failures.retain(|_, failed_at| now < *failed_at + FAILURE_LIFETIME);
-        self.chunks.retain(|_, chunk| {
-            let is_contended = chunk.memory.is_awaited();
-            now < chunk.used_at
-                + if is_contended { CONTENDED_CHUNK_LIFETIME } else { CHUNK_LIFETIME }
+        self.missed.retain(|_, dropped_at| now < *dropped_at + MISSED_LIFETIME);
+        self.chunks.retain(|key, chunk| {
+            let lifetime =
+                if chunk.memory.is_awaited() { CONTENDED_CHUNK_LIFETIME } else { CHUNK_LIFETIME };
+            let is_kept = now < chunk.used_at + lifetime;
+            if !is_kept && !chunk.is_read && self.missed.len() < MISSED_MAX {
+                self.missed.insert(*key, now);
+            }
+            is_kept
         });
 
         let count_before = self.loads.len();
@@ -211,6 +232,7 @@ impl Shelf {
                     self.chunks.insert((partition, offset), Chunk { used_at: now, ..chunk });
                 }
                 Some(Err(error)) => {
+                    self.missed.remove(&(partition, offset));
                     self.failures.insert((partition, offset), now);
                     on_failure(ReadFailure { partition, offset, error });
                 }
@@ -250,7 +272,7 @@ impl Shelf {
 
         let mut chunks = self.chunks.range_mut(keys).rev().map(|(_, chunk)| chunk);
         let chunk = chunks.find(|chunk| offset < chunk.end)?;
-        chunk.used_at = now;
+        (chunk.used_at, chunk.is_read) = (now, true);
         Some(chunk)
     }
 }
@@ -258,7 +280,20 @@ impl Shelf {
 impl Load {
     async fn run(self, index: Index) -> Result<Chunk, BucketError> {
         let found = index.find(self.partition, self.from, |_| true).await?;
-        let found = found.ok_or_else(|| index.unlisted())?;
+        let bucket: &Bucket = index.bucket();
+        let Some(found) = found else {
+            let (memory, used_at) = (bucket.reserve_for_read(0).await, Monotonic(0));
+            let lost = Chunk {
+                extents: Vec::new(),
+                end: self.limit,
+                aborted: Vec::new(),
+                load_bytes: 0,
+                used_at,
+                is_read: false,
+                memory,
+            };
+            return if bucket.has_lost_objects() { Ok(lost) } else { Err(index.unlisted()) };
+        };
 
         let mut wanted = vec![found.first()];
         let mut bytes = found.first().0.bytes as usize;
@@ -274,22 +309,31 @@ impl Load {
             wanted.push((extent, pack));
         }
 
-        let bucket: &Bucket = index.bucket();
         let memory = bucket.reserve_for_read(bytes).await;
-        let reads = wanted
-            .iter()
-            .map(|(extent, pack)| pack.read(bucket, index.folder(), self.partition, extent));
-        let contents = try_join_all(reads).await?;
+        let reads = wanted.iter().map(async |(extent, pack)| {
+            match pack.read(bucket, index.folder(), self.partition, extent).await {
+                Err(error) if bucket.is_accepted(pack.object, &error) => Ok(None),
+                read => read.map(|bytes| Some((**extent, bytes))),
+            }
+        });
+        let extents = try_join_all(reads).await?.into_iter().flatten().collect();
 
-        let extents: Vec<_> = wanted.iter().map(|(extent, _)| **extent).zip(contents).collect();
-        let end = extents.last().map_or(self.from, |(last, _)| last.next).min(self.limit);
+        let end = wanted.last().map_or(self.from, |(last, _)| last.next).min(self.limit);
         let mut aborted = self.aborted;
         aborted.extend(
             found.page.aborted.iter().filter(|range| range.first < end && range.last >= self.from),
         );
         aborted.sort_by_key(|range| (range.producer, range.last));
 
-        Ok(Chunk { extents, end, aborted, load_bytes: self.bytes, used_at: Monotonic(0), memory })
+        Ok(Chunk {
+            extents,
+            end,
+            aborted,
+            load_bytes: self.bytes,
+            used_at: Monotonic(0),
+            is_read: false,
+            memory,
+        })
     }
 }
 
@@ -328,6 +372,10 @@ impl Chunk {
             served.push(entry);
             bytes += entry.len();
             next = header.next_offset();
+        }
+
+        if served.is_empty() {
+            return Read::MarkedLost { from: offset, to: self.end };
         }
 
         let slot = memory.allocate(bytes);

@@ -54,7 +54,7 @@ pub struct Uploader {
     erasure: Option<HistoryErasure>,
     failure: Option<BucketError>,
     failure_count: u32,
-    /// The entry that the last scan could not read.
+    /// The last entry that a scan could not read.
     unreadable: Option<Lsn>,
 }
 
@@ -115,6 +115,7 @@ struct Cut {
     /// The nonces of the segments with entries that were not uploaded at the cut. The cleaner must leave them unchanged
     /// until they are read: it may remove records for reasons that lie behind the cut.
     segments: Vec<u64>,
+    log_starts: LogStarts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -204,8 +205,9 @@ impl Log {
         let active = self.segments.active.as_ref().map(|active| active.nonce);
         let segments = sealed.map(|sealed| sealed.nonce).chain(active).collect();
 
-        let (state, cut) =
-            (Box::new(self.checkpoint_image()), Cut { end: self.tail.next_lsn, segments });
+        let cut =
+            Cut { end: self.tail.next_lsn, segments, log_starts: self.log_starts_for_upload() };
+        let state = Box::new(self.checkpoint_image());
         self.tier.uploader.point = Point::Taken { state, cut, is_released: false };
         self.flush_now();
         true
@@ -242,7 +244,9 @@ impl Log {
     /// Drops all work of an earlier leadership or generation.
     pub(crate) fn follow_upload_term(&mut self) {
         let generation = self.common.config.bucket.as_ref().and_then(|access| access.generation);
-        let term = self.leadership().zip(generation);
+        // A starting broker may lack the latest metadata for a moment.
+        let uploaded_in = self.tail.upkeep.tier.as_ref().map(|image| image.backup.generation);
+        let term = self.leadership().zip(generation.filter(|_| generation >= uploaded_in));
         if self.tier.uploader.term != term {
             self.cancel_scan();
             self.tier.uploader = Uploader { term, ..Uploader::default() };
@@ -288,8 +292,8 @@ impl Log {
         match stage {
             Stage::Idle if now >= self.tier.uploader.look_at => {
                 self.tier.uploader.look_at = now + self.common.config.ticks(1);
-                if self.tail.upkeep.tier.is_none() {
-                    return self.propose_chain(generation, io.now.wall);
+                if !self.has_chain_in(access) {
+                    return self.propose_chain(access, generation, io.now.wall);
                 }
                 match self.due_task(io, access, generation) {
                     Some(_) => Stage::Queued(Job::new(access.bucket.upload_turn())),
@@ -321,10 +325,31 @@ impl Log {
         }
     }
 
+    pub(super) fn has_chain_in(&self, access: &BucketAccess) -> bool {
+        self.tail.upkeep.tier.as_ref().is_some_and(|image| image.founder == access.founder)
+    }
+
     /// The name of the chain is committed before any object has it. So no object lies in a folder that nothing sweeps.
-    fn propose_chain(&mut self, generation: u64, now: Wall) -> Stage {
+    fn propose_chain(&mut self, access: &BucketAccess, generation: u64, now: Wall) -> Stage {
+        // The records in a former bucket are lost, and an operator has given them up.
+        let evicted =
+            self.partitions.list.iter().filter(|partition| {
+                !partition.deleted && partition.is_in_bucket(partition.log_start)
+            });
+        let starts: Vec<_> =
+            evicted.map(|partition| (partition.id, partition.local_start_announced)).collect();
+        if !starts.is_empty() {
+            starts.into_iter().for_each(|(id, start)| self.delete_before_at_next_tick(id, start));
+            return Stage::Idle;
+        }
+
         let backup = Backup { generation, renewed_at: now, ..Backup::default() };
-        let image = TierImage { chain: self.segments.new_nonce(), backup, ..TierImage::default() };
+        let image = TierImage {
+            chain: self.segments.new_nonce(),
+            founder: access.founder,
+            backup,
+            ..TierImage::default()
+        };
         Stage::Proposed(Uploaded { image: Arc::new(image), point: None })
     }
 
@@ -468,11 +493,11 @@ impl Log {
     }
 
     fn log_starts_for_upload(&self) -> LogStarts {
-        match self.tier.uploader.keeps_all() {
-            true => LogStarts::KeepAll,
-            false => LogStarts::Of(
-                self.partitions().map(|(id, bounds)| (id, bounds.log_start)).collect(),
-            ),
+        match &self.tier.uploader.point {
+            Point::Taken { cut, .. } | Point::Storing(cut) if self.tier.uploader.keeps_all() => {
+                cut.log_starts.clone()
+            }
+            _ => LogStarts(self.partitions().map(|(id, bounds)| (id, bounds.log_start)).collect()),
         }
     }
 
@@ -536,7 +561,7 @@ impl Log {
             Ok(ScanState::Running) => return Stage::Scanning(scan, turn),
             Ok(ScanState::Complete) => {}
             Ok(ScanState::Unreadable(lsn)) => {
-                self.tier.uploader.unreadable = Some(lsn);
+                self.tier.uploader.unreadable = self.tier.uploader.unreadable.max(Some(lsn));
                 return self.on_upload_failed(now.monotonic, None);
             }
             Err(error) => return self.on_upload_failed(now.monotonic, Some(error)),
@@ -618,6 +643,12 @@ impl Log {
             self.tier.uploader.stage = self.on_upload_failed(now, None);
             self.tier.uploader.look_at = resume_at;
         }
+    }
+
+    /// Whether an erasure waits only for old restore points to expire, as far as the bucket is concerned.
+    pub(crate) fn is_bucket_erased(&self, erasure: u64) -> bool {
+        self.tier.uploader.term.is_some()
+            && self.tail.upkeep.tier.as_ref().is_some_and(|image| image.backup.erased >= erasure)
     }
 
     /// Whether the next lane checkpoint must not wait for its time: a restore point or a low disk waits for it.

@@ -24,8 +24,9 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
     let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
     Some(BucketAccess {
-        bucket: cx.bucket.at(&record.url),
+        bucket: cx.bucket.at(&record.url).without(&record.inspections.accepted),
         generation: record.is_owner().then_some(record.generation),
+        founder: record.founder,
         may_evict: record.may_evict(),
         local_age_ms: record.settings.local_retention_ms,
         pack_bytes: pack_bytes(cx),

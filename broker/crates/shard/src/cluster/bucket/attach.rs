@@ -3,7 +3,7 @@
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
-use corelog_controller::bucket::{BucketChange, BucketRecord, BucketRole};
+use corelog_controller::bucket::{BucketChange, BucketRecord, BucketRole, Consent};
 use corelog_history::claim::{self, Claim};
 use corelog_history::point::{self, PointId};
 use corelog_history::probe::Probe;
@@ -53,7 +53,9 @@ struct Claimant {
     cluster: ClusterId,
     record: BucketRecord,
     attempt: u64,
-    takes_over: bool,
+    consent: Consent,
+    /// The founder if the bucket is empty. The lanes then give up the records that they have evicted before.
+    new_founder: ClusterId,
 }
 
 impl OwnProbe {
@@ -108,7 +110,7 @@ impl Attachment {
         run: &mut Run<'_, '_>,
         own_probe: &OwnProbe,
     ) -> Option<Result<Stage, String>> {
-        let BucketRole::Attaching { url, takes_over, .. } = &run.record.role else { return None };
+        let BucketRole::Attaching { url, consent, .. } = &run.record.role else { return None };
         let (now, attempt, cluster) = (run.now(), self.attempt, run.cx.config.cluster);
         let bucket = run.cx.bucket.at(url);
         let probe = Probe::new(bucket.clone(), cluster, attempt);
@@ -136,7 +138,8 @@ impl Attachment {
                         cluster,
                         record: run.record.clone(),
                         attempt,
-                        takes_over: *takes_over,
+                        consent: *consent,
+                        new_founder: ClusterId(run.cx.random.next_u64().into()),
                     };
                     Ok(Stage::Claiming(Job::new(async move {
                         let claimed = claimant.claim(&bucket).await;
@@ -191,30 +194,38 @@ impl Claimant {
         newest: Option<Claim>,
         newest_point: Option<PointId>,
     ) -> Result<Claim, &'static str> {
-        let Self { cluster, record, attempt, takes_over } = self;
+        let Self { cluster, record, attempt, consent, new_founder } = self;
         let has_claimed = record.generation > 0;
         let own = Claim {
             generation: record.generation.max(newest.map_or(0, |claim| claim.generation)) + 1,
             owner: *cluster,
-            founder: if has_claimed { record.founder } else { *cluster },
+            founder: newest.map_or(*new_founder, |claim| claim.founder),
             attempt: *attempt,
         };
 
         let Some(newest) = newest else {
-            return if !has_claimed || *takes_over { Ok(own) } else { Err(LACKS_OBJECTS) };
+            return if !has_claimed || *consent == Consent::StartEmpty {
+                Ok(own)
+            } else {
+                Err(LACKS_OBJECTS)
+            };
         };
         let last_own_point =
             PointId { generation: record.generation, number: record.points.number };
-        let is_last_writer = newest.owner == *cluster && newest_point <= Some(last_own_point);
+        let is_last_writer = newest.owner == *cluster
+            && (newest.founder == record.founder
+                || !has_claimed
+                || *consent == Consent::StartEmpty)
+            && newest_point <= Some(last_own_point);
 
         if is_last_writer && newest.attempt == *attempt {
             // An earlier controller leader has got this far.
             Ok(newest)
         } else if is_last_writer || is_planted(Bug::EmptyClusterAdoptsBucket) {
             Ok(own)
-        } else if newest.founder != own.founder || !has_claimed {
+        } else if newest.founder != record.founder || !has_claimed {
             Err(IS_FOREIGN)
-        } else if *takes_over {
+        } else if *consent == Consent::TakeOver {
             Ok(own)
         } else {
             Err(HAS_SUCCESSOR)
@@ -222,8 +233,7 @@ impl Claimant {
     }
 }
 
-const LACKS_OBJECTS: &str = "it has none of the objects that this cluster has stored. Copy them there first. \
-     If they are lost, attach it with `--take-over`";
+const LACKS_OBJECTS: &str = "it has none of the objects that this cluster has stored. Check the URL, or copy the objects there first";
 const IS_FOREIGN: &str = "it has the records of another cluster. `corelogd restore` makes a cluster from them. \
      For this cluster, choose an empty bucket or another prefix";
 const HAS_SUCCESSOR: &str = "a copy of this cluster, or one that was restored from it, has used it last. \

@@ -160,6 +160,9 @@ fn describe(state: &State, defects: &[Defect]) -> String {
     for defect in defects.iter().take(8) {
         _ = write!(text, "; in lane {}, {}", defect.lane, defect.error);
 
+        if defect.error.name.ends_with(".root") || defect.error.name.ends_with(".catalog") {
+            text.push_str(", and with it the records that it lists");
+        }
         for (partition, offsets) in &defect.offsets {
             let Some(topic) = state.topic_of(*partition) else { continue };
             let number = topic.partitions().position(|(id, _)| id == *partition).unwrap_or(0);

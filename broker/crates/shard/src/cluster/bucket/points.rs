@@ -29,7 +29,8 @@ const PAUSE_MIN: Nanos = Nanos::from_millis(250);
 const PAUSE_MAX: Nanos = Nanos::from_secs(16);
 
 const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket was emptied or replaced. \
-     Bring its objects back, or detach it and attach it with `--take-over`";
+     Bring its objects back. If they are lost, `corelog bucket verify --accept-loss` deletes all records that are not on the disks, \
+     and begins afresh";
 
 #[derive(Debug, Default)]
 pub(super) struct Points {
@@ -38,6 +39,8 @@ pub(super) struct Points {
     retry_at: Monotonic,
     pause: Nanos,
     failure: Option<String>,
+    /// This leadership has seen that the bucket is still its own. Outdated data directories find out at their start.
+    is_checked: bool,
 }
 
 #[derive(Debug, Default)]
@@ -111,7 +114,9 @@ impl Points {
     fn next_stage(&mut self, run: &mut Run<'_, '_>) -> Option<Result<Stage, String>> {
         let (record, generation) = (run.record, run.record.generation);
         Some(match &mut self.stage {
-            Stage::Waiting if run.now() < self.retry_at || !is_due(run) => return None,
+            Stage::Waiting if run.now() < self.retry_at || self.is_checked && !is_due(run) => {
+                return None;
+            }
             Stage::Waiting => {
                 let bucket = run.bucket();
                 Ok(Stage::Checking(Job::new(async move {
@@ -121,9 +126,14 @@ impl Points {
             }
             Stage::Checking(job) => {
                 let found = job.poll()?.map_err(|error| error.to_string());
-                found
-                    .and_then(|found| check_ownership(run, found))
-                    .map(|()| Stage::Cutting(Cut::new(run)))
+                found.and_then(|found| check_ownership(run, found)).map(|()| {
+                    self.is_checked = true;
+                    if is_due(run) {
+                        return Stage::Cutting(Cut::new(run));
+                    }
+                    (self.pause, self.failure) = (Nanos(0), None);
+                    Stage::Waiting
+                })
             }
             Stage::Cutting(cut) => cut.advance(run)?.map(|()| {
                 let number = record.points.number + 1;
@@ -178,7 +188,7 @@ fn check_ownership(
         return Err(supersede(run, Successor::Claim { generation: claimed }));
     }
     if claimed < generation {
-        if record.may_evict() {
+        if !record.is_emptied() {
             let finding = CLAIM_MISSING.into();
             let condition = BucketCondition::Damaged {
                 finding,

@@ -1,6 +1,7 @@
 //! The partitions of a fetch whose next batch is only in the bucket.
 //!
-//! A pass takes the batches that the logs have loaded, and waits for none. So live partitions never wait for the bucket.
+//! A pass takes the batches that the logs have loaded, and waits for none. So live partitions do not wait for the bucket,
+//! unless their client is too slow to find a load that it has begun.
 //! A fetch that has found nothing runs again when a load has ended, like a long poll when a record has come.
 
 use corelog_base::io::jobs::JobId;
@@ -15,13 +16,16 @@ pub(super) struct BucketReads {
     lanes: Vec<LaneIndex>,
     /// The partitions of this pass that are being loaded.
     loading_count: usize,
+    /// The client fetches so rarely that a load was dropped before it came back.
+    is_slow: bool,
     /// The end of a load may bring the fetch batches.
     is_waiting: bool,
 }
 
 impl BucketReads {
-    pub fn on_loading(&mut self, lane: LaneIndex) {
+    pub fn on_loading(&mut self, lane: LaneIndex, was_missed: bool) {
         self.loading_count += 1;
+        self.is_slow |= was_missed;
         if !self.lanes.contains(&lane) {
             self.lanes.push(lane);
         }
@@ -36,14 +40,16 @@ impl FetchHandler<'_> {
     /// Lets the loads of a complete pass wake the fetch. False if the pass is void, and will be made again.
     pub(super) fn await_bucket(&mut self, cx: &mut Cx<'_>, id: JobId) -> bool {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return true };
-        let BucketReads { lanes, loading_count, .. } = std::mem::take(&mut job.bucket);
-        let is_answered =
-            job.bytes > 0 || job.has_error || job.is_forced || self.lifecycle.is_stopping();
-        let Some(&first_lane) = lanes.first().filter(|_| !is_answered) else { return true };
+        let BucketReads { lanes, loading_count, is_slow, .. } = std::mem::take(&mut job.bucket);
+        let Some(&first_lane) = lanes.first().filter(|_| !self.lifecycle.is_stopping()) else {
+            return true;
+        };
+        let has_result = job.bytes > 0 || job.has_error || job.cold.has_records_elsewhere();
 
         // A client that does not wait would ask again at once, and again, until the load has ended.
-        let is_overdue = job.deadline <= cx.now.monotonic || job.fetch.bytes_min == 0;
-        if is_overdue && loading_count < job.found.len() {
+        let is_polling = job.fetch.wait_max_ms == 0 || job.fetch.bytes_min == 0;
+        let blocks = is_slow || is_polling && !has_result && loading_count == job.found.len();
+        if !blocks && (has_result || is_polling || job.is_forced) {
             return true;
         }
 
@@ -51,10 +57,10 @@ impl FetchHandler<'_> {
         for lane in lanes {
             self.lanes[lane].postpone_read(ReadOwner::Fetch(id));
         }
-        if is_overdue {
+        if blocks {
             job.drop_pass(cx);
             job.waiting = FetchWait::Disk(first_lane, None);
         }
-        !is_overdue
+        !blocks
     }
 }

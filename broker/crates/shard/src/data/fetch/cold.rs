@@ -49,6 +49,10 @@ impl ColdReads {
         self.has_records_elsewhere = true;
     }
 
+    pub fn has_records_elsewhere(&self) -> bool {
+        self.has_records_elsewhere
+    }
+
     /// True if the end of a read may bring the fetch batches.
     pub fn is_prefetching(&self) -> bool {
         self.way == Way::Prefetched

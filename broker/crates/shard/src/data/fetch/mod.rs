@@ -294,7 +294,10 @@ impl FetchHandler<'_> {
             // A client that reads from the bucket is behind, so it does not wait for new records.
             job.is_forced |= matches!(read, Read::Ready { .. });
             if matches!(read, Read::Busy) {
-                job.bucket.on_loading(lane);
+                job.bucket.on_loading(
+                    lane,
+                    target.log().has_missed_load(wanted.partition, wanted.offset),
+                );
                 read = Read::AtEnd;
             }
         }
