@@ -4,7 +4,7 @@
 //!
 //! - from a client to a broker: [`protocol`], [`shard`], [`kafka`], [`login`], `keys`, `gate` and `admin-port`
 //! - from a broker to a client: [`client`] and [`unpack`]
-//! - from a disk or another broker: [`images`], [`metadata`], [`segment`] and [`consensus`]
+//! - from a disk, the bucket or another broker: [`images`], [`metadata`], [`segment`], [`objects`] and [`consensus`]
 //!
 //! Arbitrary bytes rarely pass a checksum or reach a deep state. Such targets read their input as a [`tape`] of
 //! actions.
@@ -21,6 +21,7 @@ pub mod kafka;
 pub mod keys;
 pub mod login;
 pub mod metadata;
+pub mod objects;
 pub mod protocol;
 pub mod segment;
 pub mod shard;
@@ -48,6 +49,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "metadata", run: metadata::run, seeds: metadata::seeds },
     Target { name: "consensus", run: consensus::run, seeds: consensus::seeds },
     Target { name: "segment", run: segment::run, seeds: segment::seeds },
+    Target { name: "objects", run: objects::run, seeds: objects::seeds },
     Target { name: "shard", run: shard::run, seeds: shard::seeds },
     Target { name: "kafka-message", run: kafka::decode, seeds: kafka::decode_seeds },
     Target { name: "kafka-shard", run: kafka::run, seeds: kafka::seeds },

@@ -107,6 +107,9 @@ struct Options {
     /// Adds transactions of both protocols to the workload. With --planted: plants those of their bugs that random runs show.
     #[arg(long, conflicts_with = "secure")]
     transactions: bool,
+    /// Adds a bucket with faults. Records leave the disks at once, and some restore points are restored.
+    #[arg(long, conflicts_with = "secure")]
+    bucket: bool,
     /// Adds Kafka's clients to the workload, and with --queues a share group. With --planted: plants the bugs that only they can show.
     #[arg(long)]
     kafka: bool,
@@ -152,6 +155,7 @@ impl Options {
         let plan = if self.groups { plan.with_groups() } else { plan };
         let plan = if self.queues { plan.with_queues() } else { plan };
         let plan = if self.transactions { plan.with_transactions() } else { plan };
+        let plan = if self.bucket { plan.with_bucket() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -182,7 +186,8 @@ impl Options {
                 let minimum = coverage::minimum(self.brokers, self.decay);
                 let transactions =
                     if self.transactions && !self.decay { coverage::TRANSACTIONS } else { &[] };
-                [&minimum, groups, queues, kafka, security, transactions].concat()
+                let bucket = if self.bucket { coverage::BUCKET } else { &[] };
+                [&minimum, groups, queues, kafka, security, transactions, bucket].concat()
             }
         }
     }
@@ -271,6 +276,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::GROWTH,
         Bug::HEALING,
         Bug::TRANSACTIONS,
+        Bug::BUCKET,
         Bug::CLIENT,
         KAFKA_BUGS,
         RARE_KAFKA_BUGS,
@@ -415,6 +421,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         let kind = [
             options.kind().0,
             if options.transactions { " --transactions" } else { "" },
+            if options.bucket { " --bucket" } else { "" },
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
             if options.kafka { " --kafka" } else { "" },

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_base::io::connection::{KeyHolder, Transport};
-use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, Incarnation};
@@ -155,6 +155,23 @@ impl Cluster {
             Member::new(at, shards, all.clone(), false, Rc::clone(&config))
         };
         let brokers = shards.iter().enumerate().map(make).collect();
+        Self::start(brokers, config)
+    }
+
+    /// Starts a broker without a cluster, with one shard, on this disk and at this time.
+    pub fn single(
+        files: Files,
+        bucket: SimBucket,
+        now: Wall,
+        config: impl Fn(&mut ShardConfig) + 'static,
+    ) -> Self {
+        let config: Rc<dyn Fn(&mut ShardConfig)> = Rc::new(config);
+        let mut member = Member::new(0, 1, Vec::new(), false, Rc::clone(&config));
+        (member.world.files, member.world.bucket, member.world.now.wall) = (files, bucket, now);
+        Self::start(vec![member], config)
+    }
+
+    fn start(brokers: Vec<Member>, config: Rc<dyn Fn(&mut ShardConfig)>) -> Self {
         let mut cluster = Self {
             brokers,
             wires: Vec::new(),

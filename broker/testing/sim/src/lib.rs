@@ -17,6 +17,7 @@ pub mod disk;
 pub mod kafka;
 pub mod lost_acks;
 pub mod queue;
+pub mod restore;
 pub mod scene;
 mod steps;
 pub mod stories;

@@ -54,6 +54,7 @@ replays! {
     metadata_corpus_replays: "metadata",
     consensus_corpus_replays: "consensus",
     segment_corpus_replays: "segment",
+    objects_corpus_replays: "objects",
     shard_corpus_replays: "shard",
     kafka_message_corpus_replays: "kafka-message",
     kafka_shard_corpus_replays: "kafka-shard",

@@ -11,6 +11,7 @@ use corelog_controller::{LaneReplica, State};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::ProducerId;
 
+use super::bucket::BucketCheck;
 use super::corrupt::CorruptEntries;
 use super::disks::{Disks, Id, Known, Sequence, end_of};
 use super::expired::Expired;
@@ -65,6 +66,7 @@ pub struct Commits {
     /// A medium has lost entries: partitions go on behind all offsets that those may have had.
     is_damaged: bool,
     pub expired: Expired,
+    pub bucket: BucketCheck,
     pub looked: u64,
     pub sequences_looked: u64,
     pub replicas_looked: u64,
@@ -81,6 +83,7 @@ impl Commits {
             repeated: 0,
             is_damaged: false,
             expired: Expired::default(),
+            bucket: BucketCheck::default(),
             looked: 0,
             sequences_looked: 0,
             replicas_looked: 0,
@@ -208,7 +211,14 @@ impl Commits {
     fn on_committed(&mut self, lane: u32, lsn: u64, id: Id, disks: &Disks) -> Checked {
         let Some(known) = disks.known(lane, id.epoch, lsn) else { return Ok(()) };
         self.expired.on_committed(&known.header, &known.content);
+        for &(partition, start) in &known.content.local_starts {
+            let previous = self.expired.move_local_start(partition, start);
+            if previous < start && !self.is_damaged {
+                self.bucket.on_evicted(partition, previous, start, &self.expired)?;
+            }
+        }
         if known.header.kind == EntryKind::Batch {
+            self.bucket.on_committed_batch(&known.header);
             let next = self.offsets.entry(known.header.partition.0).or_default();
             let base = known.header.base_offset.0;
             if base != *next && !(self.is_damaged && base > *next) {
@@ -249,6 +259,11 @@ impl Commits {
                 }
             }
         }
+    }
+
+    /// The high watermark of each partition.
+    pub fn offsets(&self) -> &BTreeMap<u32, u64> {
+        &self.offsets
     }
 
     /// Committed entries by lane.

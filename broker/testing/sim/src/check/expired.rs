@@ -1,12 +1,14 @@
 //! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
 //! topics, committed removed jobs, and in compacted topics tombstones and records with a later committed one of the same key.
+//! Batches below a committed local start may leave the disks too. `bucket.rs` checks that the bucket has them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use corelog_base::offset_set::OffsetSet;
 use corelog_base::removed_jobs::RemovedJobs;
 use corelog_controller::State;
-use corelog_log::format::log_start;
+use corelog_log::format::{checkpoint, log_start};
 use corelog_protocol::batch::{BatchView, TransactionOutcome};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId, ProducerId};
@@ -14,6 +16,7 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId, ProducerId};
 #[derive(Debug, Default)]
 pub struct Expired {
     starts: BTreeMap<PartitionId, Offset>,
+    local_starts: BTreeMap<PartitionId, Offset>,
     /// LSN of the latest committed lane checkpoint.
     checkpoints: BTreeMap<LaneId, Lsn>,
     /// Committed records with a key, by partition and offset.
@@ -43,6 +46,7 @@ pub struct Keyed {
 #[derive(Debug, Default)]
 pub struct Content {
     starts: Vec<(PartitionId, Offset)>,
+    pub local_starts: Vec<(PartitionId, Offset)>,
     removed_jobs: Vec<RemovedJobs>,
     pub records: Vec<Keyed>,
     /// The producer of a transactional batch, and the outcome if the batch is a marker.
@@ -55,6 +59,11 @@ impl Content {
         match (header.kind, BatchView::check_header(body)) {
             (EntryKind::LogStart, _) => {
                 content.starts.extend(log_start::decode(body).into_iter().flatten())
+            }
+            (EntryKind::LaneCheckpoint, _) => {
+                let tier = checkpoint::decode(body).and_then(|image| image.upkeep.tier);
+                let listed = tier.iter().flat_map(|tier| &tier.partitions);
+                content.local_starts.extend(listed.map(|(id, listed)| (*id, listed.local_start)));
             }
             (EntryKind::Batch, Ok(batch)) => {
                 let producer = Some(batch.header().producer_id)
@@ -161,9 +170,55 @@ impl Expired {
         self.may_be_gone(header) && self.checkpoints.get(&header.lane) > Some(&header.lsn)
     }
 
-    /// Whether no consumer needs this entry any more.
+    /// Notes a committed local start, and returns the previous one.
+    pub fn move_local_start(&mut self, partition: PartitionId, start: Offset) -> Offset {
+        let known = self.local_starts.entry(partition).or_default();
+        std::mem::replace(known, start.max(*known))
+    }
+
+    pub fn log_start(&self, partition: PartitionId) -> Offset {
+        self.starts.get(&partition).copied().unwrap_or_default()
+    }
+
+    pub fn is_evicted(&self, header: &EntryHeader) -> bool {
+        self.local_starts.get(&header.partition).is_some_and(|start| header.next_offset() <= *start)
+    }
+
+    /// Whether the disks need not have this entry any more.
     pub fn may_be_gone(&self, header: &EntryHeader) -> bool {
-        let start = self.starts.get(&header.partition).copied().unwrap_or_default();
+        self.is_evicted(header) || self.is_dead(header)
+    }
+
+    /// The offset of a record that a copy of a compacted partition lacks, although it is the last one of its key below
+    /// `offsets.end`. `found` has the copy's records, which end at `end`.
+    pub fn missing_in_copy(
+        &self,
+        partition: PartitionId,
+        found: &BTreeSet<u64>,
+        offsets: Range<u64>,
+        end: u64,
+    ) -> Option<u64> {
+        let mut by_key = BTreeMap::<u32, Vec<&Keyed>>::new();
+        for (_, record) in
+            self.records.range((partition, offsets.start)..(partition, end.max(offsets.start)))
+        {
+            by_key.entry(record.key).or_default().push(record);
+        }
+
+        by_key.into_values().find_map(|records| {
+            let last = records.iter().rposition(|record| record.offset < offsets.end)?;
+            let is_present = match records.iter().rposition(|record| found.contains(&record.offset))
+            {
+                Some(last_found) => last_found >= last,
+                None => records[last..].iter().any(|record| record.value.is_none()),
+            };
+            (!is_present).then_some(records[last].offset)
+        })
+    }
+
+    /// Whether no consumer needs this entry any more.
+    pub fn is_dead(&self, header: &EntryHeader) -> bool {
+        let start = self.log_start(header.partition);
         let mut offsets = header.base_offset.max(start).0..header.next_offset().0;
         self.state.is_deleted(header.partition)
             || offsets.all(|offset| self.may_be_compacted(header.partition, offset))

@@ -10,6 +10,7 @@
 pub mod access;
 pub mod answers;
 pub mod attempts;
+pub mod bucket;
 pub mod commits;
 pub mod corrupt;
 pub mod deliveries;

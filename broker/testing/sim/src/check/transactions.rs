@@ -265,6 +265,30 @@ impl TransactionCheck {
         Ok(())
     }
 
+    /// Checks the records that a reader of committed ones gets from a restored broker.
+    pub fn check_restored(&self, found: &BTreeSet<Tag>) -> Checked {
+        let numbers: BTreeSet<u32> = found.iter().map(|tag| tag.transaction).collect();
+        for number in numbers {
+            let Transaction { fate, records, .. } = &self.transactions[number as usize];
+            if matches!(fate, Fate::Open | Fate::Aborted) {
+                return Err(Violation::new(
+                    "T2",
+                    format!("transaction {number} is restored, and is {fate:?}"),
+                ));
+            }
+
+            let kept = (0..).zip(records).filter(|(_, (_, is_compacted))| !is_compacted);
+            let mut tags = kept.map(|(index, _)| Tag { transaction: number, index });
+            if let Some(tag) = tags.find(|tag| !found.contains(tag)) {
+                return Err(Violation::new(
+                    "T1",
+                    format!("transaction {number} is restored without {tag:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that committed transactions have consumed exactly those records of a full read that lie below a group's offsets.
     pub fn check_consumed(
         &self,

@@ -4,6 +4,7 @@
 //! file passes one to it. To add a workload, give it a field of [`Workloads`] and a [`Role`].
 
 mod access_operator;
+mod bucket;
 mod churn;
 mod consumers;
 pub mod groups;
@@ -47,6 +48,8 @@ pub enum Role {
     Operator,
     /// Changes the number of replicas, moves them between disks, and erases deleted topics.
     GrowthOperator,
+    /// Attaches the bucket, and asks for restore points.
+    BucketOperator,
     /// Starts and disturbs the members of groups, and reads their offsets.
     Auditor,
     /// The member of a group.
@@ -84,7 +87,7 @@ pub struct Workloads {
     pub groups: groups::Groups,
     queues: queues::Queues,
     kafka: kafka::Kafka,
-    transactions: transactions::Transactions,
+    pub transactions: transactions::Transactions,
     /// `None` in a run without a cluster key, and until the users exist.
     security: Option<Security>,
 }
@@ -143,6 +146,9 @@ impl Workloads {
         if plan.grows && plan.healing.is_none() {
             cx.add_client(Role::GrowthOperator, |_| {});
         }
+        if plan.bucket.is_some() {
+            cx.add_client(Role::BucketOperator, |_| {});
+        }
         if plan.groups > 0 {
             cx.add_client(Role::Auditor, |_| {});
         }
@@ -184,6 +190,7 @@ impl Workloads {
             Role::Hostile => self.hostile.work(cx, client),
             Role::Operator => self.operator.work(cx, client),
             Role::GrowthOperator => self.growth.work(cx, client),
+            Role::BucketOperator => bucket::work(cx, client),
             Role::Auditor => self.groups.auditor_work(cx, client),
             Role::Member => self.groups.member_work(cx, client),
             Role::Supervisor => self.queues.supervisor_work(cx, client),
@@ -217,6 +224,7 @@ impl Workloads {
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.on_answered(cx, &answer)),
             Role::Operator => self.operator.on_answered(cx, client, id, answer),
             Role::GrowthOperator => self.growth.on_answered(cx, client, answer),
+            Role::BucketOperator => bucket::on_answered(cx, client),
             Role::Transactions => self.transactions.on_answered(cx, client, id, answer),
             Role::Worker => self.queues.on_answer_ended(cx, client, id, answer.is_ok()),
             Role::AccessOperator => self.security().operator.on_answered(cx, id, &answer),

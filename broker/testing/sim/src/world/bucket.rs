@@ -5,20 +5,19 @@ use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Wall;
 use corelog_history::PendingOrder;
 
+use super::restores::Points;
 use super::{Action, BrokerAction, WALL_START_MS, World};
 use crate::bucket::{SimBucket, unavailable};
+use crate::check::commits::Commits;
+use crate::trace::Checked;
 
-/// Longest time of a request, and of one that takes effect after its broker has given up, in ns.
-const REQUEST_NANOS_MAX: u64 = 60_000_000;
+/// Longest time of an order that takes effect after its broker has given up, in ns.
 const LATE_NANOS_MAX: u64 = 20_000_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
-    objects: SimBucket,
-    /// Every order fails until then.
-    down_until: u64,
-    /// One order in so many meets a fault. 0: none does.
-    fault_period: u64,
+    pub objects: SimBucket,
+    pub points: Points,
 }
 
 #[derive(Debug)]
@@ -42,7 +41,7 @@ impl World {
         let (caller, order) = (Caller { broker, life, shard, op: pending.op }, pending.order);
         self.counts.one("bucket orders");
 
-        if self.now < self.store.down_until || self.draw_bucket_fault() {
+        if self.is_bucket_down() || self.draw_bucket_fault() {
             self.counts.one("bucket orders refused");
             return self.answer_bucket_order(caller, unavailable(&order));
         }
@@ -54,13 +53,17 @@ impl World {
                 .after(delay, Action::BucketOrder(Box::new(Request { order, caller: None })));
         }
 
-        let delay = self.draw_delay(REQUEST_NANOS_MAX);
+        let delay = self.draw_delay(self.bucket_latency());
         self.after(delay, Action::BucketOrder(Box::new(Request { order, caller: Some(caller) })));
     }
 
     pub(super) fn bucket_order_arrives(&mut self, Request { order, caller }: Request) {
         self.line(|| format!("bucket: {order:?}"));
         let mut result = self.store.objects.execute(&order, self.bucket_time());
+        if result.is_ok() {
+            let checked = self.check_bucket_order(&order, caller.map(|caller| caller.broker));
+            self.check(checked);
+        }
         let Some(caller) = caller else { return };
 
         if let Ok(BucketDone::Read(bytes)) = &mut result
@@ -81,15 +84,46 @@ impl World {
         result: BucketResult,
     ) {
         let what = BrokerAction::BucketDone { op, result: Box::new(result) };
-        let delay = self.draw_delay(REQUEST_NANOS_MAX);
+        let delay = self.draw_delay(self.bucket_latency());
         self.after(delay, Action::Broker { broker, life, shard, what });
     }
 
-    fn draw_bucket_fault(&mut self) -> bool {
-        self.store.fault_period > 0 && self.random.below(self.store.fault_period) == 0
+    /// Checks the effect of an order on the records and on the restore points.
+    fn check_bucket_order(&mut self, order: &BucketOrder, broker: Option<usize>) -> Checked {
+        let Commits { bucket, expired, .. } = &mut self.checks.commits;
+        match order {
+            _ if self.checks.disks.is_damaged => Ok(()),
+            BucketOrder::Put { name, parts } if name.ends_with(".pack") => {
+                bucket.on_pack_stored(name, &parts.concat())
+            }
+            BucketOrder::Create { name, .. } if name.starts_with("points/") => {
+                self.on_point_stored(name, broker);
+                Ok(())
+            }
+            BucketOrder::Delete { names } => {
+                self.counts.add("objects deleted", names.len() as u64);
+                names.iter().try_for_each(|name| bucket.on_deleted(name, expired))?;
+                self.check_kept_points()
+            }
+            _ => Ok(()),
+        }
     }
 
-    fn bucket_time(&self) -> Wall {
+    fn bucket_latency(&self) -> u64 {
+        self.plan.bucket.map_or(0, |plan| plan.latency)
+    }
+
+    fn is_bucket_down(&self) -> bool {
+        let outage = self.plan.bucket.map(|plan| plan.outage.0..plan.outage.1);
+        outage.is_some_and(|outage| outage.contains(&self.now)) && !self.ending.has_begun()
+    }
+
+    fn draw_bucket_fault(&mut self) -> bool {
+        let period = self.plan.bucket.map_or(0, |plan| plan.fault_period);
+        period > 0 && !self.ending.has_begun() && self.random.chance(1, period)
+    }
+
+    pub(super) fn bucket_time(&self) -> Wall {
         Wall(WALL_START_MS + (self.now / 1_000_000) as i64)
     }
 }

@@ -281,6 +281,20 @@ pub const GROWING_CLUSTER: &[&str] = &[
     "checked I14 new replicas",
 ];
 
+/// Counters for runs with a bucket.
+pub const BUCKET: &[&str] = &[
+    "uploads",
+    "uploads_failed",
+    "reads_bucket",
+    "restore_points",
+    "objects deleted",
+    "bucket orders completed after their timeout",
+    "bucket reads with a flipped bit",
+    "checked I27 evicted batches",
+    "checked I28 kept points",
+    "checked I30 restores",
+];
+
 /// Counters for runs that heal.
 pub const HEALING: &[&str] = &[
     "healing_steps",

@@ -94,6 +94,11 @@ impl Ending {
         self.asked.contains_key(&request)
     }
 
+    /// When the present phase began.
+    pub fn since(&self) -> u64 {
+        self.since
+    }
+
     pub fn has_begun(&self) -> bool {
         self.phase != Phase::Running
     }
@@ -558,6 +563,7 @@ impl World {
             None if waited < SCRUBBED && self.is_corruption_left() => {
                 self.ending.looks_at = self.now + LOOK
             }
+            None if waited < CATCH_UP && self.lacks_point_since(self.ending.since) => {}
             None if self.plan.is_month && waited < SCRUBBED && self.check_space().is_err() => {
                 self.ending.looks_at = self.now + LOOK / 10
             }
@@ -573,6 +579,7 @@ impl World {
                     self.check(self.check_space());
                     self.counts.one("checked I16 space");
                 }
+                self.check_restores();
                 self.enter(Phase::Stopping);
                 self.ending.stopped = 0;
                 let lanes = self.checks.commits.lanes();

@@ -31,6 +31,7 @@ mod peers;
 mod placement;
 pub mod plan;
 mod power;
+mod restores;
 pub mod run;
 mod sectors;
 mod security;

@@ -1,6 +1,7 @@
 //! Draws the sizes, the workload and the faults of a seed, for a single broker or a cluster. Small sizes, so that limits
 //! are reached soon.
 
+mod bucket;
 pub mod empty_disk;
 mod faults;
 mod growth;
@@ -11,6 +12,7 @@ mod workload;
 
 use std::fmt;
 
+pub use bucket::BucketPlan;
 use corelog_base::io::random::Random;
 use corelog_base::limits;
 use corelog_base::limits::PRODUCER_IMAGE_BYTES;
@@ -414,6 +416,7 @@ pub struct Plan {
     pub is_secured: bool,
     /// Transactional producers of all kinds run beside the other clients.
     pub has_transactions: bool,
+    pub bucket: Option<BucketPlan>,
     /// Slowest ordinary disk order, and network hop, ns.
     pub disk_latency: u64,
     pub net_latency: u64,
@@ -640,6 +643,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_transactions: false,
+            bucket: None,
             end,
         }
     }
@@ -727,6 +731,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_transactions: false,
+            bucket: None,
             end: QUIET_START + length,
         }
     }

@@ -27,6 +27,7 @@ impl World {
             }
             BrokerAction::BucketDone { op, result } => {
                 self.step(broker, shard, Event::Bucket { op, result });
+                self.watch_cuts(broker);
             }
             BrokerAction::MeasureSpace => self.measure_space(broker, shard),
             BrokerAction::DialFailed { dial, is_refused: true } => {

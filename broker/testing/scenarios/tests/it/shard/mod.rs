@@ -4,6 +4,7 @@ mod altering;
 mod bad_input;
 mod balancing;
 mod batch_rules;
+mod bucket;
 mod classic_groups;
 mod cold_fetch;
 mod controller;

@@ -49,7 +49,7 @@ pub(super) const GROUPS: [&str; 4] = ["copiers", "id-0", "id-1", "id-2"];
 
 #[derive(Debug, Default)]
 pub struct Transactions {
-    check: TransactionCheck,
+    pub check: TransactionCheck,
     auditor: Option<Auditor>,
     applications: BTreeMap<usize, Application>,
     producers: BTreeMap<usize, Producer>,

@@ -82,7 +82,9 @@ impl Reading {
                 entry.base_offset
             );
             for record in batch.records().map(Result::unwrap) {
-                let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
+                // A tombstone reads as its key.
+                let value =
+                    String::from_utf8(record.value.or(record.key).unwrap().to_vec()).unwrap();
                 if is_aborted {
                     self.aborted_count += 1;
                 } else if value.len() >= FILLER_BYTES {

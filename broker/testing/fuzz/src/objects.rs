@@ -1,0 +1,120 @@
+//! Fuzzes the readers of a bucket's objects: claims, points, lane states, roots, catalogs and packs.
+//!
+//! The first byte selects an object of a bucket that a broker has written. The other bytes are laid over it, and its
+//! checksums are corrected. Then the bucket is inspected and restored, and the history is read. All may fail, and none may panic.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use corelog_base::io::time::{Nanos, Wall};
+use corelog_history::inspection::Inspection;
+use corelog_history::{Index, claim, point};
+use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::checksum::is_body_intact;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{BucketOperate, TopicSettings};
+use corelog_sim::bucket::{BUCKET_URL, SimBucket};
+use corelog_sim::restore::{request, restore_files};
+use corelog_sim::scene::{World, batch};
+
+use crate::protocol::repair_entries;
+use crate::tape::repair_body;
+
+struct Base {
+    bucket: SimBucket,
+    now: Wall,
+    partition: PartitionId,
+}
+
+fn base() -> Rc<Base> {
+    thread_local! {
+        static BASE: Rc<Base> = Rc::new(build());
+    }
+    BASE.with(Rc::clone)
+}
+
+fn build() -> Base {
+    let mut world = World::with(1, |config| config.lanes_per_shard = 1);
+    let (client, partitions) = world.orders(2);
+    let compacted =
+        world.create_topic_with(client, "table", TopicSettings::compacted(1)).places[0].partition;
+
+    let mut keyed = BatchBuilder::new(1 << 10, 1);
+    let record = NewRecord { timestamp: 0, key: Some(b"k"), value: Some(b"v"), headers: &[] };
+    keyed.push(&record).expect("a small record");
+    world.commit(client, compacted, keyed.finish());
+    for partition in partitions.iter().cycle().take(4) {
+        world.commit(client, *partition, &batch("a", 2));
+    }
+
+    world.call(client, 1, &BucketOperate::attach(BUCKET_URL));
+    world.pass(Nanos::from_secs(5));
+    assert!(!world.bucket.names("points/").is_empty());
+    Base { bucket: world.bucket.clone(), now: world.now.wall, partition: partitions[0] }
+}
+
+/// Runs one input.
+pub fn run(input: &[u8]) {
+    let Some((which, overlay)) = input.split_first() else { return };
+    let Base { bucket, now, partition } = &*base();
+    let (bucket, names) = (bucket.snapshot(), bucket.names(""));
+    let name = &names[usize::from(*which) % names.len()];
+
+    let original = bucket.content(name).expect("a listed object");
+    let mut content = original.to_vec();
+    content.iter_mut().zip(overlay).for_each(|(byte, change)| *byte ^= change);
+    if name.ends_with(".pack") {
+        repair_entries(&mut content);
+    } else {
+        repair_bodies(&original, &mut content);
+    }
+    bucket.tamper(name, Some(content.into()));
+
+    _ = restore_files(&bucket, &request(*now));
+    bucket.run(*now, async |link| {
+        _ = claim::newest(&link).await;
+        let (expired_before, accepted, controls) = (*now, BTreeSet::new(), Rc::default());
+        let inspection = Inspection {
+            bucket: link.clone(),
+            generation: 1,
+            expired_before,
+            successors_min: 1,
+            is_thorough: true,
+            accepted,
+            controls,
+        };
+        _ = inspection.run().await;
+
+        let listed = point::list(&link).await.ok()?;
+        for lane in point::read(&link, listed.last()?.id).await.ok()?.lanes {
+            let index = Index::new(link.clone(), lane.folder, lane.root, 1 << 20);
+            let found = index.find(*partition, Offset(0), |_| true).await.ok()??;
+            for (extent, pack) in found.extents() {
+                pack.read(&link, lane.folder, *partition, extent).await.ok()?;
+            }
+        }
+        Some(())
+    });
+}
+
+/// Corrects each checksum. The original tells where the bodies end: a catalog has several.
+fn repair_bodies(original: &[u8], content: &mut [u8]) {
+    let mut start = 0;
+    while let Some(end) =
+        (start + 8..=original.len()).find(|end| is_body_intact(&original[start..*end]))
+    {
+        repair_body(&mut content[start..end]);
+        start = end;
+    }
+}
+
+/// Each object, unchanged.
+#[must_use]
+pub fn seeds() -> Vec<Vec<u8>> {
+    let bucket = base().bucket.clone();
+    let sizes = bucket
+        .names("")
+        .into_iter()
+        .map(|name| bucket.content(&name).map_or(0, |content| content.len()));
+    (0..).zip(sizes).map(|(which, size)| [vec![which], vec![0; size]].concat()).collect()
+}

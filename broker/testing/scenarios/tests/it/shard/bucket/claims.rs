@@ -1,0 +1,158 @@
+//! Attaching a bucket. Only one cluster may write to it.
+
+use corelog_base::io::bucket::{BucketError, BucketErrorKind, BucketOrder};
+use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
+use corelog_controller::LaneReplica;
+use corelog_protocol::ids::{BrokerId, ClusterId};
+use corelog_protocol::message::{BucketAction, BucketOperate, OffsetsQuery, TopicSettings};
+use corelog_restore::{Mode, Request, RestoreError};
+use corelog_sim::bucket::{SimBucket, unavailable};
+use corelog_sim::restore::request;
+
+use super::reading::evicted;
+use super::scene::{EVICTION, FAILOVER, Scene, attachment};
+
+#[test]
+fn existing_records_are_uploaded_after_the_attachment() {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+
+    scene.attach(&attachment()).unwrap();
+    assert_eq!(scene.bucket().names("probes/"), []);
+    assert_eq!(scene.drill().values(partition), ["the first record"]);
+    scene.pass(EVICTION);
+    assert!(!scene.is_on_a_disk("the first record"));
+}
+
+#[test]
+fn attachment_names_the_broker_that_cannot_delete_or_that_sees_another_bucket() {
+    let faults: [fn(&mut corelog_sim::scene::World); 2] = [
+        |world| world.bucket = SimBucket::default(),
+        |world| {
+            let fault = |order: &BucketOrder| {
+                matches!(order, BucketOrder::Delete { .. }).then(|| unavailable(order))
+            };
+            world.bucket_fault = Some(Box::new(fault));
+        },
+    ];
+    for fault in faults {
+        let mut scene = Scene::new();
+        let broker = if scene.cluster.metadata_leader() == Some(2) { 1 } else { 2 };
+        fault(scene.cluster.world(broker));
+
+        let reason = scene.attach(&attachment()).unwrap_err();
+        assert!(reason.contains(&format!("broker {}", broker + 1)), "{reason}");
+        assert_eq!(scene.bucket().names("claims/"), []);
+    }
+}
+
+/// In `object_store` 852 and 829 a conditional PUT that had succeeded reported an error.
+#[test]
+fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
+    for kind in [BucketErrorKind::Unavailable, BucketErrorKind::Exists] {
+        let mut scene = Scene::new();
+        let bucket = scene.bucket();
+        scene.set_bucket_fault(move |order| {
+            matches!(order, BucketOrder::Create { .. }).then(|| {
+                _ = bucket.execute(order, Wall(0));
+                Err(BucketError::new(kind, order.name(), ""))
+            })
+        });
+
+        scene.attach(&attachment()).unwrap();
+        assert_eq!(scene.record().generation, 1);
+    }
+}
+
+#[test]
+pub fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
+    let (used, _) = evicted();
+    let mut scene =
+        Scene::with(TopicSettings::unlimited(3), |config| config.cluster = ClusterId(2));
+    scene.cluster.brokers.iter_mut().for_each(|member| member.world.bucket = used.bucket());
+
+    let reason = scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap_err();
+    assert!(reason.contains("corelogd restore"), "{reason}");
+}
+
+#[test]
+pub fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
+    let scene = Scene::with_bucket();
+    let request = Request { mode: Mode::Owner { takes_over: false }, ..request(scene.wall()) };
+
+    let refusal = scene.restore(&scene.bucket(), &request).err();
+    assert!(matches!(refusal, Some(RestoreError::OwnerSeemsAlive { .. })), "{refusal:?}");
+    assert_eq!(scene.bucket().names("claims/").len(), 1);
+}
+
+#[test]
+pub fn recovered_metadata_only_reads_the_bucket() {
+    let scene = Scene::with_bucket();
+    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
+    let recovered =
+        scene.cluster.shard(0).view().state().recovered(Vec::new(), std::iter::repeat(replica));
+    assert!(!recovered.bucket().unwrap().is_in_use());
+}
+
+#[test]
+fn outdated_directories_give_the_bucket_up_and_get_it_back_only_with_take_over() {
+    let (mut scene, partition) = evicted();
+    scene.checkpoint();
+    let backups = [0, 1, 2].map(|broker| scene.cluster.back_up(broker));
+    scene.produce(partition, "only in the later point");
+    scene.checkpoint();
+
+    (0..3).for_each(|broker| scene.cluster.kill(broker));
+    (0..3).for_each(|broker| scene.cluster.restart_with(broker, &backups[broker]));
+    scene.pass(FAILOVER);
+    assert!(!scene.record().is_in_use());
+    assert_eq!(scene.values(partition), ["the first record"]);
+    assert_eq!(scene.drill().values(partition), ["the first record", "only in the later point"]);
+
+    assert!(scene.attach(&attachment()).unwrap_err().contains("--take-over"));
+    scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap();
+    assert!(scene.verify().may_evict());
+    assert_eq!(scene.drill().values(partition), ["the first record"]);
+}
+
+#[test]
+fn detached_bucket_is_still_read_and_gets_no_more_objects() {
+    let (mut scene, partition) = evicted();
+    scene.operate(BucketAction::Detach);
+    let names = scene.bucket().names("");
+
+    scene.evict(partition);
+    scene.restart_all();
+    scene.assert_settled(partition, &["the first record"]);
+    assert_eq!(scene.bucket().names(""), names);
+}
+
+#[test]
+fn cluster_goes_on_with_an_empty_bucket_after_the_operator_has_accepted_the_loss_of_the_old_one() {
+    let (mut scene, partition) = evicted();
+    scene.produce(partition, "still on the disks");
+    scene.checkpoint();
+    scene.bucket().names("").iter().for_each(|name| scene.bucket().tamper(name, None));
+    scene.operate(BucketAction::Checkpoint);
+    assert!(!scene.record().may_evict());
+
+    // The flag for a successor gives up no records.
+    scene.operate(BucketAction::Detach);
+    let reason = scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap_err();
+    assert!(reason.contains("Check the URL"), "{reason}");
+    assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start.0, 0);
+
+    scene.operate(BucketAction::AcceptLoss);
+    scene.evict(partition);
+    assert!(!scene.is_on_a_disk("still on the disks"));
+
+    scene.checkpoint();
+    for scene in &mut [scene.drill(), scene] {
+        let log_start = scene.query(OffsetsQuery::bounds(partition)).log_start.0;
+        assert!(log_start > 0);
+        assert_eq!(scene.read_from(0, partition, log_start).values, ["still on the disks"]);
+    }
+}

@@ -1,0 +1,216 @@
+//! Inspections and sweeps. The bucket has the only copy of old records (I28).
+
+use corelog_base::io::time::{Nanos, Wall};
+use corelog_controller::bucket::BucketCondition;
+use corelog_protocol::message::{BucketAction, BucketOperate, Operate, Operation, TopicDelete};
+use corelog_restore::{Mode, PointChoice, Request};
+use corelog_sim::restore::{request, restore};
+
+use super::reading::evicted;
+use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
+
+/// Long enough for a lane to look for dead objects.
+const UPKEEP: Nanos = Nanos::from_secs(70);
+
+fn delete_topic(scene: &mut Scene) {
+    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    scene.pass(UPKEEP);
+}
+
+#[test]
+fn deleted_topic_can_be_restored_while_the_bucket_is_held_and_then_leaves_it() {
+    let (mut scene, partition) = evicted();
+    scene.checkpoint();
+    scene.operate(BucketAction::Hold);
+    delete_topic(&mut scene);
+    scene.checkpoint();
+    scene.verify();
+
+    let with_topic = Request { topic: Some("t".into()), ..request(scene.wall()) };
+    assert_eq!(
+        scene.restore(&scene.bucket(), &with_topic).unwrap().values(partition),
+        ["the first record"]
+    );
+
+    scene.operate(BucketAction::Release);
+    scene.verify();
+    assert_eq!(scene.objects_with("the first record"), []);
+}
+
+#[test]
+fn erasure_ends_only_when_the_bucket_has_lost_the_records_too() {
+    let (mut scene, partition) = evicted();
+    let other = scene.create(&corelog_sim::scene::topic_create("other", 3))[1];
+    scene.produce(other, "the neighbor");
+    scene.produce(partition, "a secret");
+    (0..3).for_each(|_| scene.evict(other));
+    scene.checkpoint();
+    delete_topic(&mut scene);
+
+    let operation = Operation::Erase { lanes: Vec::new() };
+    scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
+    let is_erasing = |scene: &Scene| {
+        scene.cluster.shard(0).view().state().lanes().iter().any(|lane| lane.erasure.is_some())
+    };
+    scene.pass(UPKEEP);
+    assert!(is_erasing(&scene));
+
+    scene.checkpoint();
+    let record = scene.verify();
+    assert_eq!(record.inspections.erased.iter().filter(|(_, number)| *number > 0).count(), 3);
+    assert_eq!(scene.objects_with("a secret"), []);
+    assert_eq!(scene.values(other), ["the neighbor"]);
+}
+
+#[test]
+pub fn sweep_leaves_the_uploads_behind_the_newest_point() {
+    let (mut scene, partition) = evicted();
+    scene.verify();
+    assert_eq!(scene.values(partition), ["the first record"]);
+}
+
+#[test]
+pub fn missing_catalog_stops_the_sweep_and_the_eviction_until_it_is_back() {
+    let (mut scene, partition) = evicted();
+    scene.checkpoint();
+    let catalogs: Vec<_> = scene
+        .bucket()
+        .names(".catalog")
+        .into_iter()
+        .map(|name| (scene.bucket().content(&name), name))
+        .collect();
+    catalogs.iter().for_each(|(_, name)| scene.bucket().tamper(name, None));
+    assert!(!scene.verify().may_evict());
+
+    catalogs.into_iter().for_each(|(content, name)| scene.bucket().tamper(&name, content));
+    assert!(scene.verify().may_evict());
+    assert_eq!(scene.values(partition), ["the first record"]);
+}
+
+#[test]
+fn verification_names_the_records_of_a_damaged_pack_and_the_operator_can_accept_the_loss() {
+    let (mut scene, partition) = evicted();
+    scene.checkpoint();
+    let pack = scene.objects_with("the first record").remove(0);
+    let mut content = scene.bucket().content(&pack).unwrap().to_vec();
+    content[100] ^= 1;
+    scene.bucket().tamper(&pack, Some(content.into()));
+
+    let BucketCondition::Damaged { finding, .. } = scene.verify().inspections.condition else {
+        panic!("intact")
+    };
+    assert!(finding.contains("offsets 0 to") && finding.contains("topic t partition"), "{finding}");
+    scene.produce(partition, "the next record");
+    scene.evict(partition);
+    assert!(scene.is_on_a_disk("the next record"));
+
+    scene.operate(BucketAction::AcceptLoss);
+    scene.pass(EVICTION);
+    assert!(!scene.is_on_a_disk("the next record"));
+    let reading = scene.read_at(scene.leader(partition), partition);
+    assert!(reading.corrupt_count > 0);
+    assert_eq!(reading.values, ["the next record"]);
+}
+
+#[test]
+pub fn jump_of_the_clock_expires_no_point() {
+    let mut scene = Scene::new();
+    scene.attach(&BucketOperate { points_kept_ms: Some(4 * HOUR_MS), ..attachment() }).unwrap();
+    scene.checkpoint();
+
+    for member in &mut scene.cluster.brokers {
+        member.world.now.wall.0 += 1_000 * HOUR_MS as i64;
+    }
+    scene.pass(EVICTION);
+    scene.verify();
+    assert_eq!(scene.bucket().names("points/").len(), 3);
+}
+
+#[test]
+pub fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
+    let (mut scene, partition) = evicted();
+    let point = scene.checkpoint();
+    delete_topic(&mut scene);
+    scene.checkpoint();
+
+    // The successor has claimed the bucket, and has taken no point yet.
+    let (point, mode) = (PointChoice::Exactly(point), Mode::Owner { takes_over: true });
+    let (cluster, _) =
+        restore(&scene.bucket(), &Request { point, mode, ..request(scene.wall()) }, |_| {})
+            .unwrap();
+    scene.verify();
+    let mut restored = Scene { cluster, partitions: scene.partitions };
+    assert_eq!(restored.values(partition), ["the first record"]);
+
+    scene.operate(BucketAction::Checkpoint);
+    assert!(!scene.record().is_in_use());
+}
+
+#[test]
+pub fn successor_deletes_no_object_while_a_point_of_the_former_owner_is_kept() {
+    let mut scene = Scene::new();
+    scene.attach(&BucketOperate { points_kept_ms: Some(2 * HOUR_MS), ..attachment() }).unwrap();
+    scene.produce(scene.partitions[1], "the first record");
+    scene.evict(scene.partitions[1]);
+    let point = PointChoice::Exactly(scene.checkpoint());
+    delete_topic(&mut scene);
+    scene.checkpoint();
+    let objects = scene.bucket().names("lanes/");
+
+    let later = Wall(scene.wall().0 + 3 * HOUR_MS as i64);
+    let request = Request { point, mode: Mode::Owner { takes_over: false }, ..request(later) };
+    let mut restored = scene.restore(&scene.bucket(), &request).unwrap();
+    restored.verify();
+    assert!(objects.iter().all(|name| scene.bucket().content(name).is_some()));
+
+    restored.checkpoint();
+    restored.verify();
+    assert!(objects.iter().any(|name| scene.bucket().content(name).is_none()));
+    assert_eq!(restored.values(scene.partitions[1]), ["the first record"]);
+}
+
+#[test]
+fn one_sweep_removes_the_orphans_of_fifty_kills() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    for kill in 0..50 {
+        scene.produce(partition, &format!("record {kill:02}"));
+        // The leader stores its pack, and is killed before it has a root.
+        scene.set_bucket_fault(|order| {
+            order.name().ends_with(".root").then(|| corelog_sim::bucket::unavailable(order))
+        });
+        scene.operate(BucketAction::Checkpoint);
+        let leader = scene.leader(partition);
+        scene.fail_over(leader);
+        scene.restart(leader);
+    }
+    assert!(scene.objects_with("record 00").len() >= 50);
+
+    scene.set_bucket_down(false);
+    scene.checkpoint();
+    scene.verify();
+    assert_eq!(scene.objects_with("record 00").len(), 1);
+    assert_eq!(scene.drill().values(partition).len(), 50);
+}
+
+#[test]
+fn lane_goes_on_after_the_loss_of_its_root_or_of_a_catalog_is_accepted() {
+    for kind in [".root", ".catalog"] {
+        let (mut scene, partition) = evicted();
+        scene.checkpoint();
+        scene.bucket().names(kind).iter().for_each(|name| scene.bucket().tamper(name, None));
+        scene.verify();
+
+        scene.operate(BucketAction::AcceptLoss);
+        scene.produce(partition, "the next record");
+        scene.evict(partition);
+        scene.checkpoint();
+        assert!(!scene.is_on_a_disk("the next record"));
+
+        for scene in &mut [scene.drill(), scene] {
+            let reading = scene.read_at(scene.leader(partition), partition);
+            assert!(reading.corrupt_count > 0);
+            assert_eq!(reading.values, ["the next record"]);
+        }
+    }
+}

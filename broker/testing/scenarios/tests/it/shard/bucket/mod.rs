@@ -1,0 +1,9 @@
+//! A cluster with a bucket (I27 to I31). `scene` has the tools. `planted` names the scenario that catches each planted bug.
+
+mod claims;
+mod compaction;
+mod deletion;
+mod planted;
+mod points;
+mod reading;
+mod scene;

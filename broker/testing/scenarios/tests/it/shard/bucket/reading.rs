@@ -1,0 +1,355 @@
+//! Eviction, and the readers of evicted records (I27, I29).
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::time::Nanos;
+use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply};
+use corelog_protocol::{Durability, ErrorCode};
+use corelog_sim::scene::{batch, produce, topic_create};
+
+use super::scene::{EVICTION, FAILOVER, MOMENT, SEGMENT_FILLERS, Scene};
+use crate::shard::data::{fetch_of, records};
+use crate::shard::transactions::reader::{FILLER_BYTES, fetch_committed};
+
+/// Packs that fill a catalog.
+const CATALOG_PACKS: usize = 64;
+
+/// A scene whose second partition has the record "the first record" only in the bucket.
+pub fn evicted() -> (Scene, PartitionId) {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+    (scene, partition)
+}
+
+fn hold_orders(scene: &mut Scene, broker: usize) {
+    scene.cluster.world(broker).held_bucket_orders = Some(Vec::new());
+}
+
+fn release_orders(scene: &mut Scene, broker: usize) {
+    let world = scene.cluster.world(broker);
+    for (shard, pending) in world.held_bucket_orders.take().unwrap() {
+        world.complete_bucket_order(shard, &pending);
+    }
+    scene.cluster.run();
+}
+
+/// In KAFKA-15351 the local start became the log start.
+#[test]
+fn evicted_record_leaves_all_disks_and_every_replica_serves_it_after_a_restart() {
+    let (mut scene, partition) = evicted();
+    assert!(!scene.is_on_a_disk("the first record"));
+
+    scene.restart_all();
+    assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start.0, 0);
+    scene.assert_settled(partition, &["the first record"]);
+    assert_eq!(scene.read_at(0, partition).filler_count, 2 * SEGMENT_FILLERS);
+}
+
+#[test]
+fn broker_with_an_empty_disk_serves_evicted_records_that_it_has_never_had() {
+    let (mut scene, partition) = evicted();
+    scene.fail_over(2);
+    scene.cluster.restart_wiped(2);
+    scene.pass(Nanos::from_secs(60));
+    scene.assert_settled(partition, &["the first record"]);
+}
+
+#[test]
+fn topic_without_remote_storage_stays_on_the_disks_and_is_restored_too() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.configure("remote.storage.enable", "false");
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+    scene.checkpoint();
+    assert_eq!(scene.drill().values(partition), ["the first record"]);
+
+    scene.set_bucket_down(true);
+    scene.assert_settled(partition, &["the first record"]);
+}
+
+#[test]
+pub fn absent_bucket_delays_no_acknowledgment_and_no_election_and_nothing_is_evicted() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.set_bucket_down(true);
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+    scene.fail_over(1);
+    scene.restart(1);
+    scene.evict(partition);
+    scene.assert_settled(partition, &["the first record"]);
+
+    scene.set_bucket_down(false);
+    scene.pass(Nanos(2 * EVICTION.0));
+    assert!(!scene.is_on_a_disk("the first record"));
+    scene.assert_settled(partition, &["the first record"]);
+}
+
+#[test]
+pub fn leader_without_a_quorum_uploads_nothing() {
+    let mut scene = Scene::with_bucket();
+    scene.withhold_entries_of(1);
+
+    let client = scene.cluster.world(1).client(0);
+    let value = format!("uncommitted{}", "x".repeat(FILLER_BYTES));
+    for number in 0..2 * SEGMENT_FILLERS as u64 {
+        let request =
+            produce(scene.partitions[1], Durability::LeaderDurable, number, &batch(&value, 1));
+        scene.cluster.world(1).send(client, &request);
+    }
+    scene.pass(FAILOVER);
+    assert_eq!(scene.objects_with("uncommitted"), []);
+}
+
+/// Redpanda 7819 and 3001 lost the aborted ranges of tiered data.
+#[test]
+pub fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset() {
+    let mut scene = Scene::with_bucket();
+    let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
+    // Each point stores a pack.
+    for _ in 0..CATALOG_PACKS + 2 {
+        scene.write(&mut producer, partition, "aborted");
+        scene.checkpoint();
+    }
+    scene.fill_segment(partition);
+    scene.write(&mut producer, partition, "aborted");
+    scene.abort(&mut producer);
+    scene.write(&mut producer, partition, "committed");
+    scene.commit(&mut producer);
+    scene.evict(partition);
+    scene.checkpoint();
+    assert!(!scene.is_on_a_disk("aborted"));
+
+    let last = (CATALOG_PACKS + 2 + SEGMENT_FILLERS + 2) as u64;
+    for scene in &mut [scene.drill(), scene] {
+        for offset in 0..=last {
+            assert_eq!(
+                scene.read_from(0, partition, offset).values,
+                ["committed"],
+                "from {offset}"
+            );
+        }
+    }
+}
+
+/// In KAFKA-16780 committed reads searched all remote indexes.
+#[test]
+fn both_isolation_levels_take_equal_requests() {
+    let gets = [false, true].map(|read_committed| {
+        let mut scene = Scene::with_bucket();
+        let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
+        scene.write(&mut producer, partition, "aborted");
+        scene.abort(&mut producer);
+        scene.evict(partition);
+
+        let gets = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&gets);
+        scene.set_bucket_fault(move |order| {
+            counted.set(counted.get() + usize::from(matches!(order, BucketOrder::Get { .. })));
+            None
+        });
+        scene
+            .call(partition, &Fetch { read_committed, ..fetch_committed(partition, 0, 0) })
+            .unwrap();
+        gets.get()
+    });
+    assert!(gets[0] > 0);
+    assert_eq!(gets[0], gets[1]);
+}
+
+/// In KAFKA-14915 a fetch served one remote partition.
+#[test]
+fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fifty_cold_ones() {
+    let mut scene = Scene::with_bucket();
+    let places = TopicCreateReply::decode(&scene.administer(&topic_create("wide", 150)))
+        .unwrap()
+        .topic
+        .places;
+    let live = scene.partitions[1];
+    let cold: Vec<_> =
+        places.iter().map(|place| place.partition).filter(|id| scene.leader(*id) == 1).collect();
+    cold.iter().for_each(|partition| scene.produce(*partition, "cold"));
+    scene.evict(live);
+    scene.produce(live, "live");
+
+    let mut wanted: Vec<_> = cold.iter().map(|partition| (*partition, 0)).collect();
+    wanted.push((live, 2 * SEGMENT_FILLERS as u64));
+    let served = |scene: &mut Scene| {
+        let reply = scene.cluster.call(1, &fetch_of(&wanted, 500, 1), Nanos(0));
+        records(&reply).iter().filter(|(_, records)| !records.is_empty()).count()
+    };
+
+    hold_orders(&mut scene, 1);
+    assert_eq!(served(&mut scene), 1);
+    release_orders(&mut scene, 1);
+    assert_eq!((cold.len(), served(&mut scene)), (50, 51));
+}
+
+/// In RocketMQ 4465 and BookKeeper 566 cold reads hurt the writers.
+#[test]
+fn thousand_waiting_readers_stay_within_the_budget_and_all_get_their_records() {
+    let (mut scene, partition) = evicted();
+    hold_orders(&mut scene, 1);
+    let readers: Vec<_> = (0..1_000)
+        .map(|number| scene.ask(1, &fetch_of(&[(partition, number % 30)], 5_000, 1)))
+        .collect();
+    scene.produce(partition, "live");
+    release_orders(&mut scene, 1);
+
+    let mut served = 0;
+    for reader in readers {
+        let shard = scene.cluster.shard(1);
+        assert!(shard.held_bytes() < shard.config().memory_bytes);
+        // These clients read no replies meanwhile, so most have to ask again.
+        match scene
+            .wait(reader)
+            .map(|reply| FetchReply::decode(&reply.control).unwrap().partitions.remove(0))
+        {
+            Ok(fetched) if fetched.bytes > 0 => served += 1,
+            Ok(fetched) => assert!(matches!(fetched.error, None | Some(ErrorCode::Overloaded))),
+            Err(code) => assert_eq!(code, ErrorCode::Overloaded),
+        }
+    }
+    assert!(served > 0);
+    assert_eq!(scene.values(partition), ["the first record", "live"]);
+}
+
+/// Pulsar 21737 had a race between a read and the eviction.
+#[test]
+fn reader_goes_on_when_its_next_offsets_are_evicted() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    let mut next = 0;
+    for _ in 0..4 {
+        scene.fill_segment(partition);
+        for _ in 0..SEGMENT_FILLERS / 2 {
+            let mut fetch = fetch_of(&[(partition, next)], 1_000, 1);
+            fetch.partitions[0].bytes_max = 1;
+            let reply = scene.call(partition, &fetch).unwrap();
+            assert_eq!(records(&reply)[0].1[0].0, next);
+            next += 1;
+            scene.pass(MOMENT);
+        }
+    }
+    assert!(scene.cluster.shard(1).lane_counters().any(|(_, log)| log.reads_bucket > 0));
+}
+
+/// Pulsar 17516 skipped the records of a missing object.
+#[test]
+pub fn missing_pack_stops_readers_and_queues_until_it_is_back() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.create_queue(partition);
+    scene.produce(partition, "the first job");
+    scene.evict(partition);
+    scene.restart_all();
+
+    let pack = scene.objects_with("the first job").remove(0);
+    let content = scene.bucket().content(&pack);
+    scene.bucket().tamper(&pack, None);
+    let reply = scene.call(partition, &fetch_of(&[(partition, 0)], 0, 1)).unwrap();
+    assert_eq!(records(&reply)[0].0.error, Some(ErrorCode::StorageUnavailable));
+    scene.lease(partition);
+    assert_eq!(scene.jobs_after(FAILOVER, partition), [""; 0]);
+
+    scene.bucket().tamper(&pack, content);
+    assert_eq!(scene.jobs_after(FAILOVER, partition)[0], "the first job");
+}
+
+#[test]
+fn lookups_by_time_and_lag_give_the_same_answers_after_the_eviction() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    let mut searches =
+        vec![OffsetSearch::HighestTimestamp, OffsetSearch::Timestamp(0), OffsetSearch::Backlog];
+    scene.configure("local.retention.ms", "3600000");
+    for _ in 0..3 {
+        searches.push(OffsetSearch::AppendTime(scene.wall().0));
+        scene.fill_segment(partition);
+        scene.pass(FAILOVER);
+    }
+
+    let answers = |scene: &mut Scene| -> Vec<_> {
+        let queries = searches.iter().map(|search| OffsetsQuery {
+            search: Some(*search),
+            ..OffsetsQuery::bounds(partition)
+        });
+        queries
+            .map(|query| scene.query(query))
+            .map(|answer| (answer.error, answer.offset_at))
+            .collect()
+    };
+    let before = answers(&mut scene);
+    scene.configure("local.retention.ms", "0");
+    scene.pass(EVICTION);
+    assert_eq!(answers(&mut scene), before);
+    assert!(scene.cluster.shard(1).lane_counters().any(|(_, log)| log.reads_bucket > 0));
+}
+
+/// In KAFKA-20732 and KAFKA-17062 bytes that counted twice deleted records.
+#[test]
+pub fn retention_by_size_keeps_its_bytes_through_failed_uploads_and_a_new_leader() {
+    const KEPT_FILLERS: usize = 3 * SEGMENT_FILLERS;
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.configure("retention.bytes", &(KEPT_FILLERS * FILLER_BYTES).to_string());
+    scene.configure("local.retention.bytes", &(SEGMENT_FILLERS * FILLER_BYTES).to_string());
+    scene.configure("local.retention.ms", "3600000");
+
+    scene.evict(partition);
+    scene.set_bucket_down(true);
+    scene.evict(partition);
+    scene.fail_over(1);
+    scene.set_bucket_down(false);
+    scene.evict(partition);
+    scene.pass(Nanos::from_secs(130));
+
+    let bounds = scene.query(OffsetsQuery::bounds(partition));
+    let kept = scene.read_from(scene.leader(partition), partition, bounds.log_start.0).filler_count;
+    assert!((KEPT_FILLERS - 3..KEPT_FILLERS + 2 * SEGMENT_FILLERS).contains(&kept), "{kept}");
+}
+
+#[test]
+fn retention_by_age_removes_evicted_records_and_then_their_objects() {
+    let (mut scene, partition) = evicted();
+    scene.configure("retention.ms", "200000");
+    scene.pass(Nanos::from_secs(100));
+    assert_eq!(scene.values(partition), ["the first record"]);
+
+    scene.pass(Nanos::from_secs(300));
+    let bounds = scene.query(OffsetsQuery::bounds(partition));
+    assert_eq!(bounds.log_start, bounds.committed_end);
+    scene.checkpoint();
+    scene.verify();
+    assert_eq!(scene.objects_with("the first record"), []);
+}
+
+#[test]
+fn read_that_begins_inside_an_evicted_aborted_batch_drops_it() {
+    let mut scene = Scene::with_bucket();
+    let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
+    scene.produce_batch(partition, &producer.batch(partition, &["a", "b", "c"])).unwrap();
+    scene.abort(&mut producer);
+    scene.evict(partition);
+    assert_eq!(scene.read_from(1, partition, 1).values, [""; 0]);
+}
+
+#[test]
+fn slow_consumer_with_a_live_partition_still_gets_its_evicted_one() {
+    let (mut scene, cold) = evicted();
+    let live = scene.create(&topic_create("live", 3))[1];
+    scene.produce(live, "live");
+
+    let has_cold_records = |scene: &mut Scene| {
+        let reply = scene.call(live, &fetch_of(&[(cold, 0), (live, 0)], 500, 1)).unwrap();
+        scene.pass(Nanos::from_secs(60));
+        !records(&reply)[0].1.is_empty()
+    };
+    assert_eq!([has_cold_records(&mut scene), has_cold_records(&mut scene)], [false, true]);
+}

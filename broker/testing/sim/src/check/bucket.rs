@@ -1,0 +1,109 @@
+//! The batches in the bucket. A pack has only committed ones, and each live batch that has left the disks is in a pack
+//! (I27, I28). The check reads the packs as plain entries, and trusts no catalog.
+
+use std::collections::BTreeMap;
+
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::entries::entries;
+use super::expired::Expired;
+use crate::trace::{Checked, Violation};
+
+type Place = (PartitionId, Offset);
+
+#[derive(Debug, Default)]
+pub struct BucketCheck {
+    batches: BTreeMap<Place, CommittedBatch>,
+    /// The batches of each pack that exists, by its name.
+    packs: BTreeMap<Box<str>, Vec<Place>>,
+    pub evictions_looked: u64,
+}
+
+#[derive(Debug)]
+struct CommittedBatch {
+    header: EntryHeader,
+    pack_count: u32,
+}
+
+impl BucketCheck {
+    pub fn on_committed_batch(&mut self, header: &EntryHeader) {
+        self.batches.insert(
+            (header.partition, header.base_offset),
+            CommittedBatch { header: *header, pack_count: 0 },
+        );
+    }
+
+    /// The committed batches of a partition.
+    pub fn batches_of(&self, partition: PartitionId) -> impl Iterator<Item = &EntryHeader> {
+        let batches = self.batches.range((partition, Offset(0))..(partition, Offset(u64::MAX)));
+        batches.map(|(_, batch)| &batch.header)
+    }
+
+    pub fn on_pack_stored(&mut self, name: &str, content: &[u8]) -> Checked {
+        let mut places = Vec::new();
+        for (header, _) in entries(content) {
+            let place = (header.partition, header.base_offset);
+            match self.batches.get_mut(&place) {
+                Some(batch)
+                    if (batch.header.epoch, batch.header.lsn) == (header.epoch, header.lsn) =>
+                {
+                    batch.pack_count += 1
+                }
+                _ => {
+                    return Err(Violation::new(
+                        "I27",
+                        format!("{name} has {header:?}, which is not committed"),
+                    ));
+                }
+            }
+            places.push(place);
+        }
+
+        if places.is_empty() {
+            return Err(Violation::new("format", format!("{name} begins with no entry")));
+        }
+        self.packs.insert(name.into(), places);
+        Ok(())
+    }
+
+    pub fn on_deleted(&mut self, name: &str, expired: &Expired) -> Checked {
+        for place in self.packs.remove(name).unwrap_or_default() {
+            let Some(batch) = self.batches.get_mut(&place) else { continue };
+            batch.pack_count -= 1;
+            if batch.is_lost(expired) {
+                return Err(Violation::new(
+                    "I28",
+                    format!("{name} had the last copy of {:?}", batch.header),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A local start has moved over these offsets.
+    pub fn on_evicted(
+        &mut self,
+        partition: PartitionId,
+        from: Offset,
+        to: Offset,
+        expired: &Expired,
+    ) -> Checked {
+        for (_, batch) in self.batches.range((partition, from)..(partition, to)) {
+            self.evictions_looked += 1;
+            if batch.is_lost(expired) {
+                return Err(Violation::new(
+                    "I27",
+                    format!("{:?} is evicted, and in no pack", batch.header),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CommittedBatch {
+    fn is_lost(&self, expired: &Expired) -> bool {
+        self.pack_count == 0 && expired.is_evicted(&self.header) && !expired.is_dead(&self.header)
+    }
+}

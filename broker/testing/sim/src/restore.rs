@@ -1,0 +1,69 @@
+//! Restores a simulated bucket, and starts a single broker on the result.
+
+use corelog_base::io::disk::{DirectoryId, DiskPath};
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::{ClusterId, Incarnation};
+use corelog_restore::{Mode, Output, PointChoice, Request, RestoreError, Restored, RestoredFile};
+use corelog_shard::ShardConfig;
+
+use crate::bucket::{BUCKET_URL, SimBucket};
+use crate::cluster::Cluster;
+use crate::scene::Files;
+
+struct Disk(Files);
+
+impl Output for Disk {
+    fn write(&mut self, directory: DirectoryId, file: RestoredFile) -> Result<(), String> {
+        self.0.insert(DiskPath { directory, path: file.path }, file.content);
+        Ok(())
+    }
+}
+
+/// A read-only restore of the newest point.
+pub fn request(now: Wall) -> Request {
+    Request {
+        url: BUCKET_URL.into(),
+        point: PointChoice::Newest,
+        topic: None,
+        mode: Mode::ReadOnly,
+        accepts_loss: false,
+        cluster: ClusterId(0x5eed_0000 + now.0 as u128),
+        incarnation: Incarnation(77),
+        directory_count: 1,
+        now,
+        seed: now.0 as u64,
+    }
+}
+
+/// # Errors
+/// The restore is refused.
+pub fn restore_files(
+    bucket: &SimBucket,
+    request: &Request,
+) -> Result<(Files, Restored), RestoreError> {
+    let mut disk = Disk(Files::new());
+    let restored = bucket
+        .run(request.now, async |link| corelog_restore::restore(&link, request, &mut disk).await)?;
+    Ok((disk.0, restored))
+}
+
+/// Returns a cluster of one broker that has just started. `config` changes its settings.
+///
+/// # Errors
+/// The restore is refused.
+pub fn restore(
+    bucket: &SimBucket,
+    request: &Request,
+    config: impl Fn(&mut ShardConfig) + 'static,
+) -> Result<(Cluster, Restored), RestoreError> {
+    let (files, restored) = restore_files(bucket, request)?;
+
+    let (id, incarnation, metadata) =
+        (request.cluster, request.incarnation, restored.metadata.clone());
+    let cluster = Cluster::single(files, bucket.clone(), request.now, move |shard| {
+        (shard.cluster, shard.files_cluster, shard.incarnation) = (id, id, incarnation);
+        shard.recovered_metadata = Some(metadata.clone());
+        config(shard);
+    });
+    Ok((cluster, restored))
+}

@@ -1,0 +1,48 @@
+//! Adds a bucket to a plan.
+
+use corelog_base::io::random::Random;
+
+use super::{FaultKind, MILLIS, Plan, SECOND, Theme, pick};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BucketPlan {
+    pub local_retention_ms: u64,
+    pub points_kept_ms: u64,
+    /// Longest time of an order, and of its answer, ns.
+    pub latency: u64,
+    /// One order in so many meets a fault, until the faults end. 0: none does.
+    pub fault_period: u64,
+    /// Every order fails between these times.
+    pub outage: (u64, u64),
+}
+
+impl Plan {
+    /// A plan in which the only copy of a record may be damaged gets no bucket: the checks need all committed entries.
+    pub fn with_bucket(self) -> Self {
+        let is_damaging = |(_, fault): &(u64, FaultKind)| {
+            self.brokers == 1
+                && matches!(
+                    fault,
+                    FaultKind::LoseFiles { .. } | FaultKind::PowerCut { damage: true, .. }
+                )
+        };
+        if matches!(self.theme, Theme::Medium | Theme::Decay) || self.faults.iter().any(is_damaging)
+        {
+            return self;
+        }
+
+        let random = &mut Random::new(self.seed ^ 0x00b0_c4e7);
+        let outage_at = random.below(self.end);
+        let bucket = BucketPlan {
+            local_retention_ms: pick(random, &[0, 0, 500]),
+            points_kept_ms: pick(random, &[1_000, 1_000, 3_000]),
+            latency: pick(random, &[MILLIS, 5 * MILLIS, 40 * MILLIS]),
+            fault_period: pick(random, &[0, 30, 200]),
+            outage: (outage_at, outage_at + pick(random, &[0, 0, SECOND])),
+        };
+        // Records leave the disks only with their segment.
+        let segment_bytes =
+            self.segment_bytes.min(if self.theme == Theme::Flood { 1 << 20 } else { 256 << 10 });
+        Self { bucket: Some(bucket), segment_bytes, ..self }
+    }
+}

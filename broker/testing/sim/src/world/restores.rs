@@ -1,0 +1,310 @@
+//! Restores the points of a run, each from the objects of its moment, and compares it with the committed batches (I30).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_base::io::time::{Nanos, Wall};
+use corelog_controller::Topic;
+use corelog_controller::bucket::BucketCondition;
+use corelog_history::inspection::find_defects;
+use corelog_history::point;
+use corelog_log::PartitionBounds;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::BatchView;
+use corelog_protocol::entry::{Entries, EntryHeader};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{CleanupPolicy, Fetch, FetchPartition, FetchReply, is_state_topic};
+use corelog_restore::PointChoice;
+
+use super::World;
+use crate::bucket::SimBucket;
+use crate::check::transactions::Tag;
+use crate::cluster::Cluster;
+use crate::restore::{request, restore};
+use crate::trace::{Checked, Violation};
+
+/// Restores of a run: so many of the points that were taken under faults, and the oldest point that is kept at its end.
+const RESTORES_MAX: usize = 5;
+/// Time in which a restored broker ends all transactions.
+const SETTLING: Nanos = Nanos::from_secs(2);
+
+const EMPTY: PartitionBounds =
+    PartitionBounds { log_start: Offset(0), next_offset: Offset(0), committed_end: Offset(0) };
+
+/// The high watermark of each partition.
+type Ends = BTreeMap<u32, u64>;
+
+#[derive(Debug, Default)]
+pub(super) struct Points {
+    /// For each broker: its count of attempts, and the ends at the beginning of the last one.
+    attempts: BTreeMap<usize, (u64, Ends)>,
+    samples: Vec<Sample>,
+    /// The points whose order had failed when they arrived. Their objects may be gone.
+    late: BTreeSet<Box<str>>,
+    stored_at: u64,
+}
+
+#[derive(Debug)]
+struct Sample {
+    objects: SimBucket,
+    choice: PointChoice,
+    time: Wall,
+    /// The point has at least these records.
+    ends: Ends,
+}
+
+/// The answers of a restored broker for one partition.
+#[derive(Default)]
+struct RestoredPartition {
+    log_start: Offset,
+    batches: BTreeMap<Offset, EntryHeader>,
+    /// The records that a reader of committed ones gets, and the tags of the transactional ones.
+    offsets: BTreeSet<u64>,
+    tags: Vec<Tag>,
+    /// The first offset of a transaction that the restored broker had to end, if there is one.
+    undecided: Option<u64>,
+}
+
+fn violation<T>(text: String) -> Result<T, Violation> {
+    Err(Violation::new("I30", text))
+}
+
+impl World {
+    /// Notes when a broker begins a cut.
+    pub(super) fn watch_cuts(&mut self, broker: usize) {
+        let Some(sim) = self.machines[broker].shard(0) else { return };
+        let count = sim.shard.counters().restore_point_attempts;
+
+        let (known, ends) = self.store.points.attempts.entry(broker).or_default();
+        if std::mem::replace(known, count) != count {
+            ends.clone_from(self.checks.commits.offsets());
+        }
+    }
+
+    /// `broker` is `None` if it has given up the order.
+    pub(super) fn on_point_stored(&mut self, name: &str, broker: Option<usize>) {
+        let (time, points) = (self.bucket_time(), &mut self.store.points);
+        let Some(broker) = broker else {
+            points.late.insert(name.into());
+            return;
+        };
+
+        points.stored_at = self.now;
+        if !self.ending.has_begun() {
+            let ends =
+                points.attempts.get(&broker).map(|(_, ends)| ends.clone()).unwrap_or_default();
+            let objects = self.store.objects.snapshot();
+            points.samples.push(Sample { objects, choice: PointChoice::Newest, time, ends });
+        }
+    }
+
+    pub(super) fn lacks_point_since(&self, time: u64) -> bool {
+        self.plan.bucket.is_some() && self.store.points.stored_at < time
+    }
+
+    /// I28: all objects of the points in the bucket exist.
+    pub(super) fn check_kept_points(&mut self) -> Checked {
+        let late = &self.store.points.late;
+        let defects = self.store.objects.run(self.bucket_time(), async |bucket| {
+            let mut defects = Vec::new();
+            for listed in point::list(&bucket).await? {
+                if !late.contains(&*listed.id.name()) {
+                    defects.extend(
+                        find_defects(&bucket, &point::read(&bucket, listed.id).await?).await?,
+                    );
+                }
+            }
+            Ok::<_, corelog_base::io::bucket::BucketError>(defects)
+        });
+
+        self.counts.one("checked I28 kept points");
+        match defects {
+            Ok(defects) if defects.is_empty() => Ok(()),
+            found => Err(Violation::new("I28", format!("a kept point has defects: {found:?}"))),
+        }
+    }
+
+    pub(super) fn check_restores(&mut self) {
+        if self.plan.bucket.is_none() || self.checks.disks.is_damaged {
+            return;
+        }
+        let record = self.checks.commits.expired.state().bucket();
+        let is_damaged = record.is_none_or(|record| {
+            matches!(record.inspections.condition, BucketCondition::Damaged { .. })
+        });
+        if self.lacks_point_since(self.ending.since()) || is_damaged {
+            let text = format!("the bucket does not work after the faults: {record:?}");
+            return self.violated(Violation::new("liveness", text));
+        }
+        self.counts.add("checked I27 evicted batches", self.checks.commits.bucket.evictions_looked);
+
+        let mut samples = std::mem::take(&mut self.store.points.samples);
+        while samples.len() >= RESTORES_MAX {
+            samples.remove(self.random.below(samples.len() as u64) as usize);
+        }
+        let (objects, time) = (self.store.objects.clone(), self.bucket_time());
+        let listed =
+            objects.run(time, async |bucket| point::list(&bucket).await).unwrap_or_default();
+        let oldest =
+            listed.iter().find(|point| !self.store.points.late.contains(&*point.id.name()));
+        let choice = oldest.map_or(PointChoice::Newest, |point| PointChoice::Exactly(point.id));
+        samples.push(Sample { objects, choice, time, ends: Ends::new() });
+
+        for sample in samples {
+            let checked = self.check_restore(&sample);
+            self.check(checked);
+            self.counts.one("checked I30 restores");
+        }
+    }
+
+    fn check_restore(&self, sample: &Sample) -> Checked {
+        let request = corelog_restore::Request { point: sample.choice, ..request(sample.time) };
+        let segment_bytes = self.plan.segment_bytes.max(1 << 20);
+        let (mut cluster, restored) =
+            restore(&sample.objects, &request, move |config| config.segment_bytes = segment_bytes)
+                .or_else(|error| violation(format!("a restore has failed: {error}")))?;
+        cluster.pass(SETTLING);
+
+        let mut tags = BTreeSet::new();
+        for topic in
+            restored.metadata.topics().values().filter(|topic| !is_state_topic(&topic.name))
+        {
+            for (partition, _) in topic.partitions() {
+                let bounds = restored.partitions.get(&partition).copied().unwrap_or(EMPTY);
+                let checked = read(&mut cluster, partition, bounds).and_then(|found| {
+                    self.compare_restored(topic, partition, bounds, &found, &sample.ends)?;
+                    tags.extend(found.tags);
+                    Ok(())
+                });
+                checked.map_err(|cause| {
+                    let text = format!(
+                        "{:?}, {} {partition}, {bounds:?}: {cause}",
+                        restored.point, topic.name
+                    );
+                    Violation::new("I30", text)
+                })?;
+            }
+        }
+        self.workloads().transactions.check.check_restored(&tags)
+    }
+
+    fn compare_restored(
+        &self,
+        topic: &Topic,
+        partition: PartitionId,
+        bounds: PartitionBounds,
+        found: &RestoredPartition,
+        ends: &Ends,
+    ) -> Result<(), String> {
+        let (commits, end) = (&self.checks.commits, bounds.next_offset);
+        // The point's metadata may be newer than its cut, but not older.
+        if commits.expired.state().is_deleted(partition) && found.batches.is_empty() {
+            return Ok(());
+        }
+        if let Some(wanted) = ends.get(&partition.0).filter(|wanted| end.0 < **wanted) {
+            return Err(format!("{wanted} offsets were committed before the cut"));
+        }
+        let has_retention =
+            topic.settings.retention_ms.or(topic.settings.retention_bytes).is_some();
+        if found.log_start > commits.expired.log_start(partition) && !has_retention {
+            return Err(format!("the log starts at {}", found.log_start));
+        }
+
+        let policy = topic.settings.cleanup.policy;
+        let mut restored = found.batches.range(..end).map(|(_, header)| header).peekable();
+        for header in
+            commits.bucket.batches_of(partition).take_while(|header| header.base_offset < end)
+        {
+            // Compacted partitions are compared by key, below.
+            let is_needed = header.next_offset() > found.log_start
+                && (policy == CleanupPolicy::Delete
+                    || !policy.compacts() && !commits.expired.is_dead(header));
+            match restored.next_if(|restored| restored.base_offset == header.base_offset) {
+                Some(restored)
+                    if self.checks.disks.original_id(restored)
+                        != self.checks.disks.original_id(header) =>
+                {
+                    return Err(format!("{restored:?} stands for {header:?}"));
+                }
+                None if is_needed => return Err(format!("{header:?} is missing")),
+                _ => {}
+            }
+        }
+        if let Some(header) = restored.next() {
+            return Err(format!("{header:?} was never committed"));
+        }
+
+        let decided = found.log_start.0..found.undecided.unwrap_or(end.0);
+        match commits.expired.missing_in_copy(partition, &found.offsets, decided, end.0) {
+            Some(offset) => Err(format!("the key of offset {offset} has an older state")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Reads a whole partition, as a reader of committed records.
+fn read(
+    cluster: &mut Cluster,
+    partition: PartitionId,
+    cut: PartitionBounds,
+) -> Result<RestoredPartition, String> {
+    let mut found = RestoredPartition { log_start: cut.log_start, ..RestoredPartition::default() };
+    let mut open = BTreeMap::new();
+    let mut offset = cut.log_start;
+
+    loop {
+        let bytes_max = 1 << 20;
+        let partitions = vec![FetchPartition { partition, offset, bytes_max }];
+        let frame = cluster.call(
+            0,
+            &Fetch { bytes_max, partitions, read_committed: true, ..Fetch::default() },
+            Nanos(0),
+        );
+        let reply =
+            FetchReply::decode(&frame.control).map_err(|_| format!("the answer is {frame:?}"))?;
+        let (fetched, entries) = reply
+            .split(&frame.payload)
+            .ok()
+            .and_then(|mut all| all.next())
+            .ok_or("no partition")?;
+
+        if fetched.error == Some(ErrorCode::OffsetOutOfRange) && offset < fetched.log_start {
+            (found.log_start, offset) = (fetched.log_start, fetched.log_start);
+            continue;
+        }
+        if fetched.error.is_some() || fetched.stable_end != fetched.committed_end {
+            return Err(format!("offset {offset} is answered {fetched:?}"));
+        }
+        if entries.is_empty() {
+            found.undecided = open.into_values().min();
+            return Ok(found);
+        }
+
+        for (header, body) in Entries::new(entries).map_while(Result::ok) {
+            let batch =
+                BatchView::parse_stored(body).map_err(|error| format!("{header:?}: {error}"))?;
+            let (flags, producer, base) =
+                (batch.header().flags, batch.header().producer_id, header.base_offset);
+            offset = header.next_offset();
+            found.batches.insert(base, header);
+
+            if flags.is_control() {
+                open.retain(|open, _| *open != producer || base >= cut.next_offset);
+                continue;
+            }
+            if flags.is_transactional() {
+                open.entry(producer).or_insert(base.0);
+            }
+            if flags.is_transactional()
+                && fetched.aborted.iter().any(|range| range.contains(producer, base))
+            {
+                continue;
+            }
+            for record in batch.records().map_while(Result::ok) {
+                found.offsets.insert(base.0 + u64::from(record.offset_delta));
+                found
+                    .tags
+                    .extend(record.value.filter(|_| flags.is_transactional()).and_then(Tag::of));
+            }
+        }
+    }
+}
