@@ -14,9 +14,9 @@ stop() {
     rm "$1.pid"
 }
 
-# For `trap ... EXIT`. Shows the ends of the logs after a failure.
+# For `trap ... EXIT`. Shows the ends of the logs after a failure. Optional argument: the script's status.
 clean_up() {
-    local status=$? file
+    local status=${1:-$?} file
     for file in *.pid; do [[ ! -e $file ]] || stop "${file%.pid}"; done
     ((status == 0)) || tail -n 10 ./*.log
     rm -r "$scratch"
