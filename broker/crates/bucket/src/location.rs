@@ -44,7 +44,9 @@ impl Location {
     /// # Errors
     /// The text is not the URL of a bucket, or has more than its place.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
-        if text.contains(['@', '?', '#']) {
+        // The parser would take `file:archive` for `/archive`, and a secret with a slash for a path.
+        let is_directory = text.starts_with("file:///");
+        if text.contains(['?', '#']) || !is_directory && text.contains('@') {
             return Err(LocationError::HasSettings);
         }
         let url = Url::parse(text).map_err(|_| LocationError::Malformed)?;
@@ -59,14 +61,11 @@ impl Location {
         let name = url.host_str().filter(is_name).map(str::to_owned);
         let prefix = Prefix::from_url_path(url.path()).map_err(|_| LocationError::Malformed)?;
 
-        // The parser would take `file:archive` for `/archive`.
         let service = match url.scheme() {
             "s3" => name.map(Service::S3),
             "gs" => name.map(Service::Google),
             "az" => name.map(Service::Azure),
-            "file" if text.starts_with("file:///") => {
-                Some(Service::Directory(format!("/{prefix}").into()))
-            }
+            "file" if is_directory => Some(Service::Directory(format!("/{prefix}").into())),
             _ => None,
         };
         Ok(Self { service: service.ok_or(LocationError::Malformed)?, prefix })
@@ -110,8 +109,8 @@ mod tests {
             location,
             Location { service: Service::S3("company".into()), prefix: "a/b".into() }
         );
-        let location = Location::parse("file:///mnt/old%20records").unwrap();
-        assert_eq!(location.service, Service::Directory("/mnt/old records".into()));
+        let location = Location::parse("file:///mnt/old%20records@2").unwrap();
+        assert_eq!(location.service, Service::Directory("/mnt/old records@2".into()));
 
         for url in ["s3://key:se/cret@company", "az://logs?sig=secret", "s3://host:9000/bucket"] {
             assert_eq!(Location::parse(url), Err(LocationError::HasSettings), "{url}");
