@@ -23,7 +23,9 @@ use crate::read::{ReadContext, Reads};
 use crate::transactions::Transactions;
 use crate::{LaneRead, ReadId};
 
+/// Size of a read, and of one that has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;
+const HURRIED_READ_BYTES: u32 = 1 << 20;
 /// A scan ends after so many packs, or after reading as many bytes. That bounds its index, and the wait of other lanes.
 const PACKS_MAX: usize = 16;
 /// A batch counts as old, and its upload is limited in speed, once it has this age in ms.
@@ -80,6 +82,15 @@ enum Wait {
     Put(Destination, Job<Result<StoredPack, BucketError>>),
     /// The log cannot read this entry.
     Unreadable(Lsn),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Haste {
+    /// The scan takes at most half of the time of a busy lane.
+    None,
+    /// The backlog is too large for a restore point. Only the limit for old records holds.
+    Behind,
+    DiskFull,
 }
 
 pub enum ScanState {
@@ -146,7 +157,7 @@ impl Scan {
         reads: &mut Reads,
         cx: &mut ReadContext<'_, '_>,
         access: &BucketAccess,
-        priority: Priority,
+        haste: Haste,
         keeps_all: bool,
     ) -> Result<ScanState, BucketError> {
         if matches!(self.wait, Wait::Nothing) {
@@ -171,12 +182,16 @@ impl Scan {
         }
 
         let now = cx.io.now.monotonic;
-        if priority == Priority::Urgent {
+        if haste == Haste::DiskFull {
             self.allowed_at = now;
         }
+        let (priority, bytes) = match haste {
+            Haste::None => (Priority::Overdue, READ_BYTES),
+            Haste::Behind | Haste::DiskFull => (Priority::Urgent, HURRIED_READ_BYTES),
+        };
         if now >= self.allowed_at && self.pace.admit(now, cx.tail.next_lsn, priority) {
             let mut pieces = Vec::new();
-            let answer = reads.read_lane(cx, self.position, READ_BYTES, true, &mut pieces);
+            let answer = reads.read_lane(cx, self.position, bytes, true, &mut pieces);
             self.on_read(cx, access, answer, pieces, keeps_all);
             if matches!(self.wait, Wait::Nothing) {
                 self.pace.back_off(now);

@@ -23,11 +23,10 @@ use corelog_history::point::LanePoint;
 use corelog_history::{Job, LogStarts, Permit, Upload, repack};
 use corelog_protocol::ids::{Epoch, Lsn};
 
-use super::scan::{Goal, Scan, ScanState, Uploaded, publish};
+use super::scan::{Goal, Haste, Scan, ScanState, Uploaded, publish};
 use super::{BucketAccess, Tiering};
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, Renewal, TierImage};
-use crate::pace::Priority;
 use crate::{Io, LaneRead, Log, ReadId, State};
 
 /// Packs of entries at which an upload is due. Each upload also writes a catalog and a root.
@@ -187,7 +186,7 @@ impl Log {
         };
         !excludes_cut
             && (image.backup.generation == generation || is_planted(Bug::PointAfterDrop))
-            && self.upload_backlog_bytes(image.uploaded_end) < 4 * self.due_bytes(access)
+            && !self.is_behind(access)
     }
 
     /// Takes the cut at the end of the log. Returns false if the point is abandoned.
@@ -355,6 +354,12 @@ impl Log {
 
     fn due_bytes(&self, access: &BucketAccess) -> u64 {
         (DUE_PACKS * access.pack_bytes as u64).min(self.common.config.segment_bytes)
+    }
+
+    fn is_behind(&self, access: &BucketAccess) -> bool {
+        let uploaded_end =
+            self.tail.upkeep.tier.as_ref().map_or(Lsn(0), |image| image.uploaded_end);
+        self.upload_backlog_bytes(uploaded_end) >= 4 * self.due_bytes(access)
     }
 
     fn due_task(&self, io: &Io<'_>, access: &BucketAccess, generation: u64) -> Option<Task> {
@@ -551,13 +556,14 @@ impl Log {
         turn: Turn,
     ) -> Stage {
         let (now, keeps_all) = (io.now, self.tier.uploader.keeps_all());
-        let priority = match self.segments.preparer.is_full() || self.tier.is_follower_full {
-            true => Priority::Urgent,
-            false => Priority::Overdue,
+        let haste = match self.segments.preparer.is_full() || self.tier.is_follower_full {
+            true => Haste::DiskFull,
+            false if self.is_behind(access) => Haste::Behind,
+            false => Haste::None,
         };
 
         let (reads, _, mut cx) = self.reading(io);
-        match scan.advance(reads, &mut cx, access, priority, keeps_all) {
+        match scan.advance(reads, &mut cx, access, haste, keeps_all) {
             Ok(ScanState::Running) => return Stage::Scanning(scan, turn),
             Ok(ScanState::Complete) => {}
             Ok(ScanState::Unreadable(lsn)) => {
