@@ -61,6 +61,25 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A replica is far behind. Run `corelog cluster status` for the next step." }
+      - alert: CorelogBucketDamaged
+        expr: max by (job) (corelog_health_findings{condition="bucket_damaged"}) > 0
+        labels: { severity: critical }
+        annotations: { summary: "Objects in the bucket are missing or corrupt. Run `corelog cluster status` for the next step." }
+      - alert: CorelogBucketReadOnly
+        expr: max by (job) (corelog_health_findings{condition="bucket_read_only"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster has lost its claim on the bucket, and takes no restore points. Run `corelog cluster status` for the next step." }
+      - alert: CorelogBucketFailing
+        expr: max by (job) (corelog_health_findings{condition="bucket_failing"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Requests to the bucket fail. Run `corelog cluster status` for the next step." }
+      - alert: CorelogRestorePointOld
+        expr: max by (job) (corelog_health_findings{condition="restore_point_old"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The newest restore point is too old. Run `corelog cluster status` for the next step." }
       - alert: CorelogDiskNearlyFull
         expr: max by (job) (corelog_health_findings{condition="disk_nearly_full"}) > 0
         for: 2m

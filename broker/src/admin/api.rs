@@ -36,6 +36,7 @@ static VIEWS: LazyLock<Vec<View>> = LazyLock::new(|| {
         View::new("brokers", overview::brokers, "The latest report of each broker."),
         View::new("lanes", overview::lanes, "A page of lanes. The filter is a number or a state."),
         View::new("lane", overview::lane, "The traffic of a lane, and its busiest partitions."),
+        View::new("bucket", overview::bucket, "The bucket, as this broker saw it a second ago."),
         View::new("graphs", graphs::graphs, "The last hour of the cluster, or of a part of it."),
         View::new("moment", graphs::moment, "The slowest requests of 10 s, and their causes."),
         View::new("topics", topics::list, "A page of topics, with sizes and rates."),

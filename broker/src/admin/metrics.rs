@@ -1,5 +1,5 @@
 //! The page `/metrics`. A broker exports its own work, so sums over brokers count nothing twice. Only the health, the
-//! disk quotas and the numbers of brokers and topics describe the whole cluster.
+//! disk quotas, the state of the bucket and the numbers of brokers and topics describe the whole cluster.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -15,7 +15,7 @@ use super::consumer_metrics::OwnConsumers;
 use super::exposition::Exposition;
 use super::http::HttpError;
 use super::usage_metrics::Usage;
-use super::{Site, account_metrics, shard_metrics};
+use super::{Site, account_metrics, bucket_metrics, overview, shard_metrics};
 
 /// Name and help of a family, and how to read its value from a row.
 type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
@@ -27,6 +27,9 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     write_disks(&mut page, own_report(&results).map_or(&[], |it| &it.disks));
     account_metrics::write(&mut page, &results, site.settings.series_max as usize);
     write_disk_quotas(&mut page, &results);
+    if let Some(own) = own_report(&results).and_then(|report| report.bucket.as_ref()) {
+        bucket_metrics::write(&mut page, &overview::bucket_status(&results), own);
+    }
     if let Some(keyring) = &results.keyring {
         write_certificates(&mut page, keyring);
         write_audit(&mut page, site.monitor.audit().counts());

@@ -17,6 +17,7 @@
 mod account_metrics;
 mod actions;
 mod api;
+mod bucket_metrics;
 mod cached;
 mod clients;
 mod connections;
@@ -75,6 +76,7 @@ const FILES: &[File] = &[
     ("/access.js", SCRIPT, include_str!("console/access.js")),
     ("/actions.js", SCRIPT, include_str!("console/actions.js")),
     ("/api.js", SCRIPT, include_str!("console/api.js")),
+    ("/bucket.js", SCRIPT, include_str!("console/bucket.js")),
     ("/chart.js", SCRIPT, include_str!("console/chart.js")),
     ("/cluster.js", SCRIPT, include_str!("console/cluster.js")),
     ("/consumers.js", SCRIPT, include_str!("console/consumers.js")),

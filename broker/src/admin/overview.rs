@@ -1,10 +1,14 @@
-//! The console's data about health, brokers and lanes. It needs no quorum.
+//! The console's data about health, brokers, lanes and the bucket. It needs no quorum.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use corelog::access::Operation::Describe;
+use corelog::bucket::BucketStatusReply;
+use corelog_admin::bucket::Bucket;
+use corelog_admin::place::wall_ms;
+use corelog_base::io::time::Wall;
 use corelog::cluster::LaneStatus;
 use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::{Health, Lane};
@@ -130,6 +134,16 @@ pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthVie
         .filter_map(|name| results.view.topic(name));
     let topics = results.view.state().topics().size() - internal.count();
     Ok(HealthView::of(&results, &silent, traffic, topics))
+}
+
+pub fn bucket_status(results: &Results) -> BucketStatusReply {
+    corelog_health::bucket::status(results.view.state(), results.health.bucket.clone(), Wall(wall_ms()))
+}
+
+pub fn bucket(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Bucket> {
+    viewer.require_reports()?;
+    let results = site.monitor.results()?;
+    Ok(Bucket::of(&bucket_status(&results)))
 }
 
 pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<BrokerRow>> {

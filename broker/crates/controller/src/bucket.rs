@@ -16,6 +16,7 @@ use corelog_protocol::ids::{ClusterId, LaneId};
 pub const BUCKET_TEXT_BYTES_MAX: usize = 1_000;
 /// Lost objects that an operator can accept.
 const ACCEPTED_MAX: usize = 16_384;
+const DETACHED: &str = "an operator has detached it";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BucketRecord {
@@ -220,6 +221,10 @@ impl BucketRecord {
         self.inspections.condition.is_emptied()
     }
 
+    pub fn is_detached(&self) -> bool {
+        matches!(&self.role, BucketRole::ReadOnly { reason } if **reason == *DETACHED)
+    }
+
     pub fn may_evict(&self) -> bool {
         self.is_owner() && self.inspections.condition == BucketCondition::Intact
     }
@@ -284,7 +289,7 @@ impl BucketRecord {
         let url_of = |wanted: &u64| attaching.clone().filter(|(_, attempt)| attempt == wanted);
 
         match change {
-            BucketChange::Detach => self.give_up("an operator has detached it"),
+            BucketChange::Detach => self.give_up(DETACHED),
             BucketChange::Hold { is_held } => self.is_held = *is_held,
             BucketChange::WantPoint if is_owner => self.points.wanted_at = version,
             BucketChange::WantVerification if is_owner => {

@@ -1,9 +1,103 @@
 //! The status of the bucket: its record in the metadata, and the work that the brokers report.
 
+use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_controller::bucket::{BucketCondition, BucketRole};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{BucketActivity, BucketIntegrity, BucketState, BucketStatusReply};
+
+/// A broker's or a shard's work on the bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BucketReport {
+    /// The lanes that the sender leads.
+    pub lanes: Vec<LaneUse>,
+    pub requests: RequestCounts,
+    /// One of the lanes whose uploads fail, with the cause.
+    pub upload_failure: Option<(LaneId, Box<str>)>,
+    pub read_failure: Option<FailedRead>,
+    /// Only from the controller leader.
+    pub keeper: Option<KeeperReport>,
+}
+
+/// A lane's part of a [`BucketActivity`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LaneUse {
+    pub lane: LaneId,
+    pub backlog_bytes: u64,
+    pub history_bytes: u64,
+    pub backup_bytes: u64,
+    pub evicted_partitions: u32,
+}
+
+/// Counts since the start of the broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RequestCounts {
+    pub puts: u64,
+    pub gets: u64,
+    pub lists: u64,
+    pub deleted_objects: u64,
+    pub put_bytes: u64,
+    pub get_bytes: u64,
+    pub failures: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FailedRead {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    pub cause: Box<str>,
+    /// The bucket has answered, and the object is missing or corrupt. So a retry is unlikely to help.
+    pub is_defect: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeeperReport {
+    pub point_failure: Option<Box<str>>,
+    pub inspection_failure: Option<Box<str>>,
+    /// The lanes that the running inspection has checked, and the number of all.
+    pub inspection: Option<(u64, u64)>,
+}
+
+impl BucketReport {
+    /// Adds the work of another shard or broker. Of two failures of a kind, the first one stays.
+    pub fn add(&mut self, other: Self) {
+        self.lanes.extend(other.lanes);
+        self.requests.add(other.requests);
+
+        self.upload_failure = self.upload_failure.take().or(other.upload_failure);
+        self.read_failure = self.read_failure.take().or(other.read_failure);
+        self.keeper = self.keeper.take().or(other.keeper);
+    }
+}
+
+impl RequestCounts {
+    fn add(&mut self, other: Self) {
+        self.puts = self.puts.saturating_add(other.puts);
+        self.gets = self.gets.saturating_add(other.gets);
+        self.lists = self.lists.saturating_add(other.lists);
+        self.deleted_objects = self.deleted_objects.saturating_add(other.deleted_objects);
+        self.put_bytes = self.put_bytes.saturating_add(other.put_bytes);
+        self.get_bytes = self.get_bytes.saturating_add(other.get_bytes);
+        self.failures = self.failures.saturating_add(other.failures);
+    }
+}
+
+fields!(BucketReport {
+    lanes,
+    requests,
+    upload_failure(read_optional, write_optional),
+    read_failure(read_optional, write_optional),
+    keeper(read_optional, write_optional)
+});
+fields!(LaneUse { lane, backlog_bytes, history_bytes, backup_bytes, evicted_partitions });
+fields!(RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures });
+fields!(FailedRead { partition, offset, cause, is_defect });
+fields!(KeeperReport {
+    point_failure(read_optional, write_optional),
+    inspection_failure(read_optional, write_optional),
+    inspection(read_optional, write_optional)
+});
 
 /// The one description of the bucket, for clients, metrics and the console.
 pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> BucketStatusReply {

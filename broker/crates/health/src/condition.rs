@@ -29,6 +29,7 @@ conditions! {
     DiskFull: "disk_full", Critical;
     QuorumLost: "quorum_lost", Critical;
     BrokerCutOff: "broker_cut_off", Critical;
+    BucketDamaged: "bucket_damaged", Critical;
     DataLost: "data_lost", Critical;
     CertificateExpired: "certificate_expired", Critical;
     BrokerNotReady: "broker_not_ready", Degraded;
@@ -38,6 +39,9 @@ conditions! {
     HealingStopped: "healing_stopped", Degraded;
     TooFewReplicas: "too_few_replicas", Degraded;
     ReplicaBehind: "replica_behind", Degraded;
+    BucketReadOnly: "bucket_read_only", Degraded;
+    BucketFailing: "bucket_failing", Degraded;
+    RestorePointOld: "restore_point_old", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;
     DiskQuotaFull: "disk_quota_full", Degraded;
     DiskQuotaNearlyFull: "disk_quota_nearly_full", Degraded;

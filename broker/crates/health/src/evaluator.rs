@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{
-    BROKERS_MAX, FINDINGS_MAX, Finding, HealingStatus, HealthReply, Peer,
+    BROKERS_MAX, BucketActivity, FINDINGS_MAX, Finding, HealingStatus, HealthReply, Peer,
 };
 
 use super::access_rules::AccessFindings;
@@ -18,7 +18,7 @@ use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault, Membership, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
-use super::{Condition, broker_rules, cluster_rules, healing_rules, listener_rules, share_rules};
+use super::{Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules, share_rules};
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
@@ -41,6 +41,7 @@ pub struct Evaluator {
     access: AccessFindings,
     unreachable: BTreeSet<BrokerId>,
     uneven_load: String,
+    bucket: Option<BucketActivity>,
     catch_up: CatchUp,
 }
 
@@ -105,6 +106,7 @@ impl Evaluator {
         self.disk_quotas = Arc::new(disk_quotas::apply(&mut round));
         cluster_rules::apply(&mut round);
         broker_rules::apply(&mut round);
+        self.bucket = bucket_rules::apply(&mut round);
         healing_rules::apply(&mut round);
         listener_rules::apply(&mut round);
         share_rules::apply(&mut round);
@@ -163,7 +165,7 @@ impl Evaluator {
             findings,
             peers: peers.collect(),
             uneven_load: self.uneven_load.clone(),
-            bucket: None,
+            bucket: self.bucket.clone(),
         }
     }
 

@@ -14,6 +14,9 @@ pub enum Symptom {
     ClockOff(BrokerId),
     LowSpace(BrokerId, u16),
     FastGrowth(BrokerId, u16),
+    UploadsFail(BrokerId),
+    NoRestorePoint,
+    OldRestorePoint,
 }
 
 /// The start of each symptom. A symptom ends with the first round that does not mention it.

@@ -8,8 +8,8 @@
 //! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. Only the quotas on disk
 //! space depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards' threads.
 //!
-//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients)
-//! and `share_rules` (accounts).
+//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
+//! `bucket_rules` and `share_rules` (accounts).
 
 #![forbid(unsafe_code)]
 
@@ -17,6 +17,7 @@ mod access_rules;
 pub mod activity;
 mod broker_rules;
 pub mod bucket;
+mod bucket_rules;
 pub mod busy_lanes;
 mod cluster_rules;
 mod condition;

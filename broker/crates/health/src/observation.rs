@@ -14,6 +14,7 @@ use corelog_protocol::message::{
 use corelog_replica::Traffic;
 
 use super::activity::ShardTotals;
+use super::bucket::BucketReport;
 use super::report::{Fault, Membership};
 use super::shares::ResourceUse;
 
@@ -45,6 +46,8 @@ pub struct Observation {
     /// The slowest produce request of the last two seconds.
     pub slowest: Option<SlowRequest>,
     pub inventory: Option<Inventory>,
+    /// `None` if the cluster has no bucket.
+    pub bucket: Option<BucketReport>,
 }
 
 /// Counts since the start of the shard.

@@ -9,6 +9,7 @@ use corelog_protocol::message::HealingStatus;
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;
+use crate::bucket::BucketReport;
 use crate::busy_lanes::{self, BusyLane};
 use crate::disk_quotas::LedBytes;
 use crate::shares::{Resource, ResourceUse};
@@ -54,6 +55,8 @@ pub struct BrokerReport {
     pub healing: Option<HealingStatus>,
     /// The busiest first.
     pub busy_lanes: Vec<BusyLane>,
+    /// `None` if the cluster has no bucket.
+    pub bucket: Option<BucketReport>,
 }
 
 /// The replicas of the whole cluster that are not in sync.
@@ -294,6 +297,7 @@ impl BrokerReport {
                 .busy_lanes
                 .iter()
                 .all(|lane| lane.partitions.len() <= busy_lanes::PARTITIONS_MAX)
+            && report.bucket.as_ref().is_none_or(|bucket| bucket.lanes.len() <= SERVED_MAX)
             && report.activity.is_bounded();
         is_bounded.then_some(report).ok_or(DecodeError)
     }
@@ -334,6 +338,11 @@ fn read_busy_lanes(reader: &mut Reader<'_>) -> Result<Vec<BusyLane>, DecodeError
     if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
 }
 
+/// The report of release 0.3.0 ends before this field.
+fn read_bucket(reader: &mut Reader<'_>) -> Result<Option<BucketReport>, DecodeError> {
+    if reader.is_at_end() { Ok(None) } else { codec::read_optional(reader) }
+}
+
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -354,7 +363,8 @@ fields!(BrokerReport {
     led_bytes(read_led_bytes, Writer::put),
     out_of_sync(read_out_of_sync, Writer::put),
     healing(read_healing, codec::write_optional),
-    busy_lanes(read_busy_lanes, Writer::put)
+    busy_lanes(read_busy_lanes, Writer::put),
+    bucket(read_bucket, codec::write_optional)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)

@@ -104,6 +104,9 @@ impl Reporter {
             report.activity.slowest.extend(shard.slowest);
             report.served.extend(shard.served);
             report.faults.extend(shard.faults);
+            if let Some(part) = shard.bucket {
+                report.bucket.get_or_insert_default().add(part);
+            }
         }
 
         report.activity.slowest.sort_by_key(|request| Reverse(request.total_us));

@@ -11,13 +11,14 @@
 import { clients, transactions, users } from "./access.js";
 import { onActionDone } from "./actions.js";
 import { poll, post, session } from "./api.js";
+import { bucket } from "./bucket.js";
 import { brokers, health, lane, lanes } from "./cluster.js";
 import { group, groups, queue, queues } from "./consumers.js";
 import { h, notice, route, setValue, update } from "./dom.js";
 import { core, graphs, moment } from "./graphs.js";
 import { topic, topics } from "./topics.js";
 
-const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, lane, clients, users };
+const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, lane, bucket, clients, users };
 const [banner, cluster, source, result, content, theme, logout, skip] =
   ["banner", "cluster", "source", "result", "content", "theme", "logout", "skip"].map((id) => document.getElementById(id));
 const heading = document.querySelector("h1");

@@ -31,7 +31,7 @@ const fn view(
     View { name, address, admin, reader, outage }
 }
 
-const VIEWS: [View; 18] = [
+const VIEWS: [View; 19] = [
     view("health", "health", ["3 of 3", DENIED, "no quorum for the metadata"]),
     view("topics", "topics", ["salaries", "orders", UNKNOWN]),
     view("records", "topic?topic=orders", [ATTACK_SHOWN, ATTACK_SHOWN, UNKNOWN]),
@@ -57,6 +57,7 @@ const VIEWS: [View; 18] = [
     ),
     view("lanes", "lanes", ["Lane 3healthyBroker", DENIED, "cannot know the leaders"]),
     view("lane", "lane?lane=3", ["Busiest partitions", DENIED, "Busiest partitions"]),
+    view("bucket", "bucket", ["has no bucket", DENIED, "has no bucket"]),
     view("clients", "clients", [ATTACK_SHOWN, DENIED, "No answer from broker 2, 3"]),
     view("users", "users", [ATTACK_SHOWN, DENIED, UNKNOWN]),
     view("graphs", "graphs", ["Age of the oldest due job", DENIED, "Busiest core"]),

@@ -1,5 +1,6 @@
 //! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
 
+mod bucket;
 mod shares;
 
 use std::sync::Arc;

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_base::account::Account;
+use corelog_base::io::bucket::BucketErrorKind;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
+use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse, RequestCounts};
+use corelog_history::BucketCounts;
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
@@ -27,6 +30,8 @@ const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
 /// An eviction of a producer is reported for this long, so that a scrape every 15 s sees it.
 const EVICTION_REPORT_MS: u64 = 16_000;
+/// Longest cause of a failure of the bucket in a report.
+const CAUSE_BYTES_MAX: usize = 500;
 
 impl Shard {
     /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
@@ -50,6 +55,7 @@ impl Shard {
                 repairs: cx.counters.repairs,
             },
             resources: cx.resource_uses(),
+            bucket: parts.bucket_report(cx),
             slowest: parts.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
             ..Observation::default()
         };
@@ -102,6 +108,25 @@ impl Parts {
         grown.filter_map(|(partition, _)| size_of(*partition)).collect()
     }
 
+    fn bucket_report(&self, cx: &Cx<'_>) -> Option<BucketReport> {
+        cx.view.state().bucket()?;
+        let BucketCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures } = cx.bucket.counts();
+        let requests = RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures };
+
+        let leading = self.controller.as_ref().filter(|controller| controller.is_leading());
+        let keeper = leading.map(|controller| controller.keeper().status()).map(|status| KeeperReport {
+            point_failure: status.point_failure.as_deref().map(short_cause),
+            inspection_failure: status.inspection_failure.as_deref().map(short_cause),
+            inspection: status.inspection,
+        });
+
+        let mut report = BucketReport { requests, keeper, ..BucketReport::default() };
+        for lane in self.lanes.iter().filter(|lane| lane.id() != LaneId::METADATA) {
+            report.add(observe_tier(lane));
+        }
+        Some(report)
+    }
+
     fn cluster_facts(&mut self, cx: &Cx<'_>) -> Option<ClusterFacts> {
         let (controller, state) = (self.controller.as_ref()?, cx.view.state());
         let is_forming = state.lanes().is_empty();
@@ -136,6 +161,35 @@ impl Parts {
             reports: self.health.take_reports().collect(),
         })
     }
+}
+
+/// Followers read from the bucket too, but only the leader uploads.
+fn observe_tier(lane: &Lane) -> BucketReport {
+    let status = lane.log().tier_status().unwrap_or_default();
+    let read_failure = status.read_failure.map(|failure| FailedRead {
+        partition: failure.partition,
+        offset: failure.offset,
+        cause: short_cause(&failure.error.to_string()),
+        is_defect: failure.error.kind != BucketErrorKind::Unavailable,
+    });
+    if lane.read_error().is_some() {
+        return BucketReport { read_failure, ..BucketReport::default() };
+    }
+
+    let used = LaneUse {
+        lane: lane.id(),
+        backlog_bytes: status.backlog_bytes,
+        history_bytes: status.history_bytes,
+        backup_bytes: status.backup_bytes,
+        evicted_partitions: status.evicted_partitions,
+    };
+    let upload_failure = status.upload_failure.map(|error| (lane.id(), short_cause(&error.to_string())));
+    BucketReport { lanes: vec![used], upload_failure, read_failure, ..BucketReport::default() }
+}
+
+/// A cause may quote a server's answer of any length.
+fn short_cause(cause: &str) -> Box<str> {
+    cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
 }
 
 fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation) {

@@ -1,0 +1,194 @@
+//! Rules about the bucket: lost objects, failing requests, and the age of the newest restore point.
+
+use bytesize::ByteSize;
+use corelog_base::io::time::Nanos;
+use corelog_controller::bucket::{BucketCondition, BucketRecord, BucketRole};
+use corelog_protocol::message::BucketActivity;
+
+use super::Condition;
+use super::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse};
+use super::holds::Symptom;
+use super::round::Round;
+use super::wording::duration;
+
+/// An upload is repeated, so a short failure needs no operator.
+const UPLOAD_FAILURE_TIME: Nanos = Nanos::from_secs(10);
+/// After a start or a failover, the next point takes a moment.
+const OLD_POINT_TIME: Nanos = Nanos::from_secs(10);
+/// The newest point is too old after so many intervals, and after a minute at least.
+const POINT_INTERVALS_MAX: u64 = 3;
+const POINT_AGE_MS_MIN: u64 = 60_000;
+
+const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
+
+/// Returns the cluster's work on its bucket, if it has one. Runs after the rules about disks.
+pub fn apply(round: &mut Round<'_>) -> Option<BucketActivity> {
+    let facts = round.facts;
+    let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;
+    let mut activity = sum(round);
+
+    check_reads(round, &mut activity);
+    check_record(round, record);
+    if record.is_owner() {
+        check_uploads(round, &mut activity);
+        check_keeper(round, &mut activity);
+        check_point_age(round, record, &activity);
+        explain_full_disks(round, record, &activity);
+    }
+    Some(activity)
+}
+
+fn sum(round: &Round<'_>) -> BucketActivity {
+    let state = round.facts.view.state();
+    let mut all = BucketReport::default();
+    for (broker, report) in round.reports() {
+        let mut part = report.bucket.clone().unwrap_or_default();
+        // A deposed leader may still report its lane.
+        part.lanes.retain(|used| state.lane(used.lane).is_some_and(|lane| lane.leader_id() == Some(broker)));
+        all.add(part);
+    }
+
+    let total = |of: fn(&LaneUse) -> u64| all.lanes.iter().map(of).fold(0, u64::saturating_add);
+    let evicted = total(|lane| lane.evicted_partitions.into());
+    let disks = round.reports().flat_map(|(_, report)| &report.disks);
+    BucketActivity {
+        backlog_bytes: total(|lane| lane.backlog_bytes),
+        history_bytes: total(|lane| lane.history_bytes),
+        backup_bytes: total(|lane| lane.backup_bytes),
+        evicted_partitions: evicted.try_into().unwrap_or(u32::MAX),
+        lanes_unknown: state.lanes().len().saturating_sub(all.lanes.len()) as u32,
+        seconds_until_full: disks.filter_map(|disk| disk.seconds_until_full).min(),
+        puts: all.requests.puts,
+        gets: all.requests.gets,
+        lists: all.requests.lists,
+        deleted_objects: all.requests.deleted_objects,
+        put_bytes: all.requests.put_bytes,
+        get_bytes: all.requests.get_bytes,
+        failures: all.requests.failures,
+        ..BucketActivity::default()
+    }
+}
+
+fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
+    let url = &record.url;
+    if let BucketCondition::Damaged { finding, .. } = &record.inspections.condition {
+        let summary = format!("the bucket {url} is damaged, so no record leaves the disks: {finding}");
+        let advice = "find out who deletes or changes its objects; put them back from their older \
+            versions and run `corelog bucket verify`, or give them up with `corelog bucket verify \
+            --accept-loss`";
+        round.add(Condition::BucketDamaged, "", summary, advice);
+    }
+
+    // An operator who has detached the bucket wants this state.
+    if let BucketRole::ReadOnly { reason } = &record.role
+        && !record.is_detached()
+    {
+        let summary = format!("the cluster only reads {url}, and takes no restore points: {reason}");
+        let advice = format!(
+            "if this is the cluster that shall go on, run `corelog bucket attach {url} --take-over`; \
+             otherwise stop it, or accept this with `corelog bucket detach`"
+        );
+        round.add(Condition::BucketReadOnly, "", summary, &advice);
+    }
+}
+
+fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in round.reports() {
+        let failure = report.bucket.as_ref().and_then(|bucket| bucket.read_failure.as_ref());
+        let Some(FailedRead { partition, offset, cause, is_defect }) = failure else { continue };
+        let Some(topic) = round.facts.view.state().topic_of(*partition) else { continue };
+
+        let summary = format!(
+            "{} cannot read topic {}, partition {}, at offset {offset} from the bucket: {cause}",
+            round.broker(broker),
+            topic.name,
+            topic.index_of(*partition).unwrap_or(0),
+        );
+        let advice = match is_defect {
+            true => "run `corelog bucket verify`, which names all lost offsets; readers wait, and skip nothing",
+            false => CHECK_BUCKET,
+        };
+        activity.read_failure.clone_from(&summary);
+        round.add(Condition::BucketFailing, format!("{broker}/reads"), summary, advice);
+    }
+}
+
+fn check_uploads(round: &mut Round<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in round.reports() {
+        let failure = report.bucket.as_ref().and_then(|bucket| bucket.upload_failure.as_ref());
+        let Some((lane, cause)) = failure else { continue };
+
+        activity.upload_failure = format!("{} cannot upload lane {lane}: {cause}", round.broker(broker));
+        if round.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
+            let outlook = activity.seconds_until_full.map_or(String::new(), |seconds| {
+                format!(", and a disk is full in about {}", duration(seconds))
+            });
+            let backlog = ByteSize(activity.backlog_bytes);
+            let summary = format!("{}; the cluster's backlog is {backlog}{outlook}", activity.upload_failure);
+            round.add(Condition::BucketFailing, format!("{broker}/uploads"), summary, CHECK_BUCKET);
+        }
+    }
+}
+
+fn check_keeper(round: &mut Round<'_>, activity: &mut BucketActivity) {
+    let keeper = round.reports().find_map(|(broker, report)| Some((broker, report.bucket.as_ref()?.keeper.as_ref()?)));
+    let Some((broker, KeeperReport { point_failure, inspection_failure, inspection })) = keeper else {
+        return;
+    };
+
+    (activity.inspection_done, activity.inspection_total) = inspection.unwrap_or_default();
+    if let Some(cause) = point_failure {
+        activity.point_failure = format!("the last attempt at a restore point has failed: {cause}");
+    }
+    if let Some(cause) = inspection_failure {
+        let summary = format!(
+            "{} cannot inspect the bucket, so it deletes no unused objects: {cause}",
+            round.broker(broker)
+        );
+        activity.inspection_failure.clone_from(&summary);
+        round.add(Condition::BucketFailing, format!("{broker}/inspection"), summary, CHECK_BUCKET);
+    }
+}
+
+fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
+    let age_ms_max = (POINT_INTERVALS_MAX * record.settings.point_interval_ms).max(POINT_AGE_MS_MIN);
+    let state = match record.points.newest {
+        None if round.holds.has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) => {
+            "the cluster has no restore point yet".to_owned()
+        }
+        None => return,
+        Some(point) => {
+            let age_ms = round.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
+            if age_ms <= age_ms_max || !round.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME) {
+                return;
+            }
+            format!("the newest restore point is {} old", duration(age_ms / 1_000))
+        }
+    };
+
+    let failures = [&activity.upload_failure, &activity.point_failure];
+    let (cause, advice) = match failures.into_iter().find(|failure| !failure.is_empty()) {
+        Some(failure) => (
+            failure.clone(),
+            "a point needs a working bucket, and a quorum in every lane: see the other findings",
+        ),
+        None => (
+            format!("{} are left to upload", ByteSize(activity.backlog_bytes)),
+            "watch the backlog with `corelog bucket status`; `corelog cluster copy-rate` sets the \
+             speed at which old records are uploaded",
+        ),
+    };
+    round.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
+}
+
+/// A low disk normally evicts records by itself. So an operator should first look at the reason for which it cannot.
+fn explain_full_disks(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
+    if record.may_evict() && activity.upload_failure.is_empty() {
+        return;
+    }
+    for ((condition, _), finding) in &mut round.findings {
+        if matches!(condition, Condition::DiskFull | Condition::DiskNearlyFull) {
+            finding.advice.insert_str(0, "records cannot leave for the bucket now, so see `corelog bucket status`; or ");
+        }
+    }
+}
