@@ -1,5 +1,6 @@
 //! `plan`: turns a host, its capacity and the operator's load into a layout. The same inputs give the same text.
 
+mod bucket;
 mod document;
 mod memory;
 mod model;
@@ -79,6 +80,9 @@ struct Workload {
     /// Warn if the disk may not hold this many days
     #[arg(long, value_name = "DAYS", value_parser = text::number_within(0.0, 36_500.0))]
     retention_days: Option<f64>,
+    /// Plan with a bucket: the disks keep this many days, and the bucket keeps --retention-days
+    #[arg(long, value_name = "DAYS", requires = "retention_days", value_parser = text::number_within(0.0, 36_500.0))]
+    local_days: Option<f64>,
     /// Topics of the cluster
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=20_000))]
     topics: u64,

@@ -14,11 +14,11 @@ const PARTITIONS_MAX: u64 = 200_000;
 /// Bound on the memory of an idle partition, which a test of the bench checks.
 const PARTITION_BYTES: u64 = 2 << 10;
 /// Entry header and batch header.
-const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
+pub(super) const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
 /// Space of a lane beyond its live records: four segments (invariant I16).
-const LANE_SLACK_BYTES: u64 = 4 * (256 << 20);
+pub(super) const LANE_SLACK_BYTES: u64 = 4 * (256 << 20);
 /// The default of `free_bytes_min`.
-const RESERVE_BYTES: u64 = 1 << 30;
+pub(super) const RESERVE_BYTES: u64 = 1 << 30;
 
 impl Planner<'_> {
     pub fn write_sizing(&self, document: &mut Document, log: LogSettings) {
@@ -44,6 +44,7 @@ impl Planner<'_> {
         }
         self.check_network(document);
         self.write_days(document, lanes);
+        self.write_bucket(document, lanes);
         document.number(
             "partitions_min",
             lanes,
@@ -210,11 +211,12 @@ impl Planner<'_> {
             rounded(best),
             count(self.workload.rate as f64)
         ));
-        if let Some(days) = self.workload.retention_days.filter(|days| *days > worst) {
+        let kind = if self.workload.local_days.is_some() { "local retention" } else { "retention" };
+        if let Some(days) = self.workload.days_on_disk().filter(|days| *days > worst) {
             let needed =
                 bytes((days * 2.0 * daily(RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES)) as u64);
             document.warn(&format!(
-                "A retention of {days} days may need {needed}, and the disk has room for {}.",
+                "A {kind} of {days} days may need {needed}, and the disk has room for {}.",
                 bytes(room)
             ));
         }

@@ -89,6 +89,22 @@ fn wishes_are_followed_or_refused() {
 }
 
 #[test]
+fn bucket_takes_the_retention_off_the_disk() {
+    let folder = Folder::of("numa-nvme");
+    let load = "--rate 116 --record-bytes 80000 --retention-days 30";
+    assert!(plan(&folder, load)["sizing"]["bucket_bytes"].is_null());
+    assert_contains(&folder.read("layout.toml"), "WARNING: A retention of 30 days");
+
+    // This broker stores 800 GB a day, and leads a third of that.
+    let sizing = &plan(&folder, &format!("{load} --local-days 1"))["sizing"];
+    let gigabytes = |key: &str| sizing[key].as_u64().unwrap() / 1_000_000_000;
+    assert_eq!(gigabytes("bucket_bytes"), 8_565);
+    assert!((1_606..1_800).contains(&gigabytes("disk_bytes_wanted")), "{sizing}");
+    assert!(!folder.read("layout.toml").contains("retention of 30 days"));
+    folder.fails("plan --host host.toml --local-days 1", "--retention-days");
+}
+
+#[test]
 fn rate_beyond_the_network_card_gets_a_warning_also_without_a_probe() {
     let folder = Folder::of("numa-nvme");
     assert_eq!(
