@@ -45,7 +45,7 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Create, list, describe, alter, trim and delete topics.
+    /// Create, list, describe, alter, trim, copy and delete topics.
     Topic {
         #[command(subcommand)]
         command: crate::topic::TopicCommand,

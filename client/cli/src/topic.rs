@@ -1,4 +1,6 @@
-//! `corelog topic`: create, list, describe, alter, trim, protect and delete.
+//! `corelog topic`: create, list, describe, alter, trim, copy, protect and delete.
+
+mod copy;
 
 use clap::Subcommand;
 use corelog_admin::topic::{
@@ -21,6 +23,7 @@ pub enum TopicCommand {
     Describe(DescribeTopic),
     Alter(Guarded<AlterTopic>),
     Trim(Guarded<TrimTopic>),
+    Copy(copy::CopyTopic),
     Protect(Guarded<ProtectTopic>),
     Unprotect(Guarded<UnprotectTopic>),
     Delete {
@@ -52,6 +55,7 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
                 )
             }))
         }),
+        TopicCommand::Copy(command) => copy::run(runner, command),
         TopicCommand::Protect(protect) => {
             runner.change(protect, of_topic(&protect.topic), |topic| {
                 format!("topic {} is protected against deletion", topic.name)

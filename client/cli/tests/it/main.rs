@@ -3,10 +3,12 @@
 
 mod access;
 mod accounts;
+mod bucket;
 mod cluster;
 mod command_line;
 mod operations;
 mod profiles;
 mod support;
 mod tokens;
+mod topic_copy;
 mod transactions;

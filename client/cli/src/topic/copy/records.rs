@@ -1,0 +1,304 @@
+//! Reads the source's records, passes over those that an earlier run has copied, and sends the rest.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::{ControlFlow, Range};
+use std::time::{Duration, Instant};
+
+use corelog::queue::headers::{DELAY_MS, NOT_BEFORE_MS, millis};
+use corelog::{
+    Delivery, Durability, FetchedBatch, FetchedRecord, Header, Offset, Position, Record,
+};
+use corelog_admin::units::counted;
+
+use super::{Side, occupied};
+use crate::failure::{Exit, Failure, Result};
+use crate::output::Progress;
+
+/// Records that are sent and not checked yet.
+const IN_FLIGHT_MAX: usize = 10_000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A read from a bucket may take several attempts.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The state of the copy of one partition.
+pub struct PartitionCopy {
+    /// The source's offsets that are not passed yet.
+    rest: Range<Offset>,
+    /// The source's offsets to copy, as ranges in the order of their starts. They may overlap. `None`: all.
+    wanted: Option<VecDeque<Range<Offset>>>,
+    /// Number of wanted records that are passed, and so the target's offset for the next one.
+    count: u64,
+    left_out: u64,
+    /// The source's offsets that have to be translated, ascending, and the translations of those that are passed.
+    marks: Vec<Offset>,
+    translations: Vec<Offset>,
+}
+
+impl PartitionCopy {
+    pub fn new(
+        offsets: Range<Offset>,
+        mut wanted: Option<Vec<Range<Offset>>>,
+        marks: BTreeSet<Offset>,
+    ) -> Self {
+        if let Some(ranges) = &mut wanted {
+            ranges.sort_by_key(|range| range.start);
+        }
+        Self {
+            rest: offsets,
+            wanted: wanted.map(VecDeque::from),
+            count: 0,
+            left_out: 0,
+            marks: marks.into_iter().collect(),
+            translations: Vec::new(),
+        }
+    }
+
+    /// Passes the source's next record. Returns its offset in the target, or `None` if it is left out.
+    fn pass(&mut self, offset: Offset) -> Option<Offset> {
+        self.rest.start = offset.next();
+        if let Some(wanted) = &mut self.wanted {
+            while wanted.pop_front_if(|range| range.end <= offset).is_some() {}
+            if wanted.front().is_none_or(|range| offset < range.start) {
+                self.left_out += 1;
+                return None;
+            }
+        }
+
+        let target = Offset(self.count);
+        self.count += 1;
+        while self.marks.get(self.translations.len()).is_some_and(|mark| *mark <= offset) {
+            self.translations.push(target);
+        }
+        Some(target)
+    }
+
+    /// The target's offset of the first copied record from a mark on, or the end of the copy.
+    pub fn translate(&self, mark: Offset) -> Offset {
+        let position = self.marks.partition_point(|known| *known < mark);
+        self.translations.get(position).copied().unwrap_or(Offset(self.count))
+    }
+
+    pub fn left_out(&self) -> u64 {
+        self.left_out
+    }
+}
+
+/// A record of the source, with its place in the target.
+struct Placed<'a> {
+    batch: &'a FetchedBatch,
+    record: FetchedRecord<'a>,
+    target: Offset,
+}
+
+pub struct Transfer<'a> {
+    source: &'a Side<'a>,
+    target: &'a Side<'a>,
+    progress: Progress,
+}
+
+impl<'a> Transfer<'a> {
+    pub fn new(source: &'a Side<'a>, target: &'a Side<'a>, progress: Progress) -> Self {
+        Self { source, target, progress }
+    }
+
+    /// Passes as many records as the target has, and returns their number. Writes nothing.
+    ///
+    /// # Errors
+    /// The last record of a partition in the target is not the one that a copy would have there.
+    pub fn pass_earlier_copy(&mut self, partitions: &mut [PartitionCopy]) -> Result<u64> {
+        let target = self.target;
+        let ends: Vec<Offset> =
+            target.bounds()?.iter().map(|bounds| bounds.committed_end).collect();
+        let end_of = |partition: u32| ends.get(partition as usize).copied().unwrap_or_default();
+        let mut unproved: BTreeSet<u32> =
+            (0..ends.len() as u32).filter(|number| end_of(*number).0 > 0).collect();
+
+        self.read("comparing with the earlier copy", partitions, unproved.clone(), |placed| {
+            if placed.target.next() < end_of(placed.batch.partition) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            if is_stored(target, placed)? {
+                unproved.remove(&placed.batch.partition);
+            }
+            Ok(ControlFlow::Break(()))
+        })?;
+
+        match unproved.first() {
+            None => Ok(ends.iter().map(|end| end.0).sum()),
+            Some(partition) => Err(occupied(format!(
+                "topic {} has records, and the last one of partition {partition} is not from a copy of \
+                 this source; nothing was copied",
+                target.info.name
+            ))),
+        }
+    }
+
+    /// Sends all remaining records, and returns their number.
+    pub fn copy(&mut self, partitions: &mut [PartitionCopy]) -> Result<u64> {
+        let topic = self.target.info.name.as_str();
+        let producer = self.target.session.client.producer();
+        let mut in_flight: VecDeque<(Delivery, Offset)> = VecDeque::new();
+        let mut sent = 0;
+
+        let all = (0..partitions.len() as u32).collect();
+        self.read("copying", partitions, all, |placed| {
+            if in_flight.len() == IN_FLIGHT_MAX {
+                in_flight.pop_front().map_or(Ok(()), confirm)?;
+            }
+            in_flight
+                .push_back((send(&producer, topic, placed).map_err(not_stored)?, placed.target));
+            sent += 1;
+            Ok(ControlFlow::Continue(()))
+        })?;
+
+        in_flight.into_iter().try_for_each(confirm)?;
+        Ok(sent)
+    }
+
+    /// Reads some partitions of the source, each up to its end or until `on_record` breaks.
+    fn read(
+        &mut self,
+        activity: &str,
+        partitions: &mut [PartitionCopy],
+        mut open: BTreeSet<u32>,
+        mut on_record: impl FnMut(&Placed<'_>) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let topic = self.source.info.name.as_str();
+        let mut consumer = self.source.session.client.consumer();
+        open.retain(|number| {
+            partitions.get(*number as usize).is_some_and(|copy| !copy.rest.is_empty())
+        });
+        for (number, copy) in (0..).zip(&*partitions).filter(|(number, _)| open.contains(number)) {
+            consumer.assign(topic, number, Position::Offset(copy.rest.start));
+        }
+
+        let mut shown_at = Instant::now();
+        while !open.is_empty() {
+            let batch = consumer.poll(SILENCE_MAX)?.ok_or_else(silent_source)?;
+            let copy = partitions.get_mut(batch.partition as usize);
+            let Some(copy) = copy.filter(|_| open.contains(&batch.partition)) else { continue };
+
+            if pass_batch(copy, &batch, &mut on_record)?.is_break() {
+                open.remove(&batch.partition);
+                consumer.unassign(topic, batch.partition);
+            }
+            if shown_at.elapsed() >= PROGRESS_INTERVAL {
+                shown_at = Instant::now();
+                self.progress.say(progress_text(activity, partitions));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Breaks at the end of the partition, or when `on_record` does.
+fn pass_batch(
+    copy: &mut PartitionCopy,
+    batch: &FetchedBatch,
+    on_record: &mut impl FnMut(&Placed<'_>) -> Result<ControlFlow<()>>,
+) -> Result<ControlFlow<()>> {
+    let end = copy.rest.end;
+    for record in batch.records().take_while(|record| record.offset < end) {
+        let Some(target) = copy.pass(record.offset) else { continue };
+        if on_record(&Placed { batch, record, target })?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+
+    // Markers, aborted records and compaction leave offsets without a record.
+    copy.rest.start = batch.end_offset.min(end);
+    Ok(if copy.rest.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+}
+
+fn progress_text(activity: &str, partitions: &[PartitionCopy]) -> String {
+    let passed = partitions.iter().map(|copy| copy.count).sum();
+    let left =
+        partitions.iter().map(|copy| copy.rest.end.0.saturating_sub(copy.rest.start.0)).sum();
+    format!(
+        "{activity}: {} done, at most {} left",
+        counted(passed, "record"),
+        counted(left, "record")
+    )
+}
+
+/// Whether the target has this record in its place.
+fn is_stored(target: &Side<'_>, placed: &Placed<'_>) -> Result<bool> {
+    let mut consumer = target.session.client.consumer();
+    consumer.assign(&target.info.name, placed.batch.partition, Position::Offset(placed.target));
+    let batch = match consumer.poll(target.session.timeout) {
+        Err(failure) if matches!(failure.error, corelog::Error::OffsetOutOfRange { .. }) => None,
+        polled => polled?,
+    };
+
+    let Placed { record, .. } = placed;
+    let stored = batch.as_ref().and_then(|batch| batch.records().next());
+    Ok(stored.is_some_and(|stored| {
+        stored.offset == placed.target
+            && stored.timestamp_ms == record.timestamp_ms
+            && (stored.key, stored.value) == (record.key, record.value)
+    }))
+}
+
+fn send(
+    producer: &corelog::Producer,
+    topic: &str,
+    placed: &Placed<'_>,
+) -> Result<Delivery, corelog::Error> {
+    let Placed { batch, record, .. } = placed;
+    let mut headers: Vec<Header<'_>> = record.headers.clone().collect();
+
+    // A job's delay counts from its append, so it would begin again.
+    let delay = headers.iter_mut().find(|header| header.name == DELAY_MS);
+    let due_ms;
+    if let Some(header) = delay
+        && let Some(delay_ms) = millis(header.value)
+    {
+        due_ms = batch.append_time_ms.saturating_add(delay_ms).to_string();
+        *header = Header { name: NOT_BEFORE_MS, value: Some(due_ms.as_bytes()) };
+    }
+
+    let copy = Record::to(topic).partition(batch.partition).headers(&headers);
+    let copy = copy.timestamp_ms(record.timestamp_ms).level(Durability::QuorumDurable);
+    producer.send(&Record { key: record.key, value: record.value, ..copy })
+}
+
+/// Waits for a record, and checks that it has got its offset. All translations rely on that.
+fn confirm((delivery, expected): (Delivery, Offset)) -> Result<()> {
+    let report = delivery.wait().map_err(not_stored)?;
+    if report.offset == Some(expected) {
+        return Ok(());
+    }
+    let message = format!(
+        "another producer writes to topic {}, partition {}, so the copy is mixed with its records",
+        report.topic, report.partition
+    );
+    Err(occupied(message))
+}
+
+fn not_stored(error: corelog::Error) -> Failure {
+    Failure::from(error).about("the copy is incomplete, and the same command continues it")
+}
+
+fn silent_source() -> Failure {
+    Failure::new(Exit::Unreachable, "the source has sent no record for a minute")
+        .fix("run `corelog cluster status` there, and then repeat this command")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_is_translated_to_the_next_copied_record() {
+        let wanted = vec![Offset(14)..Offset(16), Offset(10)..Offset(13), Offset(11)..Offset(12)];
+        let marks = [0, 11, 13, 15, 30].map(Offset);
+        let mut copy = PartitionCopy::new(Offset(10)..Offset(20), Some(wanted), marks.into());
+
+        // The source has no record at offset 11.
+        let targets =
+            [10, 12, 13, 14, 15, 16].map(|offset| copy.pass(Offset(offset)).map(|target| target.0));
+        assert_eq!(targets, [Some(0), Some(1), None, Some(2), Some(3), None]);
+        assert_eq!(marks.map(|mark| copy.translate(mark).0), [0, 1, 2, 3, 4]);
+        assert_eq!(copy.left_out(), 2);
+    }
+}
