@@ -28,15 +28,24 @@ pub fn write(page: &mut Exposition, status: &BucketStatusReply, own: &BucketRepo
 
 fn write_lanes(page: &mut Exposition, lanes: &[LaneUse]) {
     let total = |of: fn(&LaneUse) -> u64| lanes.iter().map(of).sum::<u64>();
-    page.family("bucket_backlog_bytes", "Estimate of the bytes of the led lanes that are not uploaded yet.")
-        .sample(&[], total(|lane| lane.backlog_bytes));
+    page.family(
+        "bucket_backlog_bytes",
+        "Estimate of the bytes of the led lanes that are not uploaded yet.",
+    )
+    .sample(&[], total(|lane| lane.backlog_bytes));
 
-    page.family("bucket_stored_bytes", "Bytes of the led lanes in the bucket, without unused objects.");
+    page.family(
+        "bucket_stored_bytes",
+        "Bytes of the led lanes in the bucket, without unused objects.",
+    );
     page.sample(&[("part", &"history")], total(|lane| lane.history_bytes));
     page.sample(&[("part", &"backup")], total(|lane| lane.backup_bytes));
 
-    page.family("bucket_evicted_partitions", "Led partitions that have records only in the bucket.")
-        .sample(&[], total(|lane| lane.evicted_partitions.into()));
+    page.family(
+        "bucket_evicted_partitions",
+        "Led partitions that have records only in the bucket.",
+    )
+    .sample(&[], total(|lane| lane.evicted_partitions.into()));
 }
 
 fn write_requests(page: &mut Exposition, counts: RequestCounts) {
@@ -46,7 +55,11 @@ fn write_requests(page: &mut Exposition, counts: RequestCounts) {
     }
 
     for (name, help, count) in [
-        ("bucket_failed_requests_total", "Requests that have failed after all retries.", counts.failures),
+        (
+            "bucket_failed_requests_total",
+            "Requests that have failed after all retries.",
+            counts.failures,
+        ),
         ("bucket_deleted_objects_total", "Objects that were deleted.", counts.deleted_objects),
         ("bucket_uploaded_bytes_total", "Bytes sent to the bucket.", counts.put_bytes),
         ("bucket_downloaded_bytes_total", "Bytes read from the bucket.", counts.get_bytes),

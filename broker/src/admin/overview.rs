@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use corelog::access::Operation::Describe;
 use corelog::bucket::BucketStatusReply;
-use corelog_admin::bucket::Bucket;
-use corelog_admin::place::wall_ms;
-use corelog_base::io::time::Wall;
 use corelog::cluster::LaneStatus;
 use corelog::{BrokerId, LaneId};
+use corelog_admin::bucket::Bucket;
 use corelog_admin::cluster::{Health, Lane};
+use corelog_admin::place::wall_ms;
 use corelog_admin::{ErrorKind, results};
+use corelog_base::io::time::Wall;
 use corelog_controller::topic::AUDIT_TOPIC;
 use corelog_controller::view::lane_shard;
 use corelog_driver::monitor::Results;
@@ -137,7 +137,11 @@ pub fn health(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<HealthVie
 }
 
 pub fn bucket_status(results: &Results) -> BucketStatusReply {
-    corelog_health::bucket::status(results.view.state(), results.health.bucket.clone(), Wall(wall_ms()))
+    corelog_health::bucket::status(
+        results.view.state(),
+        results.health.bucket.clone(),
+        Wall(wall_ms()),
+    )
 }
 
 pub fn bucket(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Bucket> {

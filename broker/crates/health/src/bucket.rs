@@ -114,7 +114,7 @@ pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> Buc
         BucketRole::ReadOnly { reason } => (BucketState::ReadOnly, &*record.url, &**reason),
     };
     let (integrity, finding) = match &record.inspections.condition {
-        BucketCondition::Unchecked => (BucketIntegrity::Unchecked, ""),
+        BucketCondition::Unchecked => (BucketIntegrity::Pending, ""),
         BucketCondition::Intact => (BucketIntegrity::Intact, ""),
         BucketCondition::Damaged { finding, .. } => (BucketIntegrity::Damaged, &**finding),
     };

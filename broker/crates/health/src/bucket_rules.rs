@@ -18,6 +18,8 @@ const OLD_POINT_TIME: Nanos = Nanos::from_secs(10);
 /// The newest point is too old after so many intervals, and after a minute at least.
 const POINT_INTERVALS_MAX: u64 = 3;
 const POINT_AGE_MS_MIN: u64 = 60_000;
+/// The part of an inspection's finding that a summary quotes.
+const FINDING_BYTES_MAX: usize = 280;
 
 const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
 
@@ -44,7 +46,9 @@ fn sum(round: &Round<'_>) -> BucketActivity {
     for (broker, report) in round.reports() {
         let mut part = report.bucket.clone().unwrap_or_default();
         // A deposed leader may still report its lane.
-        part.lanes.retain(|used| state.lane(used.lane).is_some_and(|lane| lane.leader_id() == Some(broker)));
+        part.lanes.retain(|used| {
+            state.lane(used.lane).is_some_and(|lane| lane.leader_id() == Some(broker))
+        });
         all.add(part);
     }
 
@@ -72,7 +76,9 @@ fn sum(round: &Round<'_>) -> BucketActivity {
 fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
     let url = &record.url;
     if let BucketCondition::Damaged { finding, .. } = &record.inspections.condition {
-        let summary = format!("the bucket {url} is damaged, so no record leaves the disks: {finding}");
+        let finding = shortened(finding);
+        let summary =
+            format!("the bucket {url} is damaged, so no record leaves the disks: {finding}");
         let advice = "find out who deletes or changes its objects; put them back from their older \
             versions and run `corelog bucket verify`, or give them up with `corelog bucket verify \
             --accept-loss`";
@@ -83,13 +89,24 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
     if let BucketRole::ReadOnly { reason } = &record.role
         && !record.is_detached()
     {
-        let summary = format!("the cluster only reads {url}, and takes no restore points: {reason}");
+        let summary =
+            format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
-            "if this is the cluster that shall go on, run `corelog bucket attach {url} --take-over`; \
-             otherwise stop it, or accept this with `corelog bucket detach`"
+            "if this cluster shall go on, `corelog bucket attach {url}` claims the bucket, or says why \
+             it cannot; otherwise stop this cluster, or accept its state with `corelog bucket detach`"
         );
         round.add(Condition::BucketReadOnly, "", summary, &advice);
     }
+}
+
+/// A summary is also the first line of `cluster status`, and the banner of the console.
+fn shortened(finding: &str) -> String {
+    if finding.len() <= FINDING_BYTES_MAX {
+        return finding.into();
+    }
+    let start = &finding[..finding.floor_char_boundary(FINDING_BYTES_MAX)];
+    let clauses = start.rsplit_once(", ").map_or(start, |(clauses, _)| clauses);
+    format!("{clauses}, and more in `corelog bucket status`")
 }
 
 fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
@@ -105,7 +122,9 @@ fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
             topic.index_of(*partition).unwrap_or(0),
         );
         let advice = match is_defect {
-            true => "run `corelog bucket verify`, which names all lost offsets; readers wait, and skip nothing",
+            true => {
+                "run `corelog bucket verify`, which names the lost objects; readers wait, and skip nothing"
+            }
             false => CHECK_BUCKET,
         };
         activity.read_failure.clone_from(&summary);
@@ -118,21 +137,26 @@ fn check_uploads(round: &mut Round<'_>, activity: &mut BucketActivity) {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.upload_failure.as_ref());
         let Some((lane, cause)) = failure else { continue };
 
-        activity.upload_failure = format!("{} cannot upload lane {lane}: {cause}", round.broker(broker));
+        activity.upload_failure =
+            format!("{} cannot upload lane {lane}: {cause}", round.broker(broker));
         if round.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
             let outlook = activity.seconds_until_full.map_or(String::new(), |seconds| {
                 format!(", and a disk is full in about {}", duration(seconds))
             });
             let backlog = ByteSize(activity.backlog_bytes);
-            let summary = format!("{}; the cluster's backlog is {backlog}{outlook}", activity.upload_failure);
+            let summary =
+                format!("{}; the cluster's backlog is {backlog}{outlook}", activity.upload_failure);
             round.add(Condition::BucketFailing, format!("{broker}/uploads"), summary, CHECK_BUCKET);
         }
     }
 }
 
 fn check_keeper(round: &mut Round<'_>, activity: &mut BucketActivity) {
-    let keeper = round.reports().find_map(|(broker, report)| Some((broker, report.bucket.as_ref()?.keeper.as_ref()?)));
-    let Some((broker, KeeperReport { point_failure, inspection_failure, inspection })) = keeper else {
+    let keeper = round
+        .reports()
+        .find_map(|(broker, report)| Some((broker, report.bucket.as_ref()?.keeper.as_ref()?)));
+    let Some((broker, KeeperReport { point_failure, inspection_failure, inspection })) = keeper
+    else {
         return;
     };
 
@@ -151,7 +175,8 @@ fn check_keeper(round: &mut Round<'_>, activity: &mut BucketActivity) {
 }
 
 fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
-    let age_ms_max = (POINT_INTERVALS_MAX * record.settings.point_interval_ms).max(POINT_AGE_MS_MIN);
+    let age_ms_max =
+        (POINT_INTERVALS_MAX * record.settings.point_interval_ms).max(POINT_AGE_MS_MIN);
     let state = match record.points.newest {
         None if round.holds.has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) => {
             "the cluster has no restore point yet".to_owned()
@@ -159,7 +184,9 @@ fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &Buck
         None => return,
         Some(point) => {
             let age_ms = round.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
-            if age_ms <= age_ms_max || !round.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME) {
+            if age_ms <= age_ms_max
+                || !round.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME)
+            {
                 return;
             }
             format!("the newest restore point is {} old", duration(age_ms / 1_000))
@@ -188,7 +215,10 @@ fn explain_full_disks(round: &mut Round<'_>, record: &BucketRecord, activity: &B
     }
     for ((condition, _), finding) in &mut round.findings {
         if matches!(condition, Condition::DiskFull | Condition::DiskNearlyFull) {
-            finding.advice.insert_str(0, "records cannot leave for the bucket now, so see `corelog bucket status`; or ");
+            finding.advice.insert_str(
+                0,
+                "records cannot leave for the bucket now, so see `corelog bucket status`; or ",
+            );
         }
     }
 }

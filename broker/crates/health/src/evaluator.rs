@@ -18,7 +18,10 @@ use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault, Membership, OutOfSync};
 use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
-use super::{Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules, share_rules};
+use super::{
+    Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules,
+    share_rules,
+};
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);

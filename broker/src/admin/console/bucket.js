@@ -55,7 +55,7 @@ const withBucket = (data) => [
       h("h2", data.url),
       h(`span.badge.${TONES[data.state] ?? "unknown"}`, data.state.replace("_", "-")),
       h("span.muted",
-        `generation ${data.generation} · objects ${data.integrity}`,
+        `generation ${data.generation} · ${data.integrity === "pending" ? "an inspection is due" : `objects ${data.integrity}`}`,
         data.activity?.inspection_percent != null && ` · an inspection is at ${percent(data.activity.inspection_percent)}`)),
     data.state !== "owner" && h("p.sentence", prose(data.summary), "."),
     data.problems.map((problem) => notice(data.integrity === "damaged" ? "critical" : "degraded", problem))),

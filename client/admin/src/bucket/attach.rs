@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use corelog::bucket::{BucketAction, BucketOperate, BucketState, check_bucket_url};
 use corelog::{Admin, CleanupPolicy, ErrorCode, TopicId, TopicInfo};
 
-use super::{Bucket, Wait, wait_until};
+use super::{Bucket, wait_for_claim};
 use crate::units::{Span, bytes, counted, millis};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};
 
@@ -32,6 +32,7 @@ input! {
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
         /// Claim the bucket although another copy of this cluster has it. That copy can only read from then on.
+        /// With an empty bucket, this gives up all records that have left the disks.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,
@@ -61,13 +62,7 @@ impl Operation for AttachBucket {
             ..BucketOperate::attach(&self.url)
         })?;
 
-        let wait = Wait { work: "the attachment", version, time_max: self.wait };
-        let status = wait_until(session, wait, |status| {
-            let is_pending = status.state == BucketState::Attaching;
-            is_pending
-                .then(|| "each broker tests whether it can write, read and delete there".into())
-        })?;
-
+        let status = wait_for_claim(session, version, self.wait)?;
         if status.state != BucketState::Owner {
             let message = format!("{} is not attached: {}", self.url, status.reason);
             return Err(
@@ -114,6 +109,14 @@ impl Change for AttachBucket {
             let text = "If another copy of this cluster writes to the bucket, it stops that, and this \
                         cluster deletes the objects that only that copy needs.";
             preview = preview.loss(None, "objects", text.into());
+        }
+        if self.take_over && !is_owner && status.generation > 0 {
+            let text = format!(
+                "If {} is empty, every record that has left the disks is given up for good: its partition \
+                 is trimmed. Check the URL, and that a directory is mounted.",
+                self.url
+            );
+            preview = preview.loss(None, "records", text);
         }
         if !is_owner {
             preview = preview.note(

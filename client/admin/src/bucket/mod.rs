@@ -103,7 +103,11 @@ impl Operation for VerifyBucket {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         if self.accept_loss {
-            return apply(session, BucketAction::AcceptLoss);
+            let request = BucketOperate::of(BucketAction::AcceptLoss);
+            let status =
+                wait_for_claim(session, session.admin.operate_bucket(request)?, self.wait)?;
+            let is_owner = status.state == BucketState::Owner;
+            return if is_owner { Ok(Bucket::of(&status)) } else { Err(given_up(&status)) };
         }
         let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Verify))?;
 
@@ -144,7 +148,7 @@ impl Change for VerifyBucket {
         }
         let text = format!("These objects are given up, with their records: {}.", status.finding);
         Ok(Preview::default().loss(None, "records", text).note(
-            "Readers stop at a lost record until `corelog topic trim` or the retention has removed it.",
+            "Readers then get an error that names the lost offsets, and queues skip those jobs.",
         ))
     }
 }
@@ -177,6 +181,18 @@ fn apply(session: &Session, action: BucketAction) -> Result<Bucket> {
     let time_max = Some(Span { ms: session.timeout.as_millis() as u64 });
     let status = wait_until(session, Wait { work: "the change", version, time_max }, |_| None)?;
     Ok(Bucket::of(&status))
+}
+
+/// Waits until the cluster has claimed the bucket, or has failed to.
+fn wait_for_claim(
+    session: &Session,
+    version: u64,
+    time_max: Option<Span>,
+) -> Result<BucketStatusReply> {
+    wait_until(session, Wait { work: "the attachment", version, time_max }, |status| {
+        let is_pending = status.state == BucketState::Attaching;
+        is_pending.then(|| "each broker tests whether it can write, read and delete there".into())
+    })
 }
 
 /// Work that an operator has asked for.

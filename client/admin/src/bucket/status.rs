@@ -34,7 +34,7 @@ results! {
         held: bool = status.is_held,
         /// Null until this generation has a restore point.
         newest_point: Option<RestorePoint> = RestorePoint::newest(status),
-        /// `unchecked`, `intact` or `damaged`. Records leave the disks only while the bucket is intact.
+        /// `pending`, `intact` or `damaged`. Records leave the disks only while the bucket is intact.
         integrity: &'static str = status.integrity.name(),
         /// One sentence for each thing that fails now.
         problems: Vec<String> = problems(status),
@@ -111,7 +111,7 @@ impl Bucket {
             ));
             facts.push(("local retention", millis(self.local_retention_ms)));
         }
-        facts.push(("objects", integrity));
+        facts.push(("integrity", integrity));
         facts.extend(self.activity.iter().flat_map(BucketFigures::facts));
         facts
     }
@@ -187,10 +187,12 @@ fn problems(status: &BucketStatusReply) -> Vec<String> {
     }
 
     if let Some(activity) = &status.activity {
-        let BucketActivity {
-            read_failure, upload_failure, point_failure, inspection_failure, ..
-        } = activity;
-        let failures = [read_failure, upload_failure, point_failure, inspection_failure];
+        let mut failures =
+            vec![&activity.read_failure, &activity.upload_failure, &activity.inspection_failure];
+        // A single attempt may be void, and is repeated at once.
+        if status.point_age_ms().is_none_or(|age_ms| age_ms / 2 > status.point_interval_ms) {
+            failures.push(&activity.point_failure);
+        }
         problems.extend(failures.into_iter().filter_map(|failure| unless_empty(failure)));
     }
     problems

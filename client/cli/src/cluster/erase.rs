@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use corelog::bucket::BucketState;
 use corelog::cluster::Operation;
 use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews::erasure;
 use corelog_admin::topic::DeleteTopic;
+use corelog_admin::units::millis;
 use corelog_admin::{Change, Preview};
 use serde_json::json;
 
@@ -91,7 +93,20 @@ impl Cluster<'_> {
 
     /// Orders the erasure, and waits until all replicas are done.
     fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<()> {
-        let status = self.carry_out(erase, patience).map_err(|failure| failure.fix(CONTINUE))?;
+        // A user who may not see the bucket still gets the erasure.
+        let bucket = self.admin.bucket().ok().filter(|bucket| bucket.state == BucketState::Owner);
+        let fix = match bucket {
+            None => CONTINUE.to_owned(),
+            Some(bucket) => {
+                let wait = format!(
+                    "the bucket keeps the bytes until its present restore points have expired, in {} without a hold",
+                    millis(bucket.points_kept_ms)
+                );
+                self.output.progress().say(wait.clone());
+                format!("{wait}; {CONTINUE}")
+            }
+        };
+        let status = self.carry_out(erase, patience).map_err(|failure| failure.fix(fix))?;
 
         let down: Vec<BrokerId> =
             status.brokers.iter().filter(|it| it.is_alive != Some(true)).map(|it| it.id).collect();

@@ -17,7 +17,12 @@ impl Rig {
         let settings = BucketSettings::default();
         rig.change(BucketChange::Attach { url: "s3://b".into(), settings, takes_over: false });
         let attempt = rig.facts.view.version();
-        rig.change(BucketChange::Attached { attempt, generation: 1, founder: ClusterId(1), time: Wall(0) });
+        rig.change(BucketChange::Attached {
+            attempt,
+            generation: 1,
+            founder: ClusterId(1),
+            time: Wall(0),
+        });
 
         let point = StoredPoint { number: 1, time: Wall(0), version: attempt };
         rig.change(BucketChange::PointStored { generation: 1, point });
@@ -61,8 +66,10 @@ fn failing_upload_is_a_finding_after_ten_seconds_and_explains_the_old_point() {
 fn failed_read_names_its_topic_and_offset() {
     let mut rig = Rig::with_bucket();
     let (partition, _) = rig.facts.view.topic("t4").unwrap().partitions().next().unwrap();
-    let failure = FailedRead { partition, offset: Offset(70), cause: "missing".into(), is_defect: true };
-    rig.reports[2].bucket = Some(BucketReport { read_failure: Some(failure), ..BucketReport::default() });
+    let failure =
+        FailedRead { partition, offset: Offset(70), cause: "missing".into(), is_defect: true };
+    rig.reports[2].bucket =
+        Some(BucketReport { read_failure: Some(failure), ..BucketReport::default() });
 
     assert_eq!(rig.after(1), "bucket_failing");
     assert!(rig.summary().contains("topic t4, partition 0, at offset 70"), "{}", rig.summary());
@@ -72,8 +79,10 @@ fn failed_read_names_its_topic_and_offset() {
 fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
     let mut rig = Rig::with_bucket();
     let finding = "a pack of topic t1 is missing".into();
-    let condition = BucketCondition::Damaged { finding, objects: vec![7], is_from_verification: false };
-    let result = InspectionResult { condition, ended_at: Wall(0), verified_at: 0, erased: Vec::new() };
+    let condition =
+        BucketCondition::Damaged { finding, objects: vec![7], is_from_verification: false };
+    let result =
+        InspectionResult { condition, ended_at: Wall(0), verified_at: 0, erased: Vec::new() };
     rig.change(BucketChange::Inspected { generation: 1, result });
 
     assert_eq!(rig.after(1), "bucket_damaged");
@@ -101,7 +110,13 @@ fn lane_that_two_brokers_report_counts_once() {
     let epoch = rig.facts.view.lane(lane).unwrap().epoch;
     rig.apply(&Command::LaneLeader { lane, epoch, broker, position: Default::default() });
 
-    let used = LaneUse { lane, backlog_bytes: 5, history_bytes: 7, backup_bytes: 0, evicted_partitions: 1 };
+    let used = LaneUse {
+        lane,
+        backlog_bytes: 5,
+        history_bytes: 7,
+        backup_bytes: 0,
+        evicted_partitions: 1,
+    };
     for report in &mut rig.reports {
         report.bucket = Some(BucketReport { lanes: vec![used], ..BucketReport::default() });
     }

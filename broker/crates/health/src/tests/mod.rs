@@ -475,6 +475,7 @@ fn reports_of_earlier_releases_decode_without_their_missing_fields() {
     missing.put(&report.out_of_sync);
     corelog_base::codec::write_optional(&mut missing, &report.healing);
     missing.put(&report.busy_lanes);
+    corelog_base::codec::write_optional(&mut missing, &report.bucket);
     let missing_in_0_3 = missing.written_bytes() - header_bytes;
     missing.put(&Activity::default());
     let missing_in_0_2 = missing.written_bytes() - header_bytes;

@@ -51,7 +51,10 @@ pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, R
     let change = match (operate.action, state.bucket()) {
         (BucketAction::Attach, record) => attachment(record, operate)?,
         (_, None) => return Err(NO_BUCKET),
-        (BucketAction::Checkpoint | BucketAction::Verify, Some(record)) if !record.is_owner() => {
+        (
+            BucketAction::Checkpoint | BucketAction::Verify | BucketAction::AcceptLoss,
+            Some(record),
+        ) if !record.is_owner() => {
             return Err(NOT_OWNER);
         }
         (BucketAction::Checkpoint, _) => BucketChange::WantPoint,

@@ -11,9 +11,9 @@ use corelog_base::io::time::{Nanos, Now};
 use corelog_controller::membership::broker_of;
 use corelog_health::activity::ShardTotals;
 use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse, RequestCounts};
-use corelog_history::BucketCounts;
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
+use corelog_history::BucketCounts;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::SlowRequests;
 use corelog_replica::Traffic;
@@ -110,15 +110,18 @@ impl Parts {
 
     fn bucket_report(&self, cx: &Cx<'_>) -> Option<BucketReport> {
         cx.view.state().bucket()?;
-        let BucketCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures } = cx.bucket.counts();
-        let requests = RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures };
+        let BucketCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures } =
+            cx.bucket.counts();
+        let requests =
+            RequestCounts { puts, gets, lists, deleted_objects, put_bytes, get_bytes, failures };
 
         let leading = self.controller.as_ref().filter(|controller| controller.is_leading());
-        let keeper = leading.map(|controller| controller.keeper().status()).map(|status| KeeperReport {
-            point_failure: status.point_failure.as_deref().map(short_cause),
-            inspection_failure: status.inspection_failure.as_deref().map(short_cause),
-            inspection: status.inspection,
-        });
+        let keeper =
+            leading.map(|controller| controller.keeper().status()).map(|status| KeeperReport {
+                point_failure: status.point_failure.as_deref().map(short_cause),
+                inspection_failure: status.inspection_failure.as_deref().map(short_cause),
+                inspection: status.inspection,
+            });
 
         let mut report = BucketReport { requests, keeper, ..BucketReport::default() };
         for lane in self.lanes.iter().filter(|lane| lane.id() != LaneId::METADATA) {
@@ -183,7 +186,8 @@ fn observe_tier(lane: &Lane) -> BucketReport {
         backup_bytes: status.backup_bytes,
         evicted_partitions: status.evicted_partitions,
     };
-    let upload_failure = status.upload_failure.map(|error| (lane.id(), short_cause(&error.to_string())));
+    let upload_failure =
+        status.upload_failure.map(|error| (lane.id(), short_cause(&error.to_string())));
     BucketReport { lanes: vec![used], upload_failure, read_failure, ..BucketReport::default() }
 }
 
