@@ -1,5 +1,6 @@
 //! Real brokers with a directory as their bucket. `testing/system/bucket` does the like with S3.
 
+mod kafka;
 mod restore;
 mod scale;
 

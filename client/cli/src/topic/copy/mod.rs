@@ -18,6 +18,7 @@ use corelog::{
     TopicInfo, TopicSettings,
 };
 use corelog_admin::Session;
+use corelog_admin::topic::Topic;
 use corelog_admin::units::counted;
 use corelog_protocol::message::PROTECTED_CONFIG;
 use records::{PartitionCopy, Transfer};
@@ -47,7 +48,7 @@ pub struct CopyTopic {
     to: Option<String>,
 }
 
-#[derive(Serialize, Default)]
+#[derive(Serialize)]
 struct Copied {
     topic: String,
     /// Records that this run has stored.
@@ -57,6 +58,8 @@ struct Copied {
     finished_jobs_left_out: u64,
     groups: Vec<String>,
     queues: Vec<String>,
+    /// The settings of the copy. A restore may have lifted the retention.
+    settings: Topic,
 }
 
 /// A topic in one of the two clusters.
@@ -112,6 +115,7 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
         finished_jobs_left_out: partitions.iter().map(PartitionCopy::left_out).sum(),
         groups: readers.groups.into_keys().collect(),
         queues: readers.queues.into_iter().map(|queue| queue.name).collect(),
+        settings: Topic::from(&session.admin.describe_topic(name)?),
     };
     output.result(&copied, copied_text)
 }
@@ -130,7 +134,7 @@ fn copied_text(copied: &Copied) -> String {
     if copied.finished_jobs_left_out > 0 {
         text += &format!("; left out {}", counted(copied.finished_jobs_left_out, "finished job"));
     }
-    text
+    format!("{text}\ntopic {} has {}", copied.topic, super::settings_text(&copied.settings))
 }
 
 impl Readers {
