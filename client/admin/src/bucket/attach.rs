@@ -32,7 +32,6 @@ input! {
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
         /// Claim the bucket although another copy of this cluster has it. That copy can only read from then on.
-        /// With an empty bucket, this gives up all records that have left the disks.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,
@@ -109,14 +108,6 @@ impl Change for AttachBucket {
             let text = "If another copy of this cluster writes to the bucket, it stops that, and this \
                         cluster deletes the objects that only that copy needs.";
             preview = preview.loss(None, "objects", text.into());
-        }
-        if self.take_over && !is_owner && status.generation > 0 {
-            let text = format!(
-                "If {} is empty, every record that has left the disks is given up for good: its partition \
-                 is trimmed. Check the URL, and that a directory is mounted.",
-                self.url
-            );
-            preview = preview.loss(None, "records", text);
         }
         if !is_owner {
             preview = preview.note(

@@ -148,7 +148,9 @@ impl Change for VerifyBucket {
         }
         let text = format!("These objects are given up, with their records: {}.", status.finding);
         Ok(Preview::default().loss(None, "records", text).note(
-            "Readers then get an error that names the lost offsets, and queues skip those jobs.",
+            "Readers then get an error that names the lost offsets, and queues skip those jobs. If the \
+             bucket was emptied, all records that have left the disks are trimmed for good: check first \
+             that a directory is mounted, and that the brokers have the right endpoint.",
         ))
     }
 }

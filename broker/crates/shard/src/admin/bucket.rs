@@ -51,6 +51,7 @@ pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, R
     let change = match (operate.action, state.bucket()) {
         (BucketAction::Attach, record) => attachment(record, operate)?,
         (_, None) => return Err(NO_BUCKET),
+        (BucketAction::AcceptLoss, Some(record)) if record.is_emptied() => BucketChange::AcceptLoss,
         (
             BucketAction::Checkpoint | BucketAction::Verify | BucketAction::AcceptLoss,
             Some(record),
