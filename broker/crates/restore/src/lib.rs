@@ -51,7 +51,7 @@ pub struct Request {
     /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// At least 1.
+    /// Data directories of that broker, at least 1. The lanes are dealt out to them in turn.
     pub directory_count: u16,
     pub now: Wall,
     pub seed: u64,
