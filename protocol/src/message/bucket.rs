@@ -27,7 +27,8 @@ pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
     let (scheme, place) = url.split_once("://").ok_or(SCHEMES)?;
     let (host, path) = place.split_once('/').unwrap_or((place, ""));
     // A secret may contain a slash, so its `@` may look like a part of the path.
-    if host.contains(':') || place.contains(['@', '?', '#']) {
+    let has_user = host.contains(':') || (!host.is_empty() && place.contains('@'));
+    if has_user || place.contains(['?', '#']) {
         return Err(CREDENTIALS);
     }
 
@@ -291,7 +292,7 @@ mod tests {
 
     #[test]
     fn url_with_credentials_or_an_unknown_scheme_is_refused() {
-        for url in ["s3://company", "gs://company/corelog/", "az://a/b", "file:///mnt/a"] {
+        for url in ["s3://company", "gs://company/corelog/", "az://a/b", "file:///mnt/a@b/c"] {
             assert_eq!(check_bucket_url(url), Ok(()), "{url}");
         }
 
