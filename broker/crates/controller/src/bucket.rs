@@ -229,10 +229,12 @@ impl BucketRecord {
         self.is_owner() && self.inspections.condition == BucketCondition::Intact
     }
 
-    /// Whether the bucket may still have bytes that this erasure of a lane removes. Only an owner can erase.
+    /// Whether the bucket may still have bytes that this erasure of a lane removes. A read-only bucket keeps them.
     pub fn awaits_erasure(&self, lane: LaneId, number: u64) -> bool {
         let mut erased = self.inspections.erased.iter();
-        self.is_owner() && !erased.any(|(of, last)| *of == lane && *last >= number)
+        self.generation > 0
+            && self.is_in_use()
+            && !erased.any(|(of, last)| *of == lane && *last >= number)
     }
 
     /// Returns the record after a change, or `None` if the change does not fit. `version`: that of the metadata with it.

@@ -46,7 +46,7 @@ impl Probe {
         bucket.put(&format!("{folder}/{broker}"), vec![content]).await
     }
 
-    /// Those of the brokers that have left no marker yet.
+    /// Returns the brokers that have left no marker yet.
     ///
     /// # Errors
     /// The bucket fails.

@@ -19,7 +19,6 @@ fn remote_storage_enable(broker: &Broker) -> String {
         resource_type: 2,
         resource_name: "orders".into(),
         configuration_keys: Some(vec!["remote.storage.enable".into()]),
-        ..Default::default()
     }];
     let request = DescribeConfigsRequest { resources, ..Default::default() };
     let response = ask(broker.kafka_addresses()[0], &request, 4).unwrap();

@@ -166,6 +166,7 @@ impl<T> Engine<T> {
     }
 }
 
+#[allow(clippy::large_enum_variant, reason = "a value lives only while its frame is handled")]
 enum Answer {
     Reply(AdminReply),
     Page {

@@ -60,6 +60,7 @@ pub enum Accepted {
 /// An order to the driver. Orders for one link must be carried out in sequence.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
+#[allow(clippy::large_enum_variant, reason = "drivers match on the answers, and reuse the list")]
 pub enum Effect<T> {
     /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine's first bytes are the preamble that
     /// names it.

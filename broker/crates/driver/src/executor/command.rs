@@ -45,7 +45,7 @@ pub enum Command {
     View(mpsc::SyncSender<Option<Arc<View>>>),
     /// This broker's encoded report, for the other brokers.
     HealthReport(Vec<u8>),
-    HealthEvaluated(HealthReply),
+    HealthEvaluated(Box<HealthReply>),
     DiskQuotasMeasured(Arc<DiskQuotas>),
     SyncMeasured(Arc<OutOfSync>),
     /// Host names of brokers have new addresses.

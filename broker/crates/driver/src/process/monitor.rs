@@ -166,7 +166,7 @@ impl Monitor {
         results.evaluated_at = Some(Instant::now());
         // Sent even if unchanged: a shard refuses to answer with an old result.
         for shard in shards {
-            shard.send(Command::HealthEvaluated(health.clone()));
+            shard.send(Command::HealthEvaluated(Box::new(health.clone())));
             shard.send(Command::DiskQuotasMeasured(Arc::clone(results.evaluator.disk_quotas())));
         }
         shards[0].send(Command::SyncMeasured(Arc::new(results.evaluator.out_of_sync(&facts))));

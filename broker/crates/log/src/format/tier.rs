@@ -42,7 +42,7 @@ pub struct Backup {
     /// Number of the last erasure that it, and the history, have completed. 0: none.
     pub erased: u64,
     pub bytes: u64,
-    /// Its size and the time when it replaced the previous one.
+    /// The backup's size, and the time, when it replaced the previous one.
     pub renewed_bytes: u64,
     pub renewed_at: Wall,
 }

@@ -13,7 +13,7 @@ use crate::format::tier::TierImage;
 use crate::format::transactions::StoredRange;
 use crate::partitions::Partition;
 
-/// What compaction and purges must leave for the bucket.
+/// The tombstones and aborted ranges that the cleaner must leave for the bucket.
 ///
 /// The bucket keeps records that the cleaner removes later. So it must also get the tombstones that delete them, and the
 /// ranges that abort them. Both simply stay a little longer.

@@ -166,7 +166,7 @@ impl Log {
         access.is_some_and(|access| access.bucket.is_read_memory_awaited())
     }
 
-    /// Begins a load, unless it runs already or has to wait for others. Returns false if the offset cannot be loaded now.
+    /// Begins a load, unless it runs already or has to wait for other loads. Returns false if the offset cannot be loaded now.
     fn begin_load(&mut self, now: Monotonic, at: u32, from: Offset, bytes: usize) -> bool {
         let Some(index) = self.bucket_index(now) else { return false };
         let (partition, transactions) =

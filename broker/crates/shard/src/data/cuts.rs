@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::io::time::Nanos;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_history::cut::{CutAddress, CutMessage, CutStep};
 use corelog_protocol::ids::{Epoch, LaneId};
@@ -14,8 +14,8 @@ use crate::lanes::lane::{Lane, LaneState};
 
 /// Longest time for which the journals of transactions are held back.
 const HOLD_MAX: Nanos = Nanos::from_millis(250);
-/// Time without a message after which an attempt is abandoned.
-const SILENCE_MAX: Nanos = Nanos::from_secs(2);
+/// Ticks without a message after which an attempt is abandoned. A pause of the process counts as one.
+const SILENT_TICKS_MAX: u32 = 50;
 
 /// The attempt in which each lane of this shard takes part.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ struct LaneCut {
     step: CutStep,
     /// From `Hold` on: the records in the lane's journals of transactions at that step.
     journal_records: u64,
-    expires_at: Monotonic,
+    silent_ticks: u32,
 }
 
 impl Cuts {
@@ -60,7 +60,7 @@ impl Cuts {
             log.abandon_point();
             self.0.insert(
                 address.lane,
-                LaneCut { attempt, epoch, step, journal_records: 0, expires_at: now },
+                LaneCut { attempt, epoch, step, journal_records: 0, silent_ticks: 0 },
             );
         } else if !is_known {
             return Some(CutMessage::Void);
@@ -71,7 +71,7 @@ impl Cuts {
         if step < cut.step {
             return None;
         }
-        (cut.step, cut.expires_at) = (step, now + SILENCE_MAX);
+        (cut.step, cut.silent_ticks) = (step, 0);
 
         let answer = match step {
             CutStep::Prepare => log
@@ -104,8 +104,9 @@ impl Cuts {
     }
 
     /// Abandons the attempts that their controller has given up.
-    pub fn expire(&mut self, now: Monotonic, lanes: &mut Lanes) {
-        for (lane, _) in self.0.extract_if(.., |_, cut| cut.expires_at <= now) {
+    pub fn on_tick(&mut self, lanes: &mut Lanes) {
+        self.0.values_mut().for_each(|cut| cut.silent_ticks += 1);
+        for (lane, _) in self.0.extract_if(.., |_, cut| cut.silent_ticks > SILENT_TICKS_MAX) {
             if let Some(index) = lanes.index_of(lane) {
                 lanes[index].log_mut().abandon_point();
             }

@@ -53,7 +53,7 @@ impl Parts {
             let is_full = lane.leader().is_some_and(|leader| leader.has_full_follower());
             lane.log_mut().set_follower_full(is_full);
         }
-        self.cuts.expire(cx.now.monotonic, &mut self.lanes);
+        self.cuts.on_tick(&mut self.lanes);
         self.run_keeper(cx);
     }
 

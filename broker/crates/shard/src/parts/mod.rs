@@ -264,7 +264,7 @@ impl Parts {
             Event::DirectoriesAged { age } => cx.config.age = age,
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
-            Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, reply),
+            Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, *reply),
             Event::SyncMeasured { out_of_sync } => self.health.on_sync_measured(out_of_sync),
             Event::DiskQuotasMeasured { quotas } => *cx.disk_quotas = quotas,
             Event::SpaceMeasured { directories } => {

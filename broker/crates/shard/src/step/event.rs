@@ -56,7 +56,7 @@ pub enum Event {
     /// This broker has a new health report for the other brokers. Only for shard 0.
     HealthReported { report: Vec<u8> },
     /// The health evaluation has a new answer for clients.
-    HealthEvaluated { reply: HealthReply },
+    HealthEvaluated { reply: Box<HealthReply> },
     /// The same evaluation has added up the use of the quotas on disk space.
     DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
     /// The same evaluation has found these followers far behind. Only for shard 0.

@@ -258,8 +258,8 @@ impl Cut {
     fn advance(&mut self, run: &mut Run<'_, '_>) -> Option<Result<(), String>> {
         if let Some(lane) = self.void {
             return Some(Err(format!(
-                "lane {lane} has given up: its leader has changed, an upload has failed, or a transaction was decided \
-                 during the cut"
+                "lane {lane} has given up: its leader has changed, an upload has failed, or a transaction \
+                 or the cleaner has changed it during the cut"
             )));
         }
         if self.pending.is_empty() {
