@@ -121,14 +121,17 @@ pub async fn restore(
     let bucket = &bucket.at(&request.url);
     let mut random = Random::new(request.seed);
 
-    // A mistake in the request must not cost the former owner its bucket. So the point is chosen before the claim too.
-    // Only the second choice counts: the former owner deletes no objects once it has seen the claim.
+    // A mistake in the request must not cost the former owner its bucket. Nor must a missing object.
+    // So the point is chosen and checked before the claim too. Only the second choice counts:
+    // the former owner deletes no objects once it has seen the claim.
     let mut chosen = choose(bucket, request).await?;
     let mut generation = None;
     if let Mode::Owner { takes_over } = request.mode {
         if !takes_over && !is_planted(Bug::RestoreBesideLiveCluster) {
             check_owner_is_gone(bucket, &chosen, request.now).await?;
         }
+        check_objects(bucket, request, &chosen).await?;
+
         let claimed = claim_next(bucket, request, &chosen, random.next_u64()).await?;
         output.on_progress(Progress::Claimed { generation: claimed });
         generation = Some(claimed);

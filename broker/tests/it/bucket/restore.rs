@@ -276,6 +276,7 @@ fn restore_names_missing_records_and_is_repeated_after_its_failure() {
         refusal.contains(".pack is missing, with orders/") && refusal.contains("from offset 0"),
         "{refusal}"
     );
+    assert_eq!(files_below(&root.join("bucket")).len(), objects.len() - 1, "it has made a claim");
     let Err(refusal) = Broker::start(small_config(&root.join("new"))) else {
         panic!("it has no data")
     };
