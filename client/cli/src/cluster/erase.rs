@@ -86,6 +86,7 @@ impl Cluster<'_> {
         yes.consent().check(|| Ok(preview))?;
 
         if how.no_wait {
+            self.warn_of_read_only_bucket();
             return self.operate(&erase, how);
         }
         self.erase(&erase, how.patience, &done)
@@ -116,6 +117,22 @@ impl Cluster<'_> {
                 brokers_text(&down)
             ));
         }
+
+        // The cluster may have lost its bucket during the wait.
+        self.warn_of_read_only_bucket();
         self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
+    }
+
+    /// An erasure does not wait for a bucket in which the cluster cannot delete.
+    fn warn_of_read_only_bucket(&self) {
+        let Ok(bucket) = self.admin.bucket() else { return };
+        if bucket.state == BucketState::ReadOnly && bucket.generation > 0 {
+            self.output.warn(format!(
+                "the bucket {} is not erased: it keeps all records that were uploaded, because this \
+                 cluster only reads it. Erase them in the cluster that owns the bucket, or attach it \
+                 again and run `corelog cluster erase`",
+                bucket.url
+            ));
+        }
     }
 }
