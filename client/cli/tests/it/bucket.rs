@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use corelog::Record;
 use serde_json::{Value, json};
 
-use crate::support::{PATIENCE, Single};
+use crate::single::Single;
+use crate::support::PATIENCE;
 
 impl Single {
     fn bucket_path(&self) -> PathBuf {
@@ -105,6 +106,9 @@ fn attach_names_the_topics_that_leave_the_disks_and_puts_their_configs_in_force(
     assert_eq!(broker.json("bucket detach --yes")["state"], "read_only");
     broker.refused("bucket checkpoint", 1, "does not write to a bucket");
     assert_eq!(without_effect(), 2);
+
+    let erased = broker.run("cluster erase --no-wait --yes");
+    assert!(erased.stderr.contains("is not erased"), "{}", erased.stderr);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod cluster;
 mod command_line;
 mod operations;
 mod profiles;
+mod single;
 mod support;
 mod tokens;
 mod topic_copy;

@@ -4,8 +4,6 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use corelog::Client;
-use corelog_broker::Broker;
 use corelog_broker::config::Config;
 use tempfile::TempDir;
 
@@ -24,65 +22,12 @@ pub fn small_broker() -> Option<(TempDir, Config)> {
     Some((directory, config))
 }
 
-fn small_config(directory: &TempDir) -> Config {
+pub fn small_config(directory: &TempDir) -> Config {
     let mut config = Config::embedded(directory.path().join("data"));
     config.shards = 1;
     config.free_bytes_min = 0;
     config.log.segment_bytes = 2 << 20;
     config
-}
-
-/// A small broker that runs, with a client.
-pub struct Single {
-    pub client: Client,
-    pub address: String,
-    _broker: Broker,
-    pub directory: TempDir,
-}
-
-impl Single {
-    /// None, with a message, if the file system has no direct I/O.
-    pub fn start() -> Option<Self> {
-        let (directory, config) = small_broker()?;
-        Some(Self::with(directory, &config))
-    }
-
-    /// Starts a broker of another cluster. It shares this test's turn among the tests with real brokers.
-    pub fn another(&self) -> Self {
-        let directory = tempfile::tempdir_in(self.directory.path()).expect("a directory");
-        let config = small_config(&directory);
-        Self::with(directory, &config)
-    }
-
-    fn with(directory: TempDir, config: &Config) -> Self {
-        let broker = Broker::start(config.clone()).expect("it starts");
-        let address = broker.address().to_string();
-        let client = Client::builder().address(&address).connect().expect("it connects");
-        Self { client, address, _broker: broker, directory }
-    }
-
-    /// Runs a command, whose arguments are separated by spaces.
-    pub fn run(&self, line: &str) -> Ran {
-        let mut command = command(&line.split(' ').collect::<Vec<_>>());
-        command.env("CORELOG_BROKER", &self.address);
-        feed(command, b"")
-    }
-
-    /// Runs a command that must succeed, and returns its JSON.
-    pub fn json(&self, line: &str) -> serde_json::Value {
-        let ran = self.run(&format!("{line} --json"));
-        assert_eq!(ran.code, Some(0), "{line}: {}{}", ran.stdout, ran.stderr);
-        serde_json::from_str(&ran.stdout).expect("JSON")
-    }
-
-    /// Checks that a command fails with this exit code and message. Returns all that it has printed.
-    pub fn refused(&self, line: &str, code: i32, message: &str) -> String {
-        let ran = self.run(line);
-        let printed = ran.stdout + &ran.stderr;
-        assert_eq!(ran.code, Some(code), "{line}: {printed}");
-        assert!(printed.contains(message), "{line}: {printed}");
-        printed
-    }
 }
 
 pub fn command(arguments: &[&str]) -> Command {

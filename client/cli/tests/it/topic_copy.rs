@@ -6,7 +6,7 @@ use corelog::transaction::TransactionalConfig;
 use corelog::{Header, Offset, Position, Record};
 use serde_json::json;
 
-use crate::support::Single;
+use crate::single::Single;
 
 /// Partition, timestamp, key, value, and the header `trace`.
 type Stored = (u32, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<String>);
@@ -81,7 +81,8 @@ fn copy_has_the_committed_records_and_a_second_run_adds_only_the_missing_ones() 
     admin.reset_group("billing", &plan.unwrap()).unwrap();
 
     let copy = format!("topic copy orders --from {}", source.address);
-    assert_eq!(target.json(&copy)["records"], 27);
+    let copied = target.json(&copy);
+    assert_eq!([&copied["records"], &copied["groups"]], [&json!(27), &json!(["billing"])]);
     assert_eq!(target.records("orders"), source.records("orders"));
     assert_eq!(target.committed("billing"), [10, 11]);
     assert_eq!(target.json("topic describe orders")["configs"]["max.message.bytes"], "50000");
@@ -94,6 +95,11 @@ fn copy_has_the_committed_records_and_a_second_run_adds_only_the_missing_ones() 
     assert_eq!([&again["records_found"], &again["records"]], [27, 10]);
     assert_eq!(target.records("orders"), source.records("orders"));
     assert_eq!(target.committed("billing"), [12, 15]);
+    assert_eq!(again["groups"], json!([]));
+    assert_eq!(
+        again["group_offsets_skipped"][1],
+        json!({ "group": "billing", "partition": 1, "kept": 15, "skipped": 11 })
+    );
     assert_eq!(target.json("topic describe orders")["protected"], true);
 }
 
@@ -109,6 +115,9 @@ fn topic_with_other_records_is_left_unchanged() {
     let copy = format!("topic copy orders --from {}", source.address);
     target.refused(&copy, 5, "the last one of partition 1 is not from a copy");
     assert_eq!(target.records("orders").len(), 1);
+
+    target.json("topic create latest --partitions 2 --policy compact");
+    target.refused(&format!("{copy} --to latest"), 5, "exists with the policy compact");
 
     target.json(&format!("{copy} --to orders-old"));
     assert_eq!(target.records("orders-old"), source.records("orders"));

@@ -9,8 +9,10 @@ mod records;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::Args;
+use corelog::engine::PartitionOffsets;
 use corelog::group::ResetTo;
 use corelog::queue::{QueueConfig, QueueSettings, QueueStart};
 use corelog::{
@@ -27,12 +29,17 @@ use serde::Serialize;
 use crate::context::{Context, load_profile};
 use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::Runner;
+use crate::output::Progress;
+
+/// Longest wait for the source's open transactions. A restore finishes them within moments of its start.
+const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Copy a topic from another cluster into this one, for example from `corelogd restore --read-only`.
 ///
 /// Committed records keep their partitions, keys, headers and timestamps. Offsets are new, and those of groups are
 /// translated. Queues are copied without their finished jobs. After an interruption, the same command continues.
-/// No producer may write to the new topic meanwhile.
+/// Stop the producers, consumers and workers of the new topic first: a group keeps an offset that it has there already.
 #[derive(Args, Debug)]
 pub struct CopyTopic {
     /// Name of the topic in the other cluster.
@@ -46,6 +53,9 @@ pub struct CopyTopic {
     /// Name of the copy. Default: the same name. The topic must be missing, empty, or an unfinished copy.
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
+    /// Leave out the records that the other cluster cannot read, instead of stopping at the first one.
+    #[arg(long)]
+    skip_lost: bool,
 }
 
 #[derive(Serialize)]
@@ -56,10 +66,25 @@ struct Copied {
     /// Records that an earlier run has stored.
     records_found: u64,
     finished_jobs_left_out: u64,
+    /// Offsets of the source that `--skip-lost` has passed over.
+    lost_offsets: u64,
+    /// Groups that have all their offsets of the source now.
     groups: Vec<String>,
+    group_offsets_skipped: Vec<SkippedOffset>,
     queues: Vec<String>,
     /// The settings of the copy. A restore may have lifted the retention.
     settings: Topic,
+}
+
+/// An offset of a group that is not copied, because the group has another one in the target.
+#[derive(Serialize)]
+struct SkippedOffset {
+    group: String,
+    partition: u32,
+    /// The group's offset in the target.
+    kept: u64,
+    /// The translation of its offset in the source.
+    skipped: u64,
 }
 
 /// A topic in one of the two clusters.
@@ -92,28 +117,40 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
     let described = source_session.admin.describe_topic(&command.topic);
     let info = described.map_err(of_topic(&command.topic)).map_err(in_source)?;
     let source = Side { session: &source_session, info };
-    let readers = Readers::of(&source).map_err(in_source)?;
+
+    // The transactions come first, since they also commit offsets and finish jobs.
+    let bounds = source.stable_bounds(output.progress()).map_err(in_source)?;
+    let mut readers = Readers::of(&source).map_err(in_source)?;
 
     let session = context.session()?;
     let name = command.to.as_deref().unwrap_or(&command.topic);
     let target =
         Side { session: &session, info: create_target(&session.admin, name, &source.info)? };
 
-    let mut partitions = plan_partitions(&source, &readers).map_err(in_source)?;
-    let mut transfer = Transfer::new(&source, &target, output.progress());
+    let mut partitions = plan_partitions(&source.info, bounds, &readers);
+    let mut transfer = Transfer::new(&source, &target, command.skip_lost, output.progress());
     let records_found = transfer.pass_earlier_copy(&mut partitions)?;
     let records = transfer.copy(&mut partitions)?;
 
     copy_queues(&target, &readers.queues, &partitions)?;
     set_late_configs(&target, &source.info)?;
-    copy_groups(&target, &readers, &partitions)?;
+    let skipped = copy_groups(&target, &readers, &partitions)?;
+    for SkippedOffset { group, partition, kept, skipped } in &skipped {
+        output.warn(format!(
+            "group {group} keeps its offset {kept} in partition {partition}; to give it the source's: \
+             `corelog group reset {group} {name} --partition {partition} --to offset:{skipped}`"
+        ));
+        readers.groups.remove(group);
+    }
 
     let copied = Copied {
         topic: name.into(),
         records,
         records_found,
         finished_jobs_left_out: partitions.iter().map(PartitionCopy::left_out).sum(),
+        lost_offsets: partitions.iter().map(PartitionCopy::lost).sum(),
         groups: readers.groups.into_keys().collect(),
+        group_offsets_skipped: skipped,
         queues: readers.queues.into_iter().map(|queue| queue.name).collect(),
         settings: Topic::from(&session.admin.describe_topic(name)?),
     };
@@ -133,6 +170,13 @@ fn copied_text(copied: &Copied) -> String {
     }
     if copied.finished_jobs_left_out > 0 {
         text += &format!("; left out {}", counted(copied.finished_jobs_left_out, "finished job"));
+    }
+    if copied.lost_offsets > 0 {
+        text += &format!("; skipped {}", counted(copied.lost_offsets, "lost offset"));
+    }
+    if !copied.group_offsets_skipped.is_empty() {
+        let skipped = copied.group_offsets_skipped.len() as u64;
+        text += &format!("; did not copy {}", counted(skipped, "group offset"));
     }
     format!("{text}\ntopic {} has {}", copied.topic, super::settings_text(&copied.settings))
 }
@@ -189,6 +233,14 @@ fn create_target(admin: &Admin, name: &str, source: &TopicInfo) -> Result<TopicI
             "topic {name} exists with {own}, and the source has {partitions}"
         )));
     }
+
+    // Another policy would remove records that the source keeps.
+    let (own, policy) = (target.settings.cleanup.policy, source.settings.cleanup.policy);
+    if own != policy {
+        return Err(occupied(format!(
+            "topic {name} exists with the policy {own}, and the source has {policy}"
+        )));
+    }
     Ok(target)
 }
 
@@ -211,12 +263,16 @@ fn set_late_configs(target: &Side<'_>, source: &TopicInfo) -> Result<()> {
     Ok(())
 }
 
-fn plan_partitions(source: &Side<'_>, readers: &Readers) -> Result<Vec<PartitionCopy>> {
+fn plan_partitions(
+    source: &TopicInfo,
+    bounds: Vec<PartitionOffsets>,
+    readers: &Readers,
+) -> Vec<PartitionCopy> {
     // Under other policies, consumers may want the records that all queues have finished.
     let drops_finished =
-        source.info.settings.cleanup.policy == CleanupPolicy::Queue && !readers.queues.is_empty();
+        source.settings.cleanup.policy == CleanupPolicy::Queue && !readers.queues.is_empty();
 
-    let plan = |(partition, bounds): (u32, corelog::engine::PartitionOffsets)| {
+    let plan = |(partition, bounds): (u32, PartitionOffsets)| {
         let queues =
             readers.queues.iter().filter_map(|queue| queue.unfinished.get(partition as usize));
         let committed =
@@ -230,14 +286,40 @@ fn plan_partitions(source: &Side<'_>, readers: &Readers) -> Result<Vec<Partition
             committed.chain(edges).collect(),
         )
     };
-    Ok((0..).zip(source.bounds()?).map(plan).collect())
+    (0..).zip(bounds).map(plan).collect()
 }
 
 impl Side<'_> {
-    fn bounds(&self) -> Result<Vec<corelog::engine::PartitionOffsets>> {
+    fn bounds(&self) -> Result<Vec<PartitionOffsets>> {
         let partitions: Vec<u32> = (0..self.info.settings.partitions).collect();
         let bounds = self.session.admin.offsets_of(&self.info.name, &partitions, Position::End);
         bounds.map_err(of_topic(&self.info.name))
+    }
+
+    /// Returns the bounds once the transactions that are open now have ended. They hide all later records.
+    fn stable_bounds(&self, mut progress: Progress) -> Result<Vec<PartitionOffsets>> {
+        let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
+        let mut bounds = self.bounds()?;
+        let ends: Vec<Offset> = bounds.iter().map(|bounds| bounds.committed_end).collect();
+
+        while let Some(partition) =
+            bounds.iter().zip(&ends).position(|(bounds, end)| bounds.stable_end < *end)
+        {
+            let place = format!("topic {}, partition {partition}", self.info.name);
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "a transaction in {place} is still open after a minute, and hides the later \
+                     records; nothing was copied"
+                );
+                return Err(Failure::new(Exit::Refused, message)
+                    .fix("find it with `corelog transaction list` there, and repeat this command when it has ended"));
+            }
+
+            progress.say(format!("waiting for an open transaction in {place}"));
+            std::thread::sleep(TRANSACTION_POLL_INTERVAL);
+            bounds = self.bounds()?;
+        }
+        Ok(bounds)
     }
 }
 
@@ -275,8 +357,14 @@ fn copy_queues(
 }
 
 /// Sets the offsets that the groups lack in the target. One that exists is from an earlier run, or from later work.
-fn copy_groups(target: &Side<'_>, readers: &Readers, partitions: &[PartitionCopy]) -> Result<()> {
+/// Returns those that exist and differ from the source's.
+fn copy_groups(
+    target: &Side<'_>,
+    readers: &Readers,
+    partitions: &[PartitionCopy],
+) -> Result<Vec<SkippedOffset>> {
     let (admin, topic) = (&target.session.admin, target.info.name.as_str());
+    let mut skipped = Vec::new();
     for (group, offsets) in &readers.groups {
         let mut plan = admin.plan_reset(group, topic, ResetTo::Position(Position::Beginning))?;
         plan.retain_mut(|reset| {
@@ -287,6 +375,14 @@ fn copy_groups(target: &Side<'_>, readers: &Readers, partitions: &[PartitionCopy
                 return false;
             };
             reset.to = partition.translate(*offset);
+            if let Some(kept) = reset.from.filter(|kept| *kept != reset.to) {
+                skipped.push(SkippedOffset {
+                    group: group.clone(),
+                    partition: number,
+                    kept: kept.0,
+                    skipped: reset.to.0,
+                });
+            }
             reset.from.is_none()
         });
 
@@ -296,5 +392,5 @@ fn copy_groups(target: &Side<'_>, readers: &Readers, partitions: &[PartitionCopy
                 .fix("stop the group's members, and repeat the command")
         })?;
     }
-    Ok(())
+    Ok(skipped)
 }

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use corelog::queue::headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 use corelog::{
-    Delivery, Durability, FetchedBatch, FetchedRecord, Header, Offset, Position, Record,
+    ConsumeError, Delivery, Durability, Error, FetchedBatch, FetchedRecord, Header, Offset,
+    Position, Record,
 };
 use corelog_admin::units::counted;
 
@@ -29,6 +30,8 @@ pub struct PartitionCopy {
     /// Number of wanted records that are passed, and so the target's offset for the next one.
     count: u64,
     left_out: u64,
+    /// Number of offsets that were passed because the source cannot read them.
+    lost: u64,
     /// The source's offsets that have to be translated, ascending, and the translations of those that are passed.
     marks: Vec<Offset>,
     translations: Vec<Offset>,
@@ -48,6 +51,7 @@ impl PartitionCopy {
             wanted: wanted.map(VecDeque::from),
             count: 0,
             left_out: 0,
+            lost: 0,
             marks: marks.into_iter().collect(),
             translations: Vec::new(),
         }
@@ -72,6 +76,13 @@ impl PartitionCopy {
         Some(target)
     }
 
+    /// Passes the unreadable offsets below `end`, and at least one.
+    fn pass_lost(&mut self, end: Offset) {
+        let end = end.max(self.rest.start.next()).min(self.rest.end);
+        self.lost += end.0.saturating_sub(self.rest.start.0);
+        self.rest.start = end;
+    }
+
     /// The target's offset of the first copied record from a mark on, or the end of the copy.
     pub fn translate(&self, mark: Offset) -> Offset {
         let position = self.marks.partition_point(|known| *known < mark);
@@ -80,6 +91,10 @@ impl PartitionCopy {
 
     pub fn left_out(&self) -> u64 {
         self.left_out
+    }
+
+    pub fn lost(&self) -> u64 {
+        self.lost
     }
 }
 
@@ -93,12 +108,18 @@ struct Placed<'a> {
 pub struct Transfer<'a> {
     source: &'a Side<'a>,
     target: &'a Side<'a>,
+    skips_lost: bool,
     progress: Progress,
 }
 
 impl<'a> Transfer<'a> {
-    pub fn new(source: &'a Side<'a>, target: &'a Side<'a>, progress: Progress) -> Self {
-        Self { source, target, progress }
+    pub fn new(
+        source: &'a Side<'a>,
+        target: &'a Side<'a>,
+        skips_lost: bool,
+        progress: Progress,
+    ) -> Self {
+        Self { source, target, skips_lost, progress }
     }
 
     /// Passes as many records as the target has, and returns their number. Writes nothing.
@@ -174,7 +195,23 @@ impl<'a> Transfer<'a> {
 
         let mut shown_at = Instant::now();
         while !open.is_empty() {
-            let batch = consumer.poll(SILENCE_MAX)?.ok_or_else(silent_source)?;
+            let batch = match consumer.poll(SILENCE_MAX) {
+                Ok(batch) => batch.ok_or_else(silent_source)?,
+                Err(failure) => {
+                    let number = failure.partition;
+                    let end = self.end_of_lost(failure)?;
+                    let Some(copy) = partitions.get_mut(number as usize) else { continue };
+
+                    copy.pass_lost(end);
+                    if copy.rest.is_empty() {
+                        open.remove(&number);
+                        consumer.unassign(topic, number);
+                    } else {
+                        consumer.seek(topic, number, Position::Offset(copy.rest.start));
+                    }
+                    continue;
+                }
+            };
             let copy = partitions.get_mut(batch.partition as usize);
             let Some(copy) = copy.filter(|_| open.contains(&batch.partition)) else { continue };
 
@@ -188,6 +225,20 @@ impl<'a> Transfer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the offset at which the copy goes on after a failed read, if it may.
+    fn end_of_lost(&mut self, failure: ConsumeError) -> Result<Offset> {
+        let (Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. }) = failure.error else {
+            return Err(failure.into());
+        };
+        if !self.skips_lost {
+            return Err(Failure::from(failure)
+                .about("the source")
+                .fix("to copy the other records, repeat the command with --skip-lost"));
+        }
+        self.progress.say(format!("skipping lost records of {failure}"));
+        Ok(end)
     }
 }
 
@@ -226,7 +277,7 @@ fn is_stored(target: &Side<'_>, placed: &Placed<'_>) -> Result<bool> {
     let mut consumer = target.session.client.consumer();
     consumer.assign(&target.info.name, placed.batch.partition, Position::Offset(placed.target));
     let batch = match consumer.poll(target.session.timeout) {
-        Err(failure) if matches!(failure.error, corelog::Error::OffsetOutOfRange { .. }) => None,
+        Err(failure) if matches!(failure.error, Error::OffsetOutOfRange { .. }) => None,
         polled => polled?,
     };
 
@@ -239,13 +290,9 @@ fn is_stored(target: &Side<'_>, placed: &Placed<'_>) -> Result<bool> {
     }))
 }
 
-fn send(
-    producer: &corelog::Producer,
-    topic: &str,
-    placed: &Placed<'_>,
-) -> Result<Delivery, corelog::Error> {
+fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Result<Delivery, Error> {
     let Placed { batch, record, .. } = placed;
-    let mut headers: Vec<Header<'_>> = record.headers.clone().collect();
+    let mut headers: Vec<Header<'_>> = record.headers.collect();
 
     // A job's delay counts from its append, so it would begin again.
     let delay = headers.iter_mut().find(|header| header.name == DELAY_MS);
@@ -275,7 +322,7 @@ fn confirm((delivery, expected): (Delivery, Offset)) -> Result<()> {
     Err(occupied(message))
 }
 
-fn not_stored(error: corelog::Error) -> Failure {
+fn not_stored(error: Error) -> Failure {
     Failure::from(error).about("the copy is incomplete, and the same command continues it")
 }
 
@@ -300,5 +347,17 @@ mod tests {
         assert_eq!(targets, [Some(0), Some(1), None, Some(2), Some(3), None]);
         assert_eq!(marks.map(|mark| copy.translate(mark).0), [0, 1, 2, 3, 4]);
         assert_eq!(copy.left_out(), 2);
+    }
+
+    #[test]
+    fn lost_offsets_are_counted_up_to_the_end_and_leave_no_gap_in_the_target() {
+        let mut copy = PartitionCopy::new(Offset(0)..Offset(10), None, [Offset(3)].into());
+        copy.pass(Offset(0));
+        copy.pass_lost(Offset(5));
+        assert_eq!(copy.pass(Offset(5)), Some(Offset(1)));
+
+        copy.pass_lost(Offset(20));
+        assert!(copy.rest.is_empty());
+        assert_eq!((copy.lost(), copy.translate(Offset(3))), (8, Offset(1)));
     }
 }
