@@ -214,15 +214,12 @@ impl World {
         for header in
             commits.bucket.batches_of(partition).take_while(|header| header.base_offset < end)
         {
-            // Compacted partitions are compared by key, below.
-            let is_needed = header.next_offset() > found.log_start
-                && (policy == CleanupPolicy::Delete
-                    || !policy.compacts() && !commits.expired.is_dead(header));
+            // Compacted partitions are compared by key, below. In the others only aborted records and finished jobs may go.
+            let mut offsets = header.base_offset.max(found.log_start).0..header.next_offset().0;
+            let is_needed = !policy.compacts() && !offsets.all(|offset| commits.expired.may_be_compacted(partition, offset));
+
             match restored.next_if(|restored| restored.base_offset == header.base_offset) {
-                Some(restored)
-                    if self.checks.disks.original_id(restored)
-                        != self.checks.disks.original_id(header) =>
-                {
+                Some(restored) if !is_copy_of(restored, header, policy) => {
                     return Err(format!("{restored:?} stands for {header:?}"));
                 }
                 None if is_needed => return Err(format!("{header:?} is missing")),
@@ -239,6 +236,13 @@ impl World {
             None => Ok(()),
         }
     }
+}
+
+/// The restored broker's cleaner may have removed records from a batch, unless the policy is `delete`.
+fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, policy: CleanupPolicy) -> bool {
+    let EntryHeader { body_len, body_crc, .. } = *original;
+    let is_thinned = policy != CleanupPolicy::Delete && restored.body_len < body_len;
+    restored == original || is_thinned && EntryHeader { body_len, body_crc, ..*restored } == *original
 }
 
 /// Reads a whole partition, as a reader of committed records.
