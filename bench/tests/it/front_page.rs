@@ -190,6 +190,7 @@ fn facts() -> Vec<String> {
         found(".ci/targets", "(x86-64 Linux)"),
         found(".ci/targets", "(64-bit ARM Linux)"),
         found("broker/testing/system/container", r"kcat -b (\S+)"),
+        found("broker/crates/bucket/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
         found("bench/beside-kafka", r"(Java \d+)"),
         found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),

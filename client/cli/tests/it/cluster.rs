@@ -265,10 +265,12 @@ fn balance_names_two_hot_partitions_that_share_a_lane() {
         let until = Instant::now() + PATIENCE;
         let printed = loop {
             host.wait_for(|status| status["health"]["uneven_load"].is_string());
-            let printed = host.ok(&["cluster", "balance"]);
-            if printed.contains("share lane") || Instant::now() >= until {
-                break printed;
+            // After a change of leaders the command asks to try again, since a lane's load is not known yet.
+            let ran = host.run(&["cluster", "balance"]);
+            if ran.code == Some(0) && ran.stdout.contains("share lane") {
+                break ran.stdout;
             }
+            assert!(Instant::now() < until, "{}{}", ran.stdout, ran.stderr);
         };
         is_over.store(true, Ordering::Relaxed);
         assert!(printed.contains("hot/0") && !printed.contains("balanced"), "{printed}");

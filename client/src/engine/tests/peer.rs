@@ -44,6 +44,7 @@ pub struct BrokerEnd {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a test has few of these")]
 pub enum Report {
     Delivered { partition: u32, base: Option<u64>, tokens: Vec<u64> },
     Failed { error: Error, tokens: Vec<u64> },

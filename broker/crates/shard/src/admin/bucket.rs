@@ -34,11 +34,6 @@ const BAD_SETTINGS: Refusal = invalid(
 const NOT_DAMAGED: Refusal =
     invalid("no loss is known: `corelog bucket verify` looks for missing and corrupt objects");
 
-/// The refusal of a change that has passed the checks here, and no longer fits when it is applied.
-pub(crate) const CHANGED_MEANWHILE: Refusal = invalid(
-    "the state of the bucket has just changed: see `corelog bucket status`, and repeat the command",
-);
-
 const fn invalid(message: &'static str) -> Refusal {
     Refusal::new(ErrorCode::InvalidConfig, message)
 }

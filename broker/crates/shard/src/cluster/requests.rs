@@ -20,9 +20,14 @@ use corelog_protocol::message::{
 use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
-use crate::admin::bucket::CHANGED_MEANWHILE;
 use crate::lanes::Lanes;
 use crate::step::loan::Places;
+
+/// The refusal of a change of the bucket that has passed its first check, and no longer fits when it is applied.
+const BUCKET_HAS_CHANGED: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the state of the bucket has just changed: see `corelog bucket status`, and repeat the command",
+);
 
 const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum compaction lag is below the minimum, or \
     the policy compact has a retention (use compact,delete)";
@@ -134,7 +139,7 @@ impl Decision {
             Outcome::Applied if subject == Subject::Bucket => {
                 AdminAnswer::BucketOperate(BucketOperateReply { version })
             }
-            Outcome::Invalid if subject == Subject::Bucket => return Err(CHANGED_MEANWHILE),
+            Outcome::Invalid if subject == Subject::Bucket => return Err(BUCKET_HAS_CHANGED),
             Outcome::CheckPassed => operated(Ok(0)),
             Outcome::PreconditionFailed(precondition) => operated(Err(precondition)),
             other => match refusal_of_outcome(other) {

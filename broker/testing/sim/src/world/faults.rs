@@ -83,15 +83,7 @@ impl World {
                 let ways = Self::ways_between(broker, others, CutWay::Both, false);
                 self.cut(ways, length);
             }
-            FaultKind::Reset { broker, share } => {
-                for stream in 0..self.streams.len() {
-                    let state = &self.streams[stream];
-                    let has = state.ends.iter().any(|end| end.host == broker);
-                    if has && !state.is_over() && self.random.chance(share, 100) {
-                        self.reset_stream(stream);
-                    }
-                }
-            }
+            FaultKind::Reset { broker, share } => self.reset_some_streams(broker, share),
             FaultKind::HalfOpen(ways) => {
                 self.checks.deliveries.on_silent_death(self.now);
                 self.some_clients(|stream| stream.faults.silence(ways));
@@ -107,6 +99,17 @@ impl World {
                 if millis.abs() < 8 * 24 * 3_600_000 {
                     self.wall_slack_ms += millis.abs();
                 }
+            }
+        }
+    }
+
+    /// Ends each connection of the broker with this chance in a hundred.
+    fn reset_some_streams(&mut self, broker: usize, share: u64) {
+        for stream in 0..self.streams.len() {
+            let state = &self.streams[stream];
+            let has = state.ends.iter().any(|end| end.host == broker);
+            if has && !state.is_over() && self.random.chance(share, 100) {
+                self.reset_stream(stream);
             }
         }
     }

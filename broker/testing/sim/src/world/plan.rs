@@ -176,7 +176,7 @@ pub enum FaultKind {
     SwapDisk {
         broker: usize,
     },
-    /// A step of [`super::backups`].
+    /// A step of `world/backups.rs`.
     Backup {
         broker: usize,
         step: BackupStep,

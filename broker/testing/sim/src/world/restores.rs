@@ -216,7 +216,8 @@ impl World {
         {
             // Compacted partitions are compared by key, below. In the others only aborted records and finished jobs may go.
             let mut offsets = header.base_offset.max(found.log_start).0..header.next_offset().0;
-            let is_needed = !policy.compacts() && !offsets.all(|offset| commits.expired.may_be_compacted(partition, offset));
+            let is_needed = !policy.compacts()
+                && !offsets.all(|offset| commits.expired.may_be_compacted(partition, offset));
 
             match restored.next_if(|restored| restored.base_offset == header.base_offset) {
                 Some(restored) if !is_copy_of(restored, header, policy) => {
@@ -242,7 +243,8 @@ impl World {
 fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, policy: CleanupPolicy) -> bool {
     let EntryHeader { body_len, body_crc, .. } = *original;
     let is_thinned = policy != CleanupPolicy::Delete && restored.body_len < body_len;
-    restored == original || is_thinned && EntryHeader { body_len, body_crc, ..*restored } == *original
+    restored == original
+        || is_thinned && EntryHeader { body_len, body_crc, ..*restored } == *original
 }
 
 /// Reads a whole partition, as a reader of committed records.

@@ -1,8 +1,14 @@
 //! The bucket keeps values that the cleaner removes later. No deleted key may come back from there (I30).
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_log::format::checkpoint;
+use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
+use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{BucketAction, TopicSettings};
+use corelog_sim::restore::{request, restore_files};
+use corelog_sim::scene::Files;
 
 use super::reading::evicted;
 use super::scene::{Scene, attachment};
@@ -31,6 +37,17 @@ fn has_value(scene: &mut Scene, partition: PartitionId, key: &str) -> bool {
         .iter()
         .rfind(|value| value.split('=').next() == Some(key))
         .is_some_and(|value| value != key)
+}
+
+/// For each lane checkpoint that compacts the partition: the offset below which its tombstones may go.
+fn removable_tombstones(files: &Files, partition: PartitionId) -> Vec<u64> {
+    let commits =
+        files.values().flat_map(|file| (0..file.len()).step_by(BLOCK_BYTES).map(|at| &file[at..]));
+    let all = commits
+        .flat_map(|commit| Entries::new(&commit[COMMIT_HEADER_BYTES..]).map_while(Result::ok));
+    let checkpoints = all.filter(|(header, _)| header.kind == EntryKind::LaneCheckpoint);
+    let images = checkpoints.map(|(_, body)| checkpoint::decode(body).unwrap());
+    images.filter_map(|image| Some(image.upkeep.compaction(partition)?.tombstone_end)).collect()
 }
 
 fn clean(scene: &mut Scene, partition: PartitionId) {
@@ -77,7 +94,11 @@ pub fn restored_tombstone_outlives_the_value_that_the_backup_has_brought_back() 
     clean(&mut scene, partition);
     assert_eq!(scene.values(partition), ["other=kept"]);
 
+    // A large backup has the value and the tombstone in different segments, which are cleaned at different times.
     scene.checkpoint();
+    let (files, _) = restore_files(&scene.bucket(), &request(scene.wall())).unwrap();
+    assert_eq!(removable_tombstones(&files, partition), [0]);
+
     let mut restored = scene.drill();
     for _ in 0..3 {
         assert!(!has_value(&mut restored, partition, "k"));

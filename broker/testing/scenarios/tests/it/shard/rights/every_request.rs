@@ -176,6 +176,22 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
             sample!(GroupDescribe { group: queue }, &[(Describe, Group, group)])
         }
         FrameKind::GroupList => sample!(GroupList::default(), &[]),
+        _ => return native_queue_sample(kind, Names { topic, partition, group }),
+    })
+}
+
+fn native_queue_sample(
+    kind: FrameKind,
+    Names { topic, partition, group }: Names,
+) -> Option<Sample> {
+    use native::*;
+    macro_rules! sample {
+        ($request:expr, $needs:expr) => {
+            native_bytes(kind, Encoder::new().encode(&$request, 1).to_vec(), $needs)
+        };
+    }
+    let (member, queue) = ([(Read, Group, group), (Read, Topic, topic)], group.to_owned());
+    Some(match kind {
         FrameKind::QueueFetch => sample!(with!(QueueFetch { partition, queue }), &member),
         FrameKind::QueueWatch => sample!(with!(QueueWatch { partition, queue }), &member),
         FrameKind::QueueConfigure => {
