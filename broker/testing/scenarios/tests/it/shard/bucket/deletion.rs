@@ -1,9 +1,11 @@
 //! Inspections and sweeps. The bucket has the only copy of old records (I28).
 
+use corelog_base::io::bucket::BucketOrder;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::bucket::BucketCondition;
 use corelog_protocol::message::{BucketAction, BucketOperate, Operate, Operation, TopicDelete};
 use corelog_restore::{Mode, PointChoice, Request};
+use corelog_sim::bucket::unavailable;
 use corelog_sim::restore::{request, restore};
 
 use super::reading::evicted;
@@ -177,7 +179,8 @@ fn one_sweep_removes_the_orphans_of_fifty_kills() {
         scene.produce(partition, &format!("record {kill:02}"));
         // The leader stores its pack, and is killed before it has a root.
         scene.set_bucket_fault(|order| {
-            order.name().ends_with(".root").then(|| corelog_sim::bucket::unavailable(order))
+            let is_root = matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".root"));
+            is_root.then(|| unavailable(order))
         });
         scene.operate(BucketAction::Checkpoint);
         let leader = scene.leader(partition);
