@@ -196,7 +196,7 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
 
-            // As for Amazon's own tools, an operator who names an endpoint without TLS means it.
+            // An `http://` endpoint allows requests without TLS, as in Amazon's own tools.
             let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
             let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
             if endpoint.is_some_and(|url| url.starts_with("http://")) {

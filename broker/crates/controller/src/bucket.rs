@@ -112,7 +112,7 @@ pub enum BucketCondition {
     },
 }
 
-/// A change of the record. An operator asks for the first six, and the controller proposes the others.
+/// A change of the record. An operator asks for `Attach` to `AcceptLoss`. The controller proposes the remaining ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketChange {
     /// For the owner's present URL, this only changes the settings.

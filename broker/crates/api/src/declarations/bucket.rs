@@ -8,7 +8,7 @@ use super::{AdminRoute, Cost, Freshness};
 use crate::{ChangeDescription, Refusal};
 
 declare!(BucketStatus {
-    // Its failures and findings name topics.
+    // The reply's failures and findings name topics.
     rights: |_, check| check.all_names(),
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
@@ -21,7 +21,7 @@ declare!(BucketOperate {
     rights: |operate, check| {
         check.cluster(AlterConfigs)?;
         match operate.action {
-            // A bucket gets all records and verifiers. So its choice needs the right that can grant all others.
+            // A bucket gets all records and verifiers. So choosing one needs Alter, which can grant every other right.
             BucketAction::Attach | BucketAction::Detach | BucketAction::AcceptLoss => {
                 check.cluster(Alter)
             }

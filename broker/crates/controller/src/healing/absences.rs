@@ -15,7 +15,7 @@ pub(super) struct Absences {
     disks: BTreeMap<(BrokerId, u16), Monotonic>,
     /// An operator wants the brokers replaced that were absent at this time, however many they are.
     accepted_at: Option<Monotonic>,
-    /// Since when this broker has had no link to another one. Also kept while it is no leader.
+    /// The time at which this broker lost its link to each other broker. Also kept while this broker does not lead.
     link_lost_at: BTreeMap<BrokerId, Monotonic>,
 }
 

@@ -203,7 +203,7 @@ fn finish(
         directory_count: request.directory_count,
         age: 1,
         number: STANDALONE,
-        // Without a key, the broker would serve the records to anybody.
+        // A secured cluster must get a key again, or the broker would serve its records without a login.
         is_secured: restored.metadata.access().is_initialized(),
         files_cluster: request.cluster,
         generation: 1,

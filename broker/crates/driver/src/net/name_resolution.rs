@@ -19,7 +19,7 @@ use crate::process::periodic_thread::PeriodicThread;
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Replaces that interval during the start, and for `STARTING_TIME` after it.
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
-/// For so long after a start, name servers may still lack the addresses of new containers, or have the former ones.
+/// Time after a start in which name servers may still lack the addresses of new containers, or have the former ones.
 const STARTING_TIME: Duration = Duration::from_secs(60);
 /// A start that waits for a name logs that once in so many attempts.
 const ATTEMPTS_PER_WARNING: u64 = 30;

@@ -16,7 +16,7 @@ use crate::step::message::ShardMessage;
 
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;
-/// Looks for expired records in the segments for each look in the bucket, which costs requests.
+/// Intervals of retention between two searches for expired records in the bucket. Each search costs requests.
 const UPKEEP_TICKS: u64 = 60;
 
 /// The bucket, as the view lets the lanes use it. `None` until the cluster has claimed one.

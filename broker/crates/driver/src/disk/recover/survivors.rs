@@ -76,7 +76,7 @@ impl Survivors {
         self.0.iter()
     }
 
-    /// Refuses to repeat a recovery with fewer brokers than it began with. The others would wait for these in vain.
+    /// Refuses to repeat a recovery with fewer brokers than it began with. The recovered brokers would wait for the missing ones for ever.
     pub(super) fn check_none_is_left_out(&self) -> Result<(), ConfigError> {
         for Survivor { holder, inspection, .. } in &self.0 {
             let planned = inspection.metadata().brokers().count();
