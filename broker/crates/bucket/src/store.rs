@@ -45,7 +45,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Reads the environment and the system's certificates, so it blocks. Sends no request. An error is a cause.
+    /// Reads the environment and the system's certificates, so it blocks. Sends no request.
+    /// The error is a text for the `cause` of a [`BucketError`].
     pub fn open(url: &str, data_directories: &[PathBuf]) -> Result<Self, Box<str>> {
         let location = Location::parse(url).map_err(|error| error.to_string())?;
         location.check_apart_from(data_directories).map_err(|error| error.to_string())?;

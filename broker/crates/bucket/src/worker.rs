@@ -24,7 +24,7 @@ const THREAD_NAME: &str = "corelog-bucket";
 pub struct Worker {
     data_directories: Arc<[PathBuf]>,
     on_start: Arc<dyn Fn() + Send + Sync>,
-    /// The callers bound their orders, and the memory of these.
+    /// `None` until the thread starts. Unbounded, since the callers limit the number and the size of their orders.
     queue: Mutex<Option<UnboundedSender<Submitted>>>,
 }
 

@@ -151,7 +151,7 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
         return true;
     }
     let Some(progress) = failover.progress(lane, now) else { return false };
-    // The former incarnation was silent by then, so it has acknowledged nothing above.
+    // The former incarnation was silent at the leader's previous report, so it has acknowledged nothing above `needed`.
     let Some(needed) = failover.earlier_end(lane.id) else { return false };
 
     let has_caught_up = |replica: &&LaneReplica| {

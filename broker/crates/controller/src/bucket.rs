@@ -26,7 +26,8 @@ pub struct BucketRecord {
     pub role: BucketRole,
     /// The generation that this cluster, or the one that it was made from, has claimed last. 0: none.
     pub generation: u64,
-    /// Names the bucket's first claim. Only a bucket with this founder has the objects that the lanes name.
+    /// Random id from the bucket's first claim, and not the id of a cluster. Only a bucket with this founder has the
+    /// objects that the lanes name.
     pub founder: ClusterId,
     pub points: Points,
     /// No restore point expires and no object is deleted.
@@ -115,7 +116,7 @@ pub enum BucketCondition {
 /// A change of the record. An operator asks for `Attach` to `AcceptLoss`. The controller proposes the remaining ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketChange {
-    /// For the owner's present URL, this only changes the settings.
+    /// Begins an attachment. If the cluster already owns the bucket at this URL, only the settings change.
     Attach {
         url: Box<str>,
         settings: BucketSettings,
@@ -127,7 +128,7 @@ pub enum BucketChange {
     },
     WantPoint,
     WantVerification,
-    /// Goes on without the objects that the last inspection has missed.
+    /// Goes on without the objects that the last inspection has found missing or damaged.
     AcceptLoss,
     Attached {
         attempt: u64,

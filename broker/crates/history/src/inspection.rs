@@ -52,7 +52,7 @@ pub struct Progress {
     pub verified_bytes: u64,
 }
 
-/// The values that an inspection and its owner exchange while it runs.
+/// The values that an inspection and its caller exchange while it runs.
 #[derive(Debug, Default)]
 pub struct Controls {
     pub progress: Cell<Progress>,
@@ -234,7 +234,7 @@ impl Inspection {
         Ok(newest == self.generation || is_planted(Bug::SweepIgnoresClaim))
     }
 
-    /// Returns false if the owner has forbidden deletions before all objects were gone.
+    /// Deletes objects while [`Controls::may_delete`] holds. Returns false if it no longer does.
     async fn delete(&self, names: impl Iterator<Item = String>) -> Result<bool, BucketError> {
         let mut names = names.map(String::into_boxed_str).peekable();
         while self.controls.may_delete.get() && names.peek().is_some() {
@@ -260,7 +260,7 @@ impl<'a> Survey<'a> {
         })
     }
 
-    /// Checks the objects of a lane's point that no point before it has reached.
+    /// Checks the objects of a lane's point. Skips the catalogs and packs that an earlier call has reached.
     async fn visit_lane(&mut self, lane: &LanePoint) -> Result<(), BucketError> {
         let (bucket, folder) = (&self.inspection.bucket, self.folder);
         self.reached.extend([lane.state.id, lane.root.id]);
@@ -358,7 +358,7 @@ impl<'a> Survey<'a> {
         Ok(None)
     }
 
-    /// As [`Self::note`], for an object that lists others.
+    /// As [`Self::note`], for a root or a catalog. If one is unreadable, nothing in this folder is swept.
     fn note_index<T>(
         &mut self,
         object: ObjectId,

@@ -37,7 +37,7 @@ pub struct Extent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
     pub append_time: Wall,
-    /// As the producers have set it.
+    /// The highest record timestamp, which the producers set.
     pub timestamp: Wall,
 }
 

@@ -46,7 +46,7 @@ pub struct LanePoint {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListedPoint {
     pub id: PointId,
-    /// By the bucket's clock.
+    /// Time at which the point's object was written, by the bucket's clock. Copying the bucket changes it.
     pub written_at: Wall,
 }
 

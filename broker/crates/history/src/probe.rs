@@ -1,4 +1,5 @@
-//! Before a bucket is attached, each broker proves that it can use it, and leaves a marker: `probes/<attempt>/<broker>`.
+//! Before a bucket is attached, each broker proves that it can use it, and leaves a marker:
+//! `probes/<cluster>-<attempt>/<broker>`.
 //! The controller waits until it sees the markers of all brokers. So they all have the same bucket.
 
 use bytes::Bytes;

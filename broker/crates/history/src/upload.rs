@@ -52,8 +52,8 @@ impl Upload {
     /// Reads the previous root.
     ///
     /// # Errors
-    /// Also if the bucket lacks the cluster's claim. This broker then sees another bucket than the others, such as a
-    /// directory that is not mounted, and no root may list its packs.
+    /// The root is unreadable, or the bucket lacks the cluster's claim. Without the claim, this broker sees a different
+    /// bucket than the other brokers, such as a directory that is not mounted. No root may then list its packs.
     pub async fn load_root(
         &self,
         root: Option<ObjectRef>,

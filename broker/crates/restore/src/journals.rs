@@ -43,7 +43,7 @@ pub struct Journals<'a> {
     partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
     now: Wall,
     stored: Ledger,
-    /// The homes in the lane that is being copied.
+    /// The replayed coordinator of each journal partition in the lane that is being copied.
     groups: BTreeMap<PartitionId, group::Coordinator>,
     transactions: BTreeMap<PartitionId, transaction::Coordinator>,
     unreadable: Option<PartitionId>,

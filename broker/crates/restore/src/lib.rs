@@ -46,7 +46,8 @@ pub struct Request {
     /// The point must have this topic. Its retention is lifted, so that no record expires before it is copied.
     pub topic: Option<String>,
     pub mode: Mode,
-    /// Goes on although objects of the history are missing.
+    /// Goes on although objects of the history are missing. A missing state, root or needed object of the backup still
+    /// fails the restore, after its claim.
     pub accepts_loss: bool,
     /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
     pub cluster: ClusterId,
@@ -99,7 +100,7 @@ pub enum Progress {
 pub struct Restored {
     pub point: PointId,
     pub time: Wall,
-    /// For the broker's first start, as after `corelogd recover`.
+    /// The metadata for the broker's first start, as `corelogd recover` leaves it.
     pub metadata: State,
     /// The partitions at the point. One that is left out is empty.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,

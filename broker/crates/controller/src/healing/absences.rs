@@ -136,14 +136,15 @@ impl Absences {
 
     /// Whether a third of the brokers, and at least two, have vanished within `window`.
     ///
-    /// An absent broker without replicas has been healed already, and counts on neither side.
+    /// An absent broker without replicas has been healed already. It counts neither as vanished nor in the total.
     pub fn are_too_many(&self, status: &ClusterStatusReply, window: Nanos) -> bool {
         let counts = |broker: &&BrokerStatus| {
             self.of_broker(broker.id).is_none()
                 || status.lanes.iter().any(|lane| lane.replica(broker.id).is_some())
         };
         let brokers: Vec<&BrokerStatus> = status.brokers.iter().filter(counts).collect();
-        // For a new leader all absences start with its election. Its lost links tell the earlier deaths apart.
+        // A new controller leader dates all absences from its election, so separate deaths would look simultaneous.
+        // The times at which it lost the links tell them apart.
         let vanished_at = |broker: &&BrokerStatus| {
             let start = self.of_broker(broker.id)?;
             let is_accepted = self.accepted_at.is_some_and(|accepted| start <= accepted);

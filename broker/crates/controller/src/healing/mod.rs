@@ -28,7 +28,8 @@ use crate::membership::Facts;
 use crate::raft::MemberChange;
 
 const CHECK_EVERY: Nanos = Nanos::from_secs(1);
-/// An absent voter keeps its vote for so long, since a restart is shorter. A broker that is back for so long has recovered.
+/// Longer than a restart. After this time an absent broker loses its vote, and the copies to it are canceled.
+/// A broker that is back for so long has recovered.
 const VOTE_PATIENCE: Nanos = Nanos::from_secs(30);
 /// A step that was canceled or dropped is repeated after this time. Each attempt may pause its lane.
 const RETRY_AFTER: Nanos = Nanos::from_secs(30);
@@ -102,7 +103,7 @@ impl Healer {
         now >= self.next_check
     }
 
-    /// The result of the last check. It knows nothing of a pause.
+    /// The result of the last check. The healer does not know whether an operator has paused it.
     pub fn status(&self) -> HealingStatus {
         self.status
     }
@@ -192,6 +193,7 @@ impl Healer {
                 || is_on_dead_disk(status, new)
                 || absence.is_some_and(|at| now >= at + patience)
         };
+        // A reassignment to the present replicas cancels the running one.
         let cancellation = |lane: &LaneStatus| Operation::Replace {
             lane: lane.lane,
             replicas: lane.replicas.iter().map(|replica| replica.broker).collect(),
@@ -204,7 +206,7 @@ impl Healer {
             .collect()
     }
 
-    /// A delay, but at most this part of `replace_after`. So a short `replace_after` keeps the order of all delays.
+    /// Caps a delay at `replace_after / parts`, so that a short `replace_after` keeps the order of all delays.
     fn scaled(&self, delay: Nanos, parts: u64) -> Nanos {
         delay.min(Nanos(self.replace_after.0 / parts))
     }
@@ -223,7 +225,7 @@ impl Healer {
         if changes.longest_ended >= self.replace_after {
             self.steady_at = now + self.replace_after;
         }
-        // Such a copy belongs to an operator's command or to a repair, which may have further steps.
+        // Outside a share, a running copy belongs to an operator's command or to a repair. Further steps may follow.
         if !self.is_sharing && status.lanes.iter().any(is_being_copied) {
             self.on_disturbance(now);
         }

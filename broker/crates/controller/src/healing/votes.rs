@@ -14,6 +14,7 @@ use corelog_protocol::ids::BrokerId;
 use crate::membership::{Facts, broker_of, is_majority_alive, member_id};
 use crate::raft::{MemberChange, ReplicaId};
 
+/// Returns the change that demotes a dead voter, or else one that spreads the voters over the racks.
 /// `has_lasted`: the broker has been present for a while, so that a vote may move there for the sake of the racks.
 pub(super) fn next_change(
     facts: &Facts<'_>,

@@ -19,7 +19,7 @@ use crate::partitions::Partition;
 /// ranges that abort them. Both simply stay a little longer.
 #[derive(Clone, Copy, Debug)]
 pub struct BucketNeeds<'a> {
-    /// As of the next lane checkpoint.
+    /// The bucket's contents, as the next lane checkpoint will list them.
     image: Option<&'a TierImage>,
     may_write: bool,
     /// An upload has read batches that `image` does not list yet.
@@ -72,7 +72,7 @@ impl Log {
         let mut image = uploader.proposed().or(self.tail.upkeep.tier.as_ref()).cloned()?;
 
         // An upload in progress has a copy of the image, which would take the local starts back.
-        // One that has failed may have missed the root.
+        // An upload that has found an object missing or damaged casts doubt on the root. Neither case allows eviction.
         let is_root_in_doubt =
             uploader.failure().is_some_and(|error| error.kind != BucketErrorKind::Unavailable);
         let access = self

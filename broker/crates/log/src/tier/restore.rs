@@ -298,7 +298,7 @@ impl LaneRestore {
             IndexLocation::Memory,
         );
 
-        // Without a footer, which may be too large, a start walks the segment.
+        // A footer that is too large is left out. The broker then scans the segment when it starts.
         let footer = footer_blocks(memory, &sealed, true)
             .map(|(trailer, slot, len)| (trailer.image_position, slot, len));
         let commits: VecDeque<_> = std::mem::take(&mut output.ready);

@@ -26,7 +26,8 @@ use crate::{LaneRead, ReadId};
 /// Size of a read, and of one that has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;
 const HURRIED_READ_BYTES: u32 = 1 << 20;
-/// A scan ends after so many packs, or after reading as many bytes. That bounds its index, and the wait of other lanes.
+/// A scan ends after so many packs, or after reading twice their bytes, unless it is for a cut.
+/// That bounds its index, and the wait of other lanes.
 const PACKS_MAX: usize = 16;
 /// A batch counts as old, and its upload is limited in speed, once it has this age in ms.
 const OLD_MS: i64 = 15 * 60_000;
@@ -267,8 +268,9 @@ impl Scan {
         self.allowed_at = self.allowed_at.max(cx.io.now.monotonic) + pause;
     }
 
-    /// A replica waits for the repair: eviction would remove the intact copies too. A lane with one copy has none, and
-    /// goes on behind the entry. Readers of the bucket then find its offsets lost, as they do on the disk.
+    /// A replicated lane waits for the entry's repair: eviction would remove the intact copies too.
+    /// A lane with one copy gets no repair, and skips the entry when a second scan fails there.
+    /// Readers of the bucket then find its offsets lost, as they do on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
         if cx.common.config.replicated || self.suspect < Some(lsn) {
             self.wait = Wait::Unreadable(lsn);

@@ -354,7 +354,7 @@ impl Chunk {
         let mut bytes = 0;
         let mut next = offset;
         for (header, entry) in batches.skip_while(|(header, _)| header.next_offset() <= offset) {
-            // As on the disk, only the cleaner leaves jumps below the compaction point.
+            // Offsets that are missing below the compaction point were compacted. Above it they are lost.
             let lost_end = if header.base_offset > next.max(compacted_end) {
                 Some(header.base_offset)
             } else {

@@ -376,7 +376,8 @@ impl Log {
             Point::None | Point::Preparing | Point::Stored(_) => {}
         }
 
-        // The erasure's deleted batches lie below its start. A cut may upload them, so they are passed first.
+        // The batches that an erasure deletes lie below its `start_lsn`, and a later cut might upload them.
+        // So an ordinary upload, which skips them, first moves `uploaded_end` beyond them.
         let erasure = self.erasure_state().filter(|erasure| erasure.number > image.backup.erased);
         let lacks_sealed = self.segments.active_first_lsn() > Some(image.uploaded_end);
         let is_extension_due = self.upload_backlog_bytes(image.uploaded_end)
@@ -389,10 +390,12 @@ impl Log {
 
         let is_backup_valid =
             image.backup.generation == generation || is_planted(Bug::PointAfterDrop);
+        // A renewal or a repack would hold up the cut. Only a backup of another generation must be renewed first.
         if matches!(uploader.point, Point::Preparing) && is_backup_valid {
             return None;
         }
 
+        // An erasure first repacks the history, and then renews the backup. That renewal records it as complete.
         let is_repacked =
             |number| uploader.erasure == Some(HistoryErasure { number, is_done: true });
         let erased = erasure.map(|erasure| erasure.number).filter(|number| is_repacked(*number));

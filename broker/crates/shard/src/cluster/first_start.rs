@@ -106,7 +106,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Shard 0 of another broker has accepted a link, and said how it sees this one. True if the group has to work.
+    /// Shard 0 of another broker has accepted a link, and said how it sees this one.
+    /// Returns the result of [`Self::found_if_due`].
     pub fn on_relation(&mut self, cx: &mut Cx<'_>, from: BrokerId, relation: PeerRelation) -> bool {
         self.controller.claims.0.remove(&from);
         self.controller.on_link_up(from);
@@ -117,7 +118,8 @@ impl ControllerHandler<'_> {
         self.found_if_due(cx)
     }
 
-    /// Starts a new cluster if no broker has objected in time. True if the group has to work.
+    /// Starts a new cluster once all founders have agreed and `founding_delay` has passed.
+    /// Returns true if it has: the caller must then process the work of the metadata's Raft group.
     pub fn found_if_due(&mut self, cx: &mut Cx<'_>) -> bool {
         let all_agree = self.controller.first_start.as_ref().is_some_and(FirstStart::is_agreed);
         let has_waited = self.controller.time() >= Monotonic(0) + cx.config.founding_delay;

@@ -15,7 +15,7 @@ use crate::config::ConfigError;
 /// Partitions that the report names for each lane.
 const NAMES_MAX: usize = 20;
 
-/// `Display` says what the new cluster keeps and what it lacks.
+/// The new cluster's members, its metadata, and the place of each lane. `Display` reports the losses to the operator.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// In the order of the old numbers. The new ones count from 1.
@@ -119,7 +119,7 @@ impl Plan {
         writeln!(f, "Each lane keeps its newest intact copy. The brokers delete the other ones.")
     }
 
-    /// Returns whether every lane is whole.
+    /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is whole.
     fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
         let mut is_whole = true;
         for Choice { lane, copy, .. } in &self.choices {

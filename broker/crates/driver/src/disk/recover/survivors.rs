@@ -27,7 +27,7 @@ pub(super) struct Survivor {
     pub paths: Vec<PathBuf>,
     /// The directory with the metadata.
     pub holder: PathBuf,
-    /// Has only the named directories in use.
+    /// The broker's newest identity, with `in_use` reduced to the directories that the operator has named.
     pub identity: Identity,
     pub survey: Survey,
     inspection: Inspection,
@@ -96,7 +96,7 @@ impl Survivors {
         self.0.iter().find(|survivor| survivor.survey.incarnation == survey.incarnation)
     }
 
-    /// Gives each survivor its survey among those that the other hosts have too.
+    /// Replaces each survivor's survey by the equal one that all hosts share. The new cluster's id needs its nonce.
     pub(super) fn adopt(&mut self, surveys: &[Survey]) -> Result<(), StartError> {
         for survivor in &mut self.0 {
             let own = surveys.iter().find(|survey| survey.has_same_findings(&survivor.survey));

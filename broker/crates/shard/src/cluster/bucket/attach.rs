@@ -64,7 +64,7 @@ impl OwnProbe {
             *self = Self::None;
             return;
         };
-        // A starting broker passes through the attempts of the past.
+        // A starting broker replays old metadata, and must not probe for attempts that have ended.
         if !run.cx.is_view_caught_up() {
             return;
         }
@@ -212,6 +212,7 @@ impl Claimant {
         };
         let last_own_point =
             PointId { generation: record.generation, number: record.points.number };
+        // A copy of this cluster has the same id. It shows in a restore point that this cluster has not numbered.
         let is_last_writer = newest.owner == *cluster
             && (newest.founder == record.founder
                 || !has_claimed

@@ -35,7 +35,7 @@ enum Stage {
     Waiting,
     /// `verified_at`: see [`InspectionResult`].
     Running { job: Job<Result<Report, BucketError>>, controls: Rc<Controls>, verified_at: u64 },
-    /// The record has the result once it has this time.
+    /// The result is proposed until the record's `ended_at` equals this time.
     Recording(Wall, Proposal),
 }
 

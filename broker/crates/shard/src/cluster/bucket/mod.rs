@@ -76,7 +76,7 @@ struct Run<'a, 'b> {
     orders: &'a mut KeeperOrders,
 }
 
-/// A change that is proposed again and again.
+/// A change that is proposed every [`REPROPOSE`] until the record shows it, since a proposal may be lost.
 #[derive(Debug)]
 struct Proposal {
     change: BucketChange,
@@ -100,7 +100,7 @@ impl Controller {
         orders
     }
 
-    /// Takes the answer of a lane's leader. The keeper has to run.
+    /// Takes the answer of a lane's leader. It has an effect only at the next [`Self::run_keeper`].
     pub fn on_cut_answer(&mut self, address: &CutAddress, message: CutMessage) {
         if let Duty::Owning(owning) = &mut self.keeper.duty {
             owning.points.on_answer(address, message);

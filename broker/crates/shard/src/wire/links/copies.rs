@@ -1,7 +1,8 @@
 //! Keeps a copy of a broker's disks from taking the place of that broker.
 //!
-//! The ages tell an old copy from its original. A fresh copy looks like a restart, with one difference: the registered
-//! process still holds its link. So a new process is refused until that link ends, or the metadata registers it.
+//! An old copy has a lower `age` than the metadata has recorded. A fresh copy looks like a restart, with one
+//! difference: the registered process still holds its link. So a new process is refused until that link ends, or the
+//! metadata registers it.
 //!
 //! The link of a host that has lost power ends within seconds. A process that is refused for longer is a copy. It gives
 //! up, since it would otherwise get in at the next restart of its original. So does an empty disk under the number of a
