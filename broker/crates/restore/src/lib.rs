@@ -47,7 +47,7 @@ pub struct Request {
     pub topic: Option<String>,
     pub mode: Mode,
     /// Goes on although objects of the history are missing. A missing state, root or needed object of the backup still
-    /// fails the restore, after its claim.
+    /// fails the restore, before its claim.
     pub accepts_loss: bool,
     /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
     pub cluster: ClusterId,
@@ -75,6 +75,15 @@ pub trait Output {
     fn write(&mut self, directory: DirectoryId, file: RestoredFile) -> Result<(), String>;
 
     fn on_progress(&mut self, _progress: Progress) {}
+}
+
+/// Stores nothing.
+struct Trial;
+
+impl Output for Trial {
+    fn write(&mut self, _: DirectoryId, _: RestoredFile) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,17 +140,33 @@ pub async fn restore(
         if !takes_over && !is_planted(Bug::RestoreBesideLiveCluster) {
             check_owner_is_gone(bucket, &chosen, request.now).await?;
         }
-        check_objects(bucket, request, &chosen).await?;
+        // Only a trial shows whether the restore needs one of the objects whose loss is accepted.
+        let defects = check_objects(bucket, request, &chosen).await?;
+        if !defects.is_empty() {
+            copy_point(bucket, request, &chosen, None, &mut random, &mut Trial).await?;
+        }
 
         let claimed = claim_next(bucket, request, &chosen, random.next_u64()).await?;
         output.on_progress(Progress::Claimed { generation: claimed });
         generation = Some(claimed);
         chosen = choose(bucket, request).await?;
     }
+    copy_point(bucket, request, &chosen, generation, &mut random, output).await
+}
+
+/// `generation`: that of the new cluster's claim, if it has one.
+async fn copy_point(
+    bucket: &Bucket,
+    request: &Request,
+    chosen: &Chosen,
+    generation: Option<u64>,
+    random: &mut Random,
+    output: &mut impl Output,
+) -> Result<Restored, RestoreError> {
     let (point, time) = (chosen.point.id, chosen.point.time);
     output.on_progress(Progress::Chosen { point, time });
 
-    let defects = check_objects(bucket, request, &chosen).await?;
+    let defects = check_objects(bucket, request, chosen).await?;
 
     // A group's offsets may lie in any lane, so all ends must be known before the first journal is mended.
     let target = RestoreTarget { cluster: request.cluster, incarnation: request.incarnation, time };

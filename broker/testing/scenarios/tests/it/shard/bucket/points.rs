@@ -10,7 +10,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     BucketAction, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
 };
-use corelog_restore::{PointChoice, Request, RestoreError};
+use corelog_restore::{Mode, PointChoice, Request, RestoreError};
 use corelog_sim::restore::request;
 
 use super::reading::evicted;
@@ -178,6 +178,21 @@ pub fn restore_refuses_a_point_that_lacks_an_object_and_names_its_records() {
         Some(RestoreError::Defects { list, .. }) => assert!(list.contains("is missing"), "{list}"),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn restore_that_accepts_losses_claims_nothing_if_it_lacks_a_pack_of_the_backup() {
+    let mut scene = Scene::with_bucket();
+    scene.configure("cleanup.policy", "compact");
+    scene.produce(scene.partitions[1], "key=the only value");
+    scene.checkpoint();
+    scene.bucket().tamper(&scene.objects_with("the only value")[0], None);
+
+    let mode = Mode::Owner { takes_over: true };
+    let request = Request { mode, accepts_loss: true, ..request(scene.wall()) };
+    let error = scene.restore(&scene.bucket(), &request).err();
+    assert!(matches!(error, Some(RestoreError::Bucket(_))), "{error:?}");
+    assert_eq!(scene.bucket().names("claims/").len(), 1);
 }
 
 #[test]
