@@ -17,8 +17,9 @@ use crate::{
 
 /// Tables that one call looks at, besides the oldest ones. An erasure looks at all.
 const TABLES_MAX: usize = 8;
-/// Bytes that are read and checked in one step, unless a single extent is larger.
-const STEP_BYTES: u32 = 1 << 20;
+/// Bytes that are requested together, and then visited in one step, unless a single extent is larger.
+/// With 30 ms for a request, that bounds a repack, a verification and a restore at 140 MB/s.
+const STEP_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Repacked {
