@@ -48,8 +48,6 @@ pub struct Defect {
 pub struct Progress {
     pub lanes_done: u32,
     pub lane_count: u32,
-    /// Bytes of the packs that were read and found intact.
-    pub verified_bytes: u64,
 }
 
 /// The values that an inspection and its caller exchange while it runs.
@@ -312,11 +310,9 @@ impl<'a> Survey<'a> {
                 Ok(()) => pack.read_all(bucket, folder, &extents, drop).await,
                 Err(error) => Err(error),
             };
-            if self.note(pack.object.id, checked)?.is_some() {
-                let bytes = u64::from(pack.object.bytes);
-                self.inspection.update(|progress| progress.verified_bytes += bytes);
-            } else if let Some(defect) =
-                self.defects.last_mut().filter(|last| last.object == pack.object.id)
+            if self.note(pack.object.id, checked)?.is_none()
+                && let Some(defect) =
+                    self.defects.last_mut().filter(|last| last.object == pack.object.id)
             {
                 let by_partition = extents.chunk_by(|(one, _), (next, _)| one == next);
                 defect.partition_count = by_partition.clone().count();

@@ -123,7 +123,8 @@ pub use snapshot::LaneSnapshot;
 use tail::Tail;
 use tier::Tier;
 pub use tier::{
-    BucketAccess, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus, Tiering,
+    BucketAccess, CutProgress, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus,
+    Tiering,
 };
 pub use transactions::{AtomicHistory, Transactions};
 use upkeep::Upkeep;

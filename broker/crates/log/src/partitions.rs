@@ -133,6 +133,11 @@ impl Partition {
         offset < self.local_start_announced && offset >= self.log_start
     }
 
+    /// Whether the partition has live records only in the bucket.
+    pub fn has_evicted(&self) -> bool {
+        !self.deleted && self.is_in_bucket(self.log_start)
+    }
+
     /// The first offset that is read from the disk.
     pub fn disk_start(&self) -> Offset {
         self.log_start.max(self.local_start_announced)

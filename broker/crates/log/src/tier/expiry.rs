@@ -77,8 +77,7 @@ impl Log {
 
 /// `None` if the partition has no retention, or no live records below its local start.
 fn expiring(partition: &Partition) -> Option<Expiring> {
-    let has_evicted = !partition.deleted && partition.is_in_bucket(partition.log_start);
-    let retention = partition.retention.filter(|_| has_evicted)?;
+    let retention = partition.retention.filter(|_| partition.has_evicted())?;
 
     let counted_twice = if is_planted(Bug::BytesCountedTwice) { partition.bytes } else { 0 };
     let bytes = retention.bytes.map(|kept| kept.saturating_sub(counted_twice));

@@ -34,6 +34,7 @@ use expiry::Expiry;
 pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
 use search::Searches;
 use shelf::Shelf;
+pub use uploader::CutProgress;
 use uploader::Uploader;
 
 use super::{Io, Log, LogEvent};
@@ -79,8 +80,6 @@ pub struct TierStatus {
     pub backlog_bytes: u64,
     pub history_bytes: u64,
     pub backup_bytes: u64,
-    /// The leader uploads a new backup.
-    pub is_renewing: bool,
     /// The partitions that have live records only in the bucket.
     pub evicted_partitions: u32,
     /// Why the leader's last upload has failed. `None` after one has succeeded.
@@ -197,15 +196,13 @@ impl Log {
     /// `None` if the lane has never had a bucket.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let image = self.tail.upkeep.tier.as_ref()?;
-        let partitions = self.partitions.list.iter();
-        let evicted = partitions.filter(|partition| partition.is_in_bucket(partition.log_start));
+        let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
 
         Some(TierStatus {
             backlog_bytes: self.upload_backlog_bytes(image.uploaded_end),
             history_bytes: image.history_bytes,
             backup_bytes: image.backup.bytes,
-            is_renewing: image.renewal.is_some(),
-            evicted_partitions: evicted.filter(|partition| !partition.deleted).count() as u32,
+            evicted_partitions: evicted.count() as u32,
             upload_failure: self.tier.uploader.failure().cloned(),
             read_failure: self.tier.read_failure.as_ref().map(|(failure, _)| failure.clone()),
         })

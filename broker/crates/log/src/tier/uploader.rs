@@ -20,7 +20,7 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_history::point::LanePoint;
-use corelog_history::{Job, LogStarts, Permit, Upload, repack};
+use corelog_history::{Job, LogStarts, Permit, Repacked, Upload, repack};
 use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::scan::{Goal, Haste, Scan, ScanState, Uploaded, publish};
@@ -82,8 +82,8 @@ struct Turn {
 struct Written {
     /// `None` if the root is unchanged.
     uploaded: Option<Uploaded>,
-    /// Only after a repack: the catalog at which the next one goes on, if there is one.
-    repacked: Option<Option<usize>>,
+    /// Only after a repack: its result.
+    repacked: Option<Repacked>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,6 +105,14 @@ enum Point {
         is_released: bool,
     },
     Storing(Cut),
+    Stored(LanePoint),
+}
+
+/// The answer of [`Log::store_cut`].
+#[derive(Clone, Copy, Debug)]
+pub enum CutProgress {
+    Abandoned,
+    Uploading,
     Stored(LanePoint),
 }
 
@@ -212,8 +220,8 @@ impl Log {
         true
     }
 
-    /// Uploads up to the cut. Returns `Some(None)` while that goes on, and `None` if the point is abandoned.
-    pub fn store_cut(&mut self, io: &mut Io<'_>) -> Option<Option<LanePoint>> {
+    /// Uploads up to the cut. The caller asks again until that has ended.
+    pub fn store_cut(&mut self, io: &mut Io<'_>) -> CutProgress {
         let uploader = &mut self.tier.uploader;
         if let Point::Taken { is_released: is_released @ false, .. } = &mut uploader.point {
             *is_released = true;
@@ -222,9 +230,9 @@ impl Log {
         self.advance_uploader(io);
 
         match self.tier.uploader.point {
-            Point::None | Point::Preparing => None,
-            Point::Taken { .. } | Point::Storing(_) => Some(None),
-            Point::Stored(point) => Some(Some(point)),
+            Point::None | Point::Preparing => CutProgress::Abandoned,
+            Point::Taken { .. } | Point::Storing(_) => CutProgress::Uploading,
+            Point::Stored(point) => CutProgress::Stored(point),
         }
     }
 
@@ -331,10 +339,7 @@ impl Log {
     /// The name of the chain is committed before any object has it. So no object lies in a folder that nothing sweeps.
     fn propose_chain(&mut self, access: &BucketAccess, generation: u64, now: Wall) -> Stage {
         // The records in a former bucket are lost, and an operator has given them up.
-        let evicted =
-            self.partitions.list.iter().filter(|partition| {
-                !partition.deleted && partition.is_in_bucket(partition.log_start)
-            });
+        let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
         let starts: Vec<_> =
             evicted.map(|partition| (partition.id, partition.local_start_announced)).collect();
         if !starts.is_empty() {
@@ -404,22 +409,19 @@ impl Log {
             Renewal { position: Lsn(0), generation, erased: erased.unwrap_or(image.backup.erased) };
         let is_upkeep_due = io.now.monotonic >= uploader.upkeep_at;
 
-        match image.renewal {
-            Some(running) if (Renewal { position: Lsn(0), ..running }) == wanted => {
-                Some(Task::Renew(None))
-            }
-            Some(_) => Some(Task::Renew(Some(wanted))),
-            None if !is_backup_valid || wanted.erased > image.backup.erased => {
-                Some(Task::Renew(Some(wanted)))
-            }
-            None if is_upkeep_due && self.is_renewal_due(image, access, io.now.wall) => {
-                Some(Task::Renew(Some(wanted)))
-            }
-            None if erasure.is_some() || is_upkeep_due && image.history_bytes > 0 => {
-                Some(Task::Repack)
-            }
-            None => None,
+        // A renewal for another generation or erasure begins again.
+        if let Some(running) = image.renewal {
+            let is_outdated = Renewal { position: Lsn(0), ..running } != wanted;
+            return Some(Task::Renew(is_outdated.then_some(wanted)));
         }
+        let needs_renewal = !is_backup_valid
+            || wanted.erased > image.backup.erased
+            || is_upkeep_due && self.is_renewal_due(image, access, io.now.wall);
+        if needs_renewal {
+            return Some(Task::Renew(Some(wanted)));
+        }
+
+        (erasure.is_some() || is_upkeep_due && image.history_bytes > 0).then_some(Task::Repack)
     }
 
     fn uploadable_end(&self) -> Lsn {
@@ -546,7 +548,7 @@ impl Log {
                 publish(&mut upload, &mut image, &root).await?;
                 uploaded = Some(Uploaded { image: Arc::new(image), point: None });
             }
-            Ok(Written { uploaded, repacked: Some(repacked.next) })
+            Ok(Written { uploaded, repacked: Some(repacked) })
         })
     }
 
@@ -602,7 +604,7 @@ impl Log {
         }
         uploader.failure_count = 0;
 
-        if let Some(next) = repacked {
+        if let Some(Repacked { next, .. }) = repacked {
             uploader.repack_from = next.unwrap_or(0);
             if let Some(erasure) = &mut uploader.erasure {
                 erasure.is_done = next.is_none();

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_history::cut::{CutAddress, CutMessage, CutStep};
+use corelog_log::CutProgress;
 use corelog_protocol::ids::{Epoch, LaneId};
 
 use crate::Cx;
 use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState};
 
 /// Longest time for which the journals of transactions are held back.
 const HOLD_MAX: Nanos = Nanos::from_millis(250);
@@ -43,9 +43,8 @@ impl Cuts {
         address: &CutAddress,
         step: CutStep,
     ) -> Option<CutMessage> {
-        let is_leading =
-            |lane: &Lane| lane.state() == LaneState::Serving && lane.read_error().is_none();
-        let Some(index) = lanes.index_of(address.lane).filter(|index| is_leading(&lanes[*index]))
+        let Some(index) =
+            lanes.index_of(address.lane).filter(|index| lanes[*index].serves_as_leader())
         else {
             return (step > CutStep::Prepare).then_some(CutMessage::Void);
         };
@@ -92,8 +91,11 @@ impl Cuts {
                     log.abandon_point();
                 }
                 coordinators.hold_journals(index, now);
-                log.store_cut(&mut cx.io())
-                    .map_or(Some(CutMessage::Void), |stored| stored.map(CutMessage::Stored))
+                match log.store_cut(&mut cx.io()) {
+                    CutProgress::Abandoned => Some(CutMessage::Void),
+                    CutProgress::Uploading => None,
+                    CutProgress::Stored(point) => Some(CutMessage::Stored(point)),
+                }
             }
         };
 

@@ -18,7 +18,7 @@ use super::appender::Appender;
 use super::held_replies::{HeldReplies, HeldReply};
 use super::replay::{Replay, Replayed};
 use crate::lanes::Lanes;
-use crate::lanes::lane::{Lane, LaneState, ReadOwner};
+use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::own_batch::Contents;
 use crate::lanes::partitions::Partitions;
 use crate::step::counters::ShardCounters;
@@ -72,8 +72,7 @@ impl Leadership {
     pub fn of(partition: PartitionId, partitions: &Partitions, lanes: &Lanes) -> Option<Self> {
         let index = partitions.get(partition)?.lane();
         let lane = &lanes[index];
-        let is_serving = lane.state() == LaneState::Serving && lane.read_error().is_none();
-        is_serving.then(|| Self { lane: index, epoch: lane.log().epoch() })
+        lane.serves_as_leader().then(|| Self { lane: index, epoch: lane.log().epoch() })
     }
 }
 

@@ -368,6 +368,11 @@ impl Lane {
         }
     }
 
+    /// Whether this shard leads the lane, and its log is open.
+    pub fn serves_as_leader(&self) -> bool {
+        self.state == LaneState::Serving && self.read_error().is_none()
+    }
+
     /// Whether a read can be served now, and in which role. `any_replica`: the reader accepts a follower.
     pub fn read_role(&self, any_replica: bool, now: Monotonic) -> Result<ReadRole, ErrorCode> {
         let follows =

@@ -92,11 +92,12 @@ impl Parts {
         {
             cx.counters.age_registered = u64::from(own.age);
         }
+        let bucket = bucket_access(cx);
         for lane in self.lanes.data_lanes() {
             let log = self.lanes[lane].log_mut();
             log.set_paged_footers(allows_paged_footers(cx));
-            if let Some(access) = bucket_access(cx) {
-                log.set_bucket(access);
+            if let Some(access) = &bucket {
+                log.set_bucket(access.clone());
             }
         }
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {

@@ -165,7 +165,7 @@ fn describe(state: &State, defects: &[Defect]) -> String {
         }
         for (partition, offsets) in &defect.offsets {
             let Some(topic) = state.topic_of(*partition) else { continue };
-            let number = topic.partitions().position(|(id, _)| id == *partition).unwrap_or(0);
+            let number = topic.index_of(*partition).unwrap_or(0);
             let (name, first, last) = (&topic.name, offsets.start, offsets.end.0.saturating_sub(1));
             _ = write!(text, ", with offsets {first} to {last} of topic {name} partition {number}");
         }

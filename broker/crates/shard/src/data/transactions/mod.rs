@@ -40,7 +40,7 @@ use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
-use crate::lanes::lane::{Lane, LaneState};
+use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{append_for_transaction, append_refusal};
 use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
@@ -139,9 +139,7 @@ pub(super) fn open_transaction<'a>(
 /// The epoch in which this shard serves the lane as its leader.
 fn leadership(lanes: &Lanes, index: LaneIndex) -> Option<Epoch> {
     let lane = &lanes[index];
-    let is_serving = lane.state() == LaneState::Serving
-        && lane.read_error().is_none()
-        && !lanes.is_removed(index);
+    let is_serving = lane.serves_as_leader() && !lanes.is_removed(index);
     is_serving.then(|| lane.log().epoch())
 }
 
