@@ -117,3 +117,14 @@ fn list(objects: &BTreeMap<Box<str>, Object>, folder: &str) -> Vec<ListedObject>
     // A store promises no order.
     listed.rev().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn simulated_bucket_obeys_all_orders() {
+        let bucket = SimBucket::default();
+        corelog_testkit::bucket::check_orders(|order| bucket.execute(&order, Wall(0)));
+    }
+}

@@ -22,8 +22,8 @@ use crate::cluster::Cluster;
 use crate::restore::{request, restore};
 use crate::trace::{Checked, Violation};
 
-/// Restores of a run: so many of the points that were taken under faults, and the oldest point that is kept at its end.
-const RESTORES_MAX: usize = 5;
+/// Restores of a run: so many of the points that were taken under faults, besides all points that are kept at its end.
+const SAMPLES_MAX: usize = 4;
 /// Time in which a restored broker ends all transactions.
 const SETTLING: Nanos = Nanos::from_secs(2);
 
@@ -138,16 +138,22 @@ impl World {
         self.counts.add("checked I27 evicted batches", self.checks.commits.bucket.evictions_looked);
 
         let mut samples = std::mem::take(&mut self.store.points.samples);
-        while samples.len() >= RESTORES_MAX {
+        while samples.len() > SAMPLES_MAX {
             samples.remove(self.random.below(samples.len() as u64) as usize);
         }
         let (objects, time) = (self.store.objects.clone(), self.bucket_time());
         let listed =
             objects.run(time, async |bucket| point::list(&bucket).await).unwrap_or_default();
-        let oldest =
-            listed.iter().find(|point| !self.store.points.late.contains(&*point.id.name()));
-        let choice = oldest.map_or(PointChoice::Newest, |point| PointChoice::Exactly(point.id));
-        samples.push(Sample { objects, choice, time, ends: Ends::new() });
+        let kept =
+            listed.iter().filter(|point| !self.store.points.late.contains(&*point.id.name()));
+        let mut choices: Vec<_> = kept.map(|point| PointChoice::Exactly(point.id)).collect();
+        if choices.is_empty() {
+            // The restore then reports that the bucket has no point.
+            choices.push(PointChoice::Newest);
+        }
+        for choice in choices {
+            samples.push(Sample { objects: objects.clone(), choice, time, ends: Ends::new() });
+        }
 
         for sample in samples {
             let checked = self.check_restore(&sample);

@@ -193,12 +193,20 @@ fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fif
 
 /// In RocketMQ 4465 and BookKeeper 566 cold reads hurt the writers.
 #[test]
-fn thousand_waiting_readers_stay_within_the_budget_and_all_get_their_records() {
+fn thousand_waiting_readers_stay_within_the_budget_while_a_group_fails_over() {
     let (mut scene, partition) = evicted();
+    let mut producer = scene.producer();
+    let group = scene.group_at(0);
+    scene.stage(&mut producer, &group, partition, 1).unwrap();
+    scene.commit(&mut producer);
+
     hold_orders(&mut scene, 1);
     let readers: Vec<_> = (0..1_000)
-        .map(|number| scene.ask(1, &fetch_of(&[(partition, number % 30)], 5_000, 1)))
+        .map(|number| scene.ask(1, &fetch_of(&[(partition, number % 30)], 15_000, 1)))
         .collect();
+    scene.fail_over(0);
+    assert_eq!(scene.leader(group.home), 1, "the readers' broker replays the group");
+    assert_eq!(scene.committed_offset(&group, partition), Some(1));
     scene.produce(partition, "live");
     release_orders(&mut scene, 1);
 
