@@ -105,11 +105,10 @@ pub enum BucketCondition {
     Unchecked,
     Intact,
     /// `finding` names the first defects with their topics and offsets. `objects` has the nonces of all, or none if the claim is missing.
-    /// If a verification has found them, only another one can clear them: an ordinary inspection reads no pack.
+    /// The next inspection reads these objects again.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
-        is_from_verification: bool,
     },
 }
 
@@ -343,6 +342,8 @@ impl BucketRecord {
 
     /// The objects may have been copied, so `url` can differ from the one in the restore point.
     pub(crate) fn on_restored(&mut self, url: &str, generation: Option<u64>, now: Wall) {
+        // A verification downloads the whole bucket, and the operator has asked only the former cluster for it.
+        self.inspections.verify_wanted_at = 0;
         match generation {
             Some(generation) => self.on_claimed(url.into(), generation, self.founder, now),
             None => {
@@ -388,11 +389,7 @@ impl BucketCondition {
 
 impl Inspections {
     fn on_ended(&mut self, result: &InspectionResult) {
-        let needs_verification =
-            matches!(self.condition, BucketCondition::Damaged { is_from_verification: true, .. });
-        if result.verified_at > 0 || !needs_verification || result.condition.is_emptied() {
-            self.condition = result.condition.clone();
-        }
+        self.condition = result.condition.clone();
         self.ended_at = result.ended_at;
         self.verified_at = self.verified_at.max(result.verified_at);
 
@@ -436,7 +433,7 @@ variants!(Consent {
 variants!(BucketCondition {
     0 => Unchecked,
     1 => Intact,
-    2 => Damaged { finding, objects, is_from_verification },
+    2 => Damaged { finding, objects },
 });
 variants!(Successor {
     0 => Claim { generation },

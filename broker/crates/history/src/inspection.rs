@@ -6,7 +6,7 @@
 //! The bucket has the only copy of old records. So nothing is deleted while the newest point has a defect, and nothing
 //! in a lane with an unreadable root or catalog.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
@@ -51,11 +51,16 @@ pub struct Progress {
 }
 
 /// The values that an inspection and its caller exchange while it runs.
+/// A thorough inspection that gets those of a failed one goes on where that has ended.
 #[derive(Debug, Default)]
 pub struct Controls {
     pub progress: Cell<Progress>,
     /// Checked before each order to delete.
     pub may_delete: Cell<bool>,
+    /// The nonces of the objects that have had a defect. Any inspection reads these, and adds those that it finds.
+    pub suspects: RefCell<BTreeSet<u64>>,
+    /// The catalogs whose packs a thorough inspection has read.
+    verified: RefCell<BTreeSet<ObjectId>>,
 }
 
 #[derive(Debug)]
@@ -66,7 +71,8 @@ pub struct Inspection {
     /// jumps nor a burst of points lets the points expire early.
     pub expired_before: Wall,
     pub successors_min: usize,
-    /// Checks all kept points, and reads all their objects. Otherwise it looks up those of the oldest and the newest one.
+    /// Checks all kept points, and reads all their objects. Otherwise it looks up those of the oldest and the newest one,
+    /// or of all if there are [suspects](Controls::suspects).
     pub is_thorough: bool,
     /// The nonces of the objects whose loss the operator has accepted.
     pub accepted: BTreeSet<u64>,
@@ -148,8 +154,9 @@ impl Inspection {
 
         // The newest point comes first in each folder, so that it gets the blame for the defects that it shares.
         let mut by_folder = BTreeMap::<LaneFolder, Vec<(usize, LanePoint)>>::new();
+        let visits_all = self.is_thorough || !self.controls.suspects.borrow().is_empty();
         for (age, listed) in own.iter().rev().enumerate() {
-            if self.is_thorough || age == 0 || age == own.len() - 1 {
+            if visits_all || age == 0 || age == own.len() - 1 {
                 for lane in point::read(&self.bucket, listed.id).await?.lanes {
                     by_folder.entry(lane.folder).or_default().push((age, lane));
                 }
@@ -159,7 +166,9 @@ impl Inspection {
         let mut report = Report::default();
         let mut unused = Vec::<Unused>::new();
         let mut is_newest_whole = true;
-        self.update(|progress| progress.lane_count = by_folder.len() as u32);
+        self.update(|progress| {
+            *progress = Progress { lanes_done: 0, lane_count: by_folder.len() as u32 }
+        });
 
         for (folder, lanes) in by_folder {
             let mut survey = Survey::new(&self, folder).await?;
@@ -195,6 +204,10 @@ impl Inspection {
                 point.written_at < self.expired_before || point.written_at > next.written_at
             })
             .count()
+    }
+
+    fn is_suspect(&self, object: ObjectRef) -> bool {
+        self.controls.suspects.borrow().contains(&object.id.nonce)
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {
@@ -264,7 +277,9 @@ impl<'a> Survey<'a> {
         self.reached.extend([lane.state.id, lane.root.id]);
 
         let mut checked = self.look_up(lane.state, ObjectKind::State);
-        if checked.is_ok() && self.inspection.is_thorough {
+        if checked.is_ok()
+            && (self.inspection.is_thorough || self.inspection.is_suspect(lane.state))
+        {
             let damaged = BucketError::damaged(&folder.name(lane.state.id, ObjectKind::State));
             let state = folder.get(bucket, lane.state, ObjectKind::State).await;
             checked = state.and_then(|body| is_body_intact(&body).then_some(()).ok_or(damaged));
@@ -291,13 +306,17 @@ impl<'a> Survey<'a> {
 
         // The pages are needed only to read the packs, and to name the records of a missing one.
         let is_new = |object: ObjectRef| !self.reached.contains(&object.id);
-        let is_suspect = |object| self.look_up(object, ObjectKind::Pack).is_err();
-        let is_wanted =
-            |object| is_new(object) && (self.inspection.is_thorough || is_suspect(object));
+        let inspection = self.inspection;
+        let verified = &inspection.controls.verified;
+        let reads_all = inspection.is_thorough && !verified.borrow().contains(&stored.object.id);
+        let is_suspect = |object| {
+            inspection.is_suspect(object) || self.look_up(object, ObjectKind::Pack).is_err()
+        };
+        let is_wanted = |object| is_new(object) && (reads_all || is_suspect(object));
         let wanted: Vec<_> =
             (0..table.packs.len()).filter(|at| is_wanted(table.packs[*at].object)).collect();
         self.reached.extend(table.packs.iter().map(|pack| pack.object.id));
-        if wanted.is_empty() && !self.inspection.is_thorough {
+        if wanted.is_empty() && !reads_all && !inspection.is_suspect(stored.object) {
             return Ok(());
         }
 
@@ -321,6 +340,10 @@ impl<'a> Survey<'a> {
                     defect.offsets.push((partition, first.first..last.next));
                 }
             }
+        }
+
+        if reads_all {
+            verified.borrow_mut().insert(stored.object.id);
         }
         Ok(())
     }
@@ -348,6 +371,7 @@ impl<'a> Survey<'a> {
         };
 
         if !self.inspection.accepted.contains(&object.nonce) && self.defects.len() < DEFECTS_MAX {
+            self.inspection.controls.suspects.borrow_mut().insert(object.nonce);
             let (lane, offsets) = (self.folder.lane, Vec::new());
             self.defects.push(Defect { lane, object, error, offsets, partition_count: 0 });
         }

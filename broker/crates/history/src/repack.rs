@@ -62,9 +62,7 @@ pub async fn repack(
             continue;
         }
 
-        let mut parts = table.parts.iter();
-        let is_erased =
-            is_erasure && parts.any(|part| part.bytes > 0 && starts.is_deleted(part.partition));
+        let is_erased = is_erasure && may_have_deleted_bytes(&catalog, &table, starts);
         at += 1;
         if is_erased || 2 * live_bytes <= catalog.pack_bytes {
             history[at - 1] = rewrite(upload, &catalog, starts, pack_bytes).await?;
@@ -75,6 +73,12 @@ pub async fn repack(
 
     let has_changed = is_rewritten || history.len() < count_before;
     Ok(Repacked { has_changed, next: (at < history.len()).then_some(at) })
+}
+
+/// After a rewind, packs also have bytes that the table lists under no partition.
+fn may_have_deleted_bytes(catalog: &CatalogRef, table: &Table, starts: &LogStarts) -> bool {
+    let existing = table.parts.iter().filter(|part| !starts.is_deleted(part.partition));
+    existing.fold(0u64, |sum, part| sum.saturating_add(part.bytes)) < catalog.pack_bytes
 }
 
 fn live_bytes(table: &Table, starts: &LogStarts) -> u64 {

@@ -149,7 +149,8 @@ pub enum LaneRead {
     /// Retention has dropped this entry. `first` is the oldest one that is left.
     Gone { first: Lsn },
     /// This entry is corrupt. From now on [`super::Log::readable_end`] stops in front of it.
-    Unreadable { lsn: Lsn },
+    /// `is_device_error`: the device has returned no bytes, so the entry itself may be intact.
+    Unreadable { lsn: Lsn, is_device_error: bool },
     /// The log was never recovered, or is closing.
     Failed,
 }

@@ -124,7 +124,7 @@ use tail::Tail;
 use tier::Tier;
 pub use tier::{
     BucketAccess, CutProgress, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus,
-    Tiering,
+    Tiering, UploadFailure,
 };
 pub use transactions::{AtomicHistory, Transactions};
 use upkeep::Upkeep;

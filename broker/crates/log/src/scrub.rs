@@ -113,7 +113,7 @@ impl Scrub {
     ) {
         let (next, bytes) = match answer {
             LaneRead::Ready { end, bytes } => (end.max(self.next.next()), bytes),
-            LaneRead::Unreadable { lsn } => {
+            LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
                 // A corrupt gap would be reported once for each of its LSNs. A repair checks the rest of the segment.
                 let rewritten =

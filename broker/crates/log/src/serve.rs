@@ -240,7 +240,7 @@ impl Log {
                     }
                     return;
                 }
-                if let LaneRead::Unreadable { lsn } = answer {
+                if let LaneRead::Unreadable { lsn, .. } = answer {
                     self.damage.on_corrupt(&mut self.common, &self.segments, lsn);
                 }
                 if self.damage.scrub.is_reading(read) {

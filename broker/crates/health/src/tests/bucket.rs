@@ -79,8 +79,7 @@ fn failed_read_names_its_topic_and_offset() {
 fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
     let mut rig = Rig::with_bucket();
     let finding = "a pack of topic t1 is missing".into();
-    let condition =
-        BucketCondition::Damaged { finding, objects: vec![7], is_from_verification: false };
+    let condition = BucketCondition::Damaged { finding, objects: vec![7] };
     let result =
         InspectionResult { condition, ended_at: Wall(0), verified_at: 0, erased: Vec::new() };
     rig.change(BucketChange::Inspected { generation: 1, result });

@@ -336,7 +336,7 @@ impl Rewrite {
                 self.wait = Wait::Entry(lsn);
                 cx.common.events.push_back(LogEvent::EntryMissing { lsn });
             }
-            (LaneRead::Unreadable { lsn }, _) => {
+            (LaneRead::Unreadable { lsn, .. }, _) => {
                 cx.damage.on_corrupt(cx.common, cx.segments, lsn);
                 self.discard();
             }

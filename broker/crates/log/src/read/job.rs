@@ -204,7 +204,11 @@ impl Reads {
                         self.remember_end(at, from);
                         self.finish_lane(cx, at, LaneRead::Ready { end, bytes })
                     }
-                    Progress::Ended(lsn) => self.finish_lane(cx, at, LaneRead::Unreadable { lsn }),
+                    Progress::Ended(lsn) => self.finish_lane(
+                        cx,
+                        at,
+                        LaneRead::Unreadable { lsn, is_device_error: false },
+                    ),
                 }
             }
         }
@@ -236,7 +240,7 @@ impl Reads {
             }
             Target::Lane(selection) => {
                 let lsn = selection.on_end(job.cursor.next_lsn());
-                self.finish_lane(cx, at, LaneRead::Unreadable { lsn })
+                self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: true })
             }
         }
     }

@@ -217,13 +217,13 @@ pub fn segment_with(
         // Entries missing at the beginning of a segment are lost.
         return match sealed.first_lsn <= lsn {
             true => Ok((sealed.into(), sealed.end_lsn.min(tail.durable_end))),
-            false => Err(LaneRead::Unreadable { lsn }),
+            false => Err(LaneRead::Unreadable { lsn, is_device_error: false }),
         };
     }
     let active = segments.active.as_ref();
     match active.filter(|active| active.first_lsn <= lsn && lsn < tail.durable_end) {
         Some(active) => Ok((active.into(), tail.durable_end)),
-        None => Err(LaneRead::Unreadable { lsn }),
+        None => Err(LaneRead::Unreadable { lsn, is_device_error: false }),
     }
 }
 

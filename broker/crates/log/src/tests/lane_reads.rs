@@ -119,7 +119,10 @@ fn corrupt_entry_in_a_segment_with_footer_is_reported_when_read() {
     let whole = rig.log.readable_end();
     assert_eq!(rig.log.acked_bound(), whole);
     let (found, answer) = rig.all_copies(Lsn(0));
-    assert_eq!((found.len(), answer), (6, LaneRead::Unreadable { lsn: Lsn(6) }));
+    assert_eq!(
+        (found.len(), answer),
+        (6, LaneRead::Unreadable { lsn: Lsn(6), is_device_error: false })
+    );
     assert_eq!(rig.ends(), (position(1, 6), whole));
     // All entries behind the corrupt one are readable.
     assert_eq!(rig.all_copies(Lsn(7)).1, LaneRead::AtEnd);

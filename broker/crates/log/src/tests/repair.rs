@@ -304,7 +304,7 @@ fn entries_behind_a_damaged_header_can_be_read_for_other_replicas() {
             let right = leader.copies(Lsn(lsn), 1).unwrap().1;
             assert!(rig.entry(Lsn(lsn)).is_ok_and(|entry| entry == right), "{size}: {lsn}");
         }
-        assert!(matches!(rig.entry(Lsn(8)), Err(LaneRead::Unreadable { lsn: Lsn(8) })));
+        assert!(matches!(rig.entry(Lsn(8)), Err(LaneRead::Unreadable { lsn: Lsn(8), .. })));
         rig.stop();
         leader.stop();
     }

@@ -7,7 +7,7 @@ use corelog_base::io::bucket::BucketErrorKind;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use super::Tiering;
+use super::{Tiering, UploadFailure, rewind};
 use crate::Log;
 use crate::format::tier::TierImage;
 use crate::format::transactions::StoredRange;
@@ -73,14 +73,17 @@ impl Log {
 
         // An upload in progress has a copy of the image, which would take the local starts back.
         // An upload that has found an object missing or damaged casts doubt on the root. Neither case allows eviction.
-        let is_root_in_doubt =
-            uploader.failure().is_some_and(|error| error.kind != BucketErrorKind::Unavailable);
+        let is_root_in_doubt = matches!(
+            uploader.failure(),
+            Some(UploadFailure::Bucket(error)) if error.kind != BucketErrorKind::Unavailable
+        );
         let access = self
             .common
             .config
             .bucket
             .as_ref()
-            .filter(|access| access.may_evict && access.founder == image.founder);
+            .filter(|access| access.may_evict && access.founder == image.founder)
+            .filter(|access| !rewind::is_due(&image, access));
         let Some(access) = access.filter(|_| !uploader.is_uploading() && !is_root_in_doubt) else {
             return Some(image);
         };

@@ -13,6 +13,7 @@
 //! | `eviction` | the local starts, and what the cleaner must keep for the bucket |
 //! | `shelf`, `search` | reads and lookups below the local start |
 //! | `expiry` | retention below the local start |
+//! | `rewind` | uploads the local records again after a loss of objects |
 //! | `restore` | makes segments from a restore point |
 //!
 //! The crate `history` has the objects and their words. `broker/docs/internals/decisions/0038` has the reasons.
@@ -20,10 +21,13 @@
 mod eviction;
 mod expiry;
 mod restore;
+mod rewind;
 mod scan;
 mod search;
 mod shelf;
 mod uploader;
+
+use std::fmt;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -83,9 +87,27 @@ pub struct TierStatus {
     /// The partitions that have live records only in the bucket.
     pub evicted_partitions: u32,
     /// Why the leader's last upload has failed. `None` after one has succeeded.
-    pub upload_failure: Option<BucketError>,
+    pub upload_failure: Option<UploadFailure>,
     /// A read that has failed within the last minute.
     pub read_failure: Option<ReadFailure>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum UploadFailure {
+    Bucket(BucketError),
+    /// The log cannot read the entry with this LSN.
+    Unreadable(Lsn),
+}
+
+impl fmt::Display for UploadFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bucket(error) => write!(f, "{error}"),
+            Self::Unreadable(lsn) => {
+                write!(f, "entry {} is unreadable on the broker's own disk: check that disk", lsn.0)
+            }
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -141,6 +141,15 @@ impl Scan {
         matches!(self.goal, Goal::Renew)
     }
 
+    /// Whether this is a renewal for which neither restore points nor an erasure wait.
+    pub fn is_optional_renewal(&self) -> bool {
+        let backup = self.image.backup;
+        self.is_renewal()
+            && self.image.renewal.is_some_and(|renewal| {
+                renewal.generation == backup.generation && renewal.erased == backup.erased
+            })
+    }
+
     pub fn read(&self) -> Option<ReadId> {
         if let Wait::Read(read) = self.wait { Some(read) } else { None }
     }
@@ -237,7 +246,11 @@ impl Scan {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
             // Only segments without live records are dropped.
             LaneRead::Gone { first } => self.position = first.min(self.end),
-            LaneRead::Unreadable { lsn } => self.on_unreadable(cx, lsn),
+            // The bytes may be intact, and eviction would destroy them if the scan went on.
+            LaneRead::Unreadable { lsn, is_device_error: true } => {
+                self.wait = Wait::Unreadable(lsn)
+            }
+            LaneRead::Unreadable { lsn, .. } => self.on_unreadable(cx, lsn),
             LaneRead::Ready { bytes, .. } => self.read_bytes += bytes as usize,
             LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed => {}
         }
@@ -272,7 +285,7 @@ impl Scan {
     /// A lane with one copy gets no repair, and skips the entry when a second scan fails there.
     /// Readers of the bucket then find its offsets lost, as they do on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
-        if cx.common.config.replicated || self.suspect < Some(lsn) {
+        if cx.common.config.replicated || self.suspect < Some(lsn) || self.is_optional_renewal() {
             self.wait = Wait::Unreadable(lsn);
             return;
         }

@@ -17,14 +17,14 @@ use std::sync::Arc;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
-use corelog_base::io::time::{Monotonic, Wall};
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_history::point::LanePoint;
 use corelog_history::{Job, LogStarts, Permit, Repacked, Upload, repack};
 use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::scan::{Goal, Haste, Scan, ScanState, Uploaded, publish};
-use super::{BucketAccess, Tiering};
+use super::{BucketAccess, Tiering, UploadFailure, rewind};
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, Renewal, TierImage};
 use crate::{Io, LaneRead, Log, ReadId, State};
@@ -51,7 +51,9 @@ pub struct Uploader {
     repack_from: usize,
     /// The erasure for which the history is being repacked, or has been.
     erasure: Option<HistoryErasure>,
-    failure: Option<BucketError>,
+    /// Earliest time of the next optional renewal.
+    renew_at: Monotonic,
+    failure: Option<UploadFailure>,
     failure_count: u32,
     /// The last entry that a scan could not read.
     unreadable: Option<Lsn>,
@@ -134,6 +136,16 @@ enum Task {
     Repack,
 }
 
+impl Stage {
+    fn writing(
+        upload: impl Future<Output = Result<Uploaded, BucketError>> + 'static,
+        turn: Turn,
+    ) -> Self {
+        let job = async { Ok(Written { uploaded: Some(upload.await?), repacked: None }) };
+        Self::Writing(Job::new(job), turn)
+    }
+}
+
 impl Uploader {
     pub fn is_uploading(&self) -> bool {
         matches!(self.stage, Stage::Scanning(..) | Stage::Writing(..))
@@ -143,7 +155,7 @@ impl Uploader {
         if let Stage::Proposed(uploaded) = &self.stage { Some(&uploaded.image) } else { None }
     }
 
-    pub fn failure(&self) -> Option<&BucketError> {
+    pub fn failure(&self) -> Option<&UploadFailure> {
         self.failure.as_ref()
     }
 
@@ -317,7 +329,7 @@ impl Log {
             Stage::Writing(mut job, turn) => match job.poll() {
                 None => Stage::Writing(job, turn),
                 Some(Ok(written)) => self.on_written(written),
-                Some(Err(error)) => self.on_upload_failed(now, Some(error)),
+                Some(Err(error)) => self.on_upload_failed(now, Some(UploadFailure::Bucket(error))),
             },
             Stage::Committing(lsn, point) if lsn < self.committed_end() => {
                 let uploader = &mut self.tier.uploader;
@@ -416,7 +428,9 @@ impl Log {
         }
         let needs_renewal = !is_backup_valid
             || wanted.erased > image.backup.erased
-            || is_upkeep_due && self.is_renewal_due(image, access, io.now.wall);
+            || is_upkeep_due
+                && io.now.monotonic >= uploader.renew_at
+                && self.is_renewal_due(image, access, io.now.wall);
         if needs_renewal {
             return Some(Task::Renew(Some(wanted)));
         }
@@ -487,9 +501,13 @@ impl Log {
                 (Goal::Cut(state), end)
             }
             Task::Renew(begun) => {
+                let needs_rewind = rewind::is_due(&image, access);
                 if begun.is_some() {
                     image.renewal = begun;
                     image.partitions.values_mut().for_each(|listed| listed.is_in_renewal = false);
+                }
+                if needs_rewind {
+                    return Stage::writing(rewind::run(upload, image, generation, starts), turn);
                 }
                 (Goal::Renew, image.uploaded_end)
             }
@@ -571,11 +589,18 @@ impl Log {
         match scan.advance(reads, &mut cx, access, haste, keeps_all) {
             Ok(ScanState::Running) => return Stage::Scanning(scan, turn),
             Ok(ScanState::Complete) => {}
+            Ok(ScanState::Unreadable(_))
+                if scan.is_optional_renewal() && !self.common.config.replicated =>
+            {
+                return self.abandon_renewal(now.monotonic);
+            }
             Ok(ScanState::Unreadable(lsn)) => {
                 self.tier.uploader.unreadable = self.tier.uploader.unreadable.max(Some(lsn));
-                return self.on_upload_failed(now.monotonic, None);
+                return self.on_upload_failed(now.monotonic, Some(UploadFailure::Unreadable(lsn)));
             }
-            Err(error) => return self.on_upload_failed(now.monotonic, Some(error)),
+            Err(error) => {
+                return self.on_upload_failed(now.monotonic, Some(UploadFailure::Bucket(error)));
+            }
         }
 
         if let Point::Storing(cut) = &self.tier.uploader.point
@@ -587,8 +612,20 @@ impl Log {
 
         let (lane, starts) = (self.common.config.lane, self.log_starts_for_upload());
         let finished = scan.finish(lane, generation, &self.tail.transactions, starts, now.wall);
-        let job = async { Ok(Written { uploaded: Some(finished.await?), repacked: None }) };
-        Stage::Writing(Job::new(job), turn)
+        Stage::writing(finished, turn)
+    }
+
+    /// Keeps the old backup for another day.
+    fn abandon_renewal(&mut self, now: Monotonic) -> Stage {
+        tracing::warn!(
+            lane = self.common.config.lane.0,
+            "the backup is not renewed, since it may have the last copy of an unreadable entry"
+        );
+        self.tier.uploader.renew_at = now + Nanos::from_millis(RENEWAL_MS);
+
+        let Some(image) = self.tail.upkeep.tier.as_deref() else { return Stage::Idle };
+        let image = Arc::new(TierImage { renewal: None, ..image.clone() });
+        Stage::Proposed(Uploaded { image, point: None })
     }
 
     fn has_segments(&self, nonces: &[u64]) -> bool {
@@ -613,8 +650,8 @@ impl Log {
         uploaded.map_or(Stage::Idle, Stage::Proposed)
     }
 
-    /// `error` is `None` if the cause lies in the log.
-    fn on_upload_failed(&mut self, now: Monotonic, error: Option<BucketError>) -> Stage {
+    /// `error` is `None` if the upload only gives way to other work.
+    fn on_upload_failed(&mut self, now: Monotonic, error: Option<UploadFailure>) -> Stage {
         let (uploader, config) = (&mut self.tier.uploader, &self.common.config);
         if let Some(error) = error {
             if uploader.failure.is_none() {

@@ -1,4 +1,7 @@
 //! Runs the inspections of the bucket, and records their results. `corelog_history::inspection` has their rules.
+//!
+//! A *verification* reads all objects, which takes days in a large bucket. So it runs beside the ordinary inspections,
+//! and only names suspects for them. The first inspection after its end records it as complete.
 
 use std::fmt::Write;
 use std::rc::Rc;
@@ -10,6 +13,7 @@ use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, In
 use corelog_history::Job;
 use corelog_history::inspection::{Controls, Defect, Inspection, Report};
 
+use super::backoff::Backoff;
 use super::{Proposal, Run, recorded_text};
 
 /// Inspections in the time for which points are kept. So an unused object stays an eighth longer than it has to.
@@ -23,10 +27,8 @@ const PAUSE_MAX: Nanos = Nanos::from_secs(300);
 #[derive(Debug, Default)]
 pub(super) struct Inspections {
     stage: Stage,
-    /// Earliest time of the next inspection, and the pause that has led to it.
-    retry_at: Monotonic,
-    pause: Nanos,
-    failure: Option<String>,
+    backoff: Backoff,
+    verification: Option<Verification>,
 }
 
 #[derive(Debug, Default)]
@@ -39,13 +41,34 @@ enum Stage {
     Recording(Wall, Proposal),
 }
 
+#[derive(Debug)]
+struct Verification {
+    /// Version of the metadata at its beginning.
+    version: u64,
+    stage: VerificationStage,
+    /// Shared by all attempts.
+    controls: Rc<Controls>,
+    backoff: Backoff,
+}
+
+#[derive(Debug)]
+enum VerificationStage {
+    Waiting,
+    Reading(Job<Result<Report, BucketError>>),
+    Ended,
+}
+
 impl Inspections {
     pub fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+        self.backoff.failure().or_else(|| self.verification.as_ref()?.failure())
     }
 
     pub fn progress(&self) -> Option<(u64, u64)> {
-        let Stage::Running { controls, .. } = &self.stage else { return None };
+        let controls = match (&self.verification, &self.stage) {
+            (Some(verification), _) => &verification.controls,
+            (None, Stage::Running { controls, .. }) => controls,
+            (None, _) => return None,
+        };
         let progress = controls.progress.get();
         Some((progress.lanes_done.into(), progress.lane_count.into()))
     }
@@ -56,25 +79,57 @@ impl Inspections {
         {
             self.stage = Stage::Waiting;
         }
+
+        self.advance_verification(run);
+        let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
         if matches!(self.stage, Stage::Waiting)
-            && run.now() >= self.retry_at
-            && is_due(record, run.cx.now.wall)
+            && self.backoff.is_over(run.now())
+            && (is_verified || is_due(record, run.cx.now.wall))
         {
-            self.stage = begin(run);
+            self.stage = self.begin(run);
         }
 
         if let Stage::Running { job, controls, verified_at } = &mut self.stage {
-            controls.may_delete.set(!record.is_held && !is_damaged(record));
+            // A sweep would take the points away from under a verification.
+            let is_verifying = self.verification.is_some() && !is_verified;
+            controls.may_delete.set(!record.is_held && !is_damaged(record) && !is_verifying);
             let verified_at = *verified_at;
             match job.poll() {
                 None => {}
                 Some(Ok(report)) => self.on_ended(run, report, verified_at),
-                Some(Err(error)) => self.on_failed(run.now(), &error),
+                Some(Err(error)) => {
+                    on_failed(&mut self.backoff, run.now(), &error);
+                    self.stage = Stage::Waiting;
+                }
             }
         }
         if let Stage::Recording(_, proposal) = &mut self.stage {
             proposal.repeat(run);
         }
+    }
+
+    fn advance_verification(&mut self, run: &Run<'_, '_>) {
+        let recorded = &run.record.inspections;
+        self.verification.take_if(|verification| recorded.verified_at >= verification.version);
+
+        if recorded.verify_wanted_at > recorded.verified_at && run.record.points.newest.is_some() {
+            let begin = || Verification::new(run.state.version());
+            self.verification.get_or_insert_with(begin).advance(run);
+        }
+    }
+
+    fn begin(&self, run: &Run<'_, '_>) -> Stage {
+        let controls = Rc::<Controls>::default();
+        if let BucketCondition::Damaged { objects, .. } = &run.record.inspections.condition {
+            controls.suspects.borrow_mut().extend(objects);
+        }
+        if let Some(verification) = &self.verification {
+            controls.suspects.borrow_mut().extend(verification.controls.suspects.borrow().iter());
+        }
+
+        let ended = self.verification.as_ref().filter(|verification| verification.has_ended());
+        let verified_at = ended.map_or(0, |verification| verification.version);
+        Stage::Running { job: Job::new(inspection(run, &controls).run()), controls, verified_at }
     }
 
     fn on_ended(&mut self, run: &Run<'_, '_>, report: Report, verified_at: u64) {
@@ -84,7 +139,7 @@ impl Inspections {
             let finding = recorded_text(&describe(run.state, &report.defects));
             tracing::error!("the bucket is damaged, so no more records leave the disks: {finding}");
             let objects = report.defects.iter().map(|defect| defect.object.nonce).collect();
-            BucketCondition::Damaged { finding, objects, is_from_verification: verified_at > 0 }
+            BucketCondition::Damaged { finding, objects }
         };
 
         // The time has to differ from the recorded one, since it tells when this result has arrived.
@@ -92,30 +147,57 @@ impl Inspections {
         let ended_at = Wall(now.0 + i64::from(now == run.record.inspections.ended_at));
         let result = InspectionResult { condition, ended_at, verified_at, erased: report.erased };
         let change = BucketChange::Inspected { generation: run.record.generation, result };
-        *self =
-            Self { stage: Stage::Recording(ended_at, Proposal::new(change)), ..Self::default() };
+        self.stage = Stage::Recording(ended_at, Proposal::new(change));
+        self.backoff = Backoff::default();
+    }
+}
+
+impl Verification {
+    fn new(version: u64) -> Self {
+        Self {
+            version,
+            stage: VerificationStage::Waiting,
+            controls: Rc::default(),
+            backoff: Backoff::default(),
+        }
     }
 
-    fn on_failed(&mut self, now: Monotonic, error: &BucketError) {
-        if self.failure.is_none() {
-            tracing::warn!("an inspection of the bucket has failed, and is repeated: {error}");
+    fn advance(&mut self, run: &Run<'_, '_>) {
+        if matches!(self.stage, VerificationStage::Waiting) && self.backoff.is_over(run.now()) {
+            let thorough = Inspection { is_thorough: true, ..inspection(run, &self.controls) };
+            self.stage = VerificationStage::Reading(Job::new(thorough.run()));
         }
-        let pause = Nanos(2 * self.pause.0).clamp(PAUSE_MIN, PAUSE_MAX);
-        *self = Self {
-            stage: Stage::Waiting,
-            retry_at: now + pause,
-            pause,
-            failure: Some(error.to_string()),
-        };
+
+        let VerificationStage::Reading(job) = &mut self.stage else { return };
+        match job.poll() {
+            None => {}
+            Some(Ok(_)) => self.stage = VerificationStage::Ended,
+            Some(Err(error)) => {
+                on_failed(&mut self.backoff, run.now(), &error);
+                self.stage = VerificationStage::Waiting;
+            }
+        }
     }
+
+    /// A failure is reported only during its pause, since the next attempt may take days.
+    fn failure(&self) -> Option<&str> {
+        self.backoff.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(self.stage, VerificationStage::Ended)
+    }
+}
+
+fn on_failed(backoff: &mut Backoff, now: Monotonic, error: &BucketError) {
+    if backoff.failure().is_none() {
+        tracing::warn!("an inspection of the bucket has failed, and is repeated: {error}");
+    }
+    backoff.on_failed(now, PAUSE_MIN..=PAUSE_MAX, error.to_string());
 }
 
 fn is_damaged(record: &BucketRecord) -> bool {
     matches!(record.inspections.condition, BucketCondition::Damaged { .. })
-}
-
-fn is_verification_wanted(record: &BucketRecord) -> bool {
-    record.inspections.verify_wanted_at > record.inspections.verified_at
 }
 
 fn is_due(record: &BucketRecord, now: Wall) -> bool {
@@ -129,26 +211,23 @@ fn is_due(record: &BucketRecord, now: Wall) -> bool {
     };
 
     let is_old = now.0.abs_diff(record.inspections.ended_at.0) >= interval_ms;
-    record.points.newest.is_some() && (is_old || is_verification_wanted(record))
+    record.points.newest.is_some() && is_old
 }
 
-fn begin(run: &Run<'_, '_>) -> Stage {
-    let (record, controls) = (run.record, Rc::<Controls>::default());
-    let is_thorough = is_verification_wanted(record);
-    let inspection = Inspection {
+/// An ordinary inspection.
+fn inspection(run: &Run<'_, '_>, controls: &Rc<Controls>) -> Inspection {
+    let record = run.record;
+    Inspection {
         bucket: run.bucket(),
         generation: record.generation,
         expired_before: Wall(
             run.cx.now.wall.0.saturating_sub_unsigned(record.settings.points_kept_ms),
         ),
         successors_min: record.settings.point_count() as usize,
-        is_thorough,
+        is_thorough: false,
         accepted: record.inspections.accepted.iter().copied().collect(),
-        controls: Rc::clone(&controls),
-    };
-
-    let verified_at = if is_thorough { run.state.version() } else { 0 };
-    Stage::Running { job: Job::new(inspection.run()), controls, verified_at }
+        controls: Rc::clone(controls),
+    }
 }
 
 /// Names the defects with their topics and offsets.

@@ -11,6 +11,7 @@
 //! leadership. The lanes upload by themselves: see `log/src/tier/`.
 
 mod attach;
+mod backoff;
 mod inspections;
 mod points;
 

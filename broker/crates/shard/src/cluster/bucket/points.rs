@@ -17,6 +17,7 @@ use corelog_history::point::{self, LanePoint, PointId, RestorePoint};
 use corelog_history::{Job, claim};
 use corelog_protocol::ids::LaneId;
 
+use super::backoff::Backoff;
 use super::{Proposal, Run};
 
 /// Interval at which a step is sent again.
@@ -24,6 +25,8 @@ const REPEAT: Nanos = Nanos::from_millis(100);
 /// Longest time of a step, and of the last one, in which the lanes of a shard upload one after the other.
 const STEP_TIME_MAX: Nanos = Nanos::from_secs(30);
 const STORE_TIME_MAX: Nanos = Nanos::from_secs(300);
+/// Longest time of the first step. A lane may have to finish the repack of a whole catalog in it.
+const PREPARE_TIME_MAX: Nanos = Nanos::from_secs(120);
 /// Pause after a failed attempt. It doubles up to the second value. The lanes do their upkeep only between attempts.
 const PAUSE_MIN: Nanos = Nanos::from_millis(250);
 const PAUSE_MAX: Nanos = Nanos::from_secs(16);
@@ -35,10 +38,7 @@ const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket
 #[derive(Debug, Default)]
 pub(super) struct Points {
     stage: Stage,
-    /// Earliest time of the next attempt, and the pause that has led to it.
-    retry_at: Monotonic,
-    pause: Nanos,
-    failure: Option<String>,
+    backoff: Backoff,
     /// This leadership has seen that the bucket is still its own. Outdated data directories find out at their start.
     is_checked: bool,
 }
@@ -80,7 +80,7 @@ struct Cut {
 
 impl Points {
     pub fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+        self.backoff.failure()
     }
 
     pub fn on_answer(&mut self, address: &CutAddress, message: CutMessage) {
@@ -102,19 +102,19 @@ impl Points {
 
     fn on_failed(&mut self, now: Monotonic, reason: String) {
         // Single attempts fail in ordinary use, as when a leader changes.
-        if self.pause == PAUSE_MAX && self.failure.as_ref() != Some(&reason) {
+        if self.backoff.pause() == PAUSE_MAX && self.failure() != Some(reason.as_str()) {
             tracing::warn!("no restore point can be taken: {reason}");
         }
-        self.pause = Nanos(2 * self.pause.0).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.retry_at = now + self.pause;
-        self.failure = Some(reason);
+        self.backoff.on_failed(now, PAUSE_MIN..=PAUSE_MAX, reason);
     }
 
     /// `None` while the present stage lasts.
     fn next_stage(&mut self, run: &mut Run<'_, '_>) -> Option<Result<Stage, String>> {
         let (record, generation) = (run.record, run.record.generation);
         Some(match &mut self.stage {
-            Stage::Waiting if run.now() < self.retry_at || self.is_checked && !is_due(run) => {
+            Stage::Waiting
+                if !self.backoff.is_over(run.now()) || self.is_checked && !is_due(run) =>
+            {
                 return None;
             }
             Stage::Waiting => {
@@ -131,7 +131,7 @@ impl Points {
                     if is_due(run) {
                         return Stage::Cutting(Cut::new(run));
                     }
-                    (self.pause, self.failure) = (Nanos(0), None);
+                    self.backoff = Backoff::default();
                     Stage::Waiting
                 })
             }
@@ -163,7 +163,7 @@ impl Points {
                     return None;
                 }
                 run.cx.counters.restore_points += 1;
-                (self.pause, self.failure) = (Nanos(0), None);
+                self.backoff = Backoff::default();
                 Ok(Stage::Waiting)
             }
         })
@@ -190,11 +190,7 @@ fn check_ownership(
     if claimed < generation {
         if !record.is_emptied() {
             let finding = CLAIM_MISSING.into();
-            let condition = BucketCondition::Damaged {
-                finding,
-                objects: Vec::new(),
-                is_from_verification: false,
-            };
+            let condition = BucketCondition::Damaged { finding, objects: Vec::new() };
             let ended_at = record.inspections.ended_at;
             let result =
                 InspectionResult { condition, ended_at, verified_at: 0, erased: Vec::new() };
@@ -233,7 +229,11 @@ impl Cut {
         if step == Some(CutStep::Take) {
             (self.time, self.version) = (run.cx.now.wall, run.state.version());
         }
-        let time_max = if step == Some(CutStep::Store) { STORE_TIME_MAX } else { STEP_TIME_MAX };
+        let time_max = match step {
+            Some(CutStep::Prepare) => PREPARE_TIME_MAX,
+            Some(CutStep::Store) => STORE_TIME_MAX,
+            _ => STEP_TIME_MAX,
+        };
 
         self.step = step;
         self.pending = self.lanes.iter().copied().collect();

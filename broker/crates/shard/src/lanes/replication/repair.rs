@@ -326,7 +326,7 @@ impl Lane {
         });
         let Some(RepairRead { to, lsn, was_unreadable, .. }) = found else { return Some(pieces) };
         match answer {
-            LaneRead::Unreadable { lsn: unreadable } if unreadable == lsn && was_unreadable => {
+            LaneRead::Unreadable { lsn: unreadable, .. } if unreadable == lsn && was_unreadable => {
                 self.send_repair_miss(cx, connections, to, lsn, true, None);
             }
             _ => self.send_repair_pieces(cx, connections, to, lsn, pieces),

@@ -17,7 +17,7 @@ use super::scene::{Scene, attachment};
 const CLEANING: Nanos = Nanos::from_secs(120);
 
 /// A compacted partition whose value "k=old" is in a restore point.
-fn compacted() -> (Scene, PartitionId) {
+pub fn compacted() -> (Scene, PartitionId) {
     let mut settings = TopicSettings::compacted(3);
     (settings.cleanup.lag_ms_max, settings.cleanup.tombstone_ms) = (Some(20_000), 10_000);
     let mut scene = Scene::with(settings, |_| {});

@@ -3,6 +3,7 @@
 mod claims;
 mod compaction;
 mod deletion;
+mod last_copy;
 mod planted;
 mod points;
 mod reading;

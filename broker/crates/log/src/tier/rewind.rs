@@ -1,0 +1,40 @@
+//! The first upload after an operator has accepted a loss of objects. `corelog_history::rewind` has the reason.
+
+use std::sync::Arc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_history::{LogStarts, Upload};
+
+use super::BucketAccess;
+use super::scan::{Uploaded, publish};
+use crate::format::tier::TierImage;
+
+/// Whether the image may count on lost objects, so that no record may be evicted.
+///
+/// An accepted loss begins a generation, and the rewind begins that generation's renewal of the backup.
+pub fn is_due(image: &TierImage, access: &BucketAccess) -> bool {
+    let generation = image.renewal.map_or(image.backup.generation, |renewal| renewal.generation);
+    access.bucket.has_lost_objects() && access.generation != Some(generation)
+}
+
+/// Lowers the ends of the history. The renewal in `image` then uploads all later batches, as after a change of a policy.
+pub async fn run(
+    mut upload: Upload,
+    mut image: TierImage,
+    generation: u64,
+    starts: LogStarts,
+) -> Result<Uploaded, BucketError> {
+    assert!(image.renewal.is_some());
+
+    let mut root = upload.load_root(image.root, generation).await?;
+    let local_start = |partition| image.partition(partition).local_start;
+    let ends =
+        corelog_history::rewind(&mut upload, &mut root.history, &starts, local_start).await?;
+
+    for (partition, listed) in &mut image.partitions {
+        let end = ends.get(partition).copied().unwrap_or_default();
+        listed.history_end = end.clamp(listed.local_start, listed.history_end);
+    }
+    publish(&mut upload, &mut image, &root).await?;
+    Ok(Uploaded { image: Arc::new(image), point: None })
+}
