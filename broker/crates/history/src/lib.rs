@@ -45,7 +45,7 @@ pub use job::{Job, try_join_all};
 pub use names::{LaneFolder, ObjectId, ObjectKind, ObjectRef};
 pub use pack::{Extent, PackBuilder, PackRef, StoredPack, Times, entries};
 pub use repack::{Repacked, repack};
-pub use rewind::rewind;
+pub use rewind::{Rewound, rewind};
 pub use root::Root;
 pub use semaphore::Permit;
 pub use upload::{AbortedRanges, LogStarts, Upload};

@@ -28,11 +28,11 @@ pub async fn run(
 
     let mut root = upload.load_root(image.root, generation).await?;
     let local_start = |partition| image.partition(partition).local_start;
-    let ends =
-        corelog_history::rewind(&mut upload, &mut root.history, &starts, local_start).await?;
+    let rewound = corelog_history::rewind(&mut upload, image.root, &starts, local_start).await?;
+    root.history = rewound.history;
 
     for (partition, listed) in &mut image.partitions {
-        let end = ends.get(partition).copied().unwrap_or_default();
+        let end = rewound.ends.get(partition).copied().unwrap_or_default();
         listed.history_end = end.clamp(listed.local_start, listed.history_end);
     }
     publish(&mut upload, &mut image, &root).await?;

@@ -326,7 +326,11 @@ impl Log {
             >= self.due_bytes(access)
             || lacks_sealed && self.is_disk_low()
             || erasure.is_some_and(|erasure| erasure.start_lsn > image.uploaded_end);
-        if is_extension_due && image.uploaded_end < self.uploadable_end() {
+        // A rewind comes first, since any other upload drops the lost catalogs from the root.
+        if is_extension_due
+            && !rewind::is_due(image, access)
+            && image.uploaded_end < self.uploadable_end()
+        {
             return Some(Task::Extend);
         }
 

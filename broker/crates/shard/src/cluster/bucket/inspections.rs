@@ -90,8 +90,8 @@ impl Inspections {
         }
 
         if let Stage::Running { job, controls, verified_at } = &mut self.stage {
-            // A sweep would take the points away from under a verification.
-            let is_verifying = self.verification.is_some() && !is_verified;
+            // A sweep would take the points away from under a verification, or ignore its latest suspects.
+            let is_verifying = self.verification.is_some() && *verified_at == 0;
             controls.may_delete.set(!record.is_held && !is_damaged(record) && !is_verifying);
             let verified_at = *verified_at;
             match job.poll() {

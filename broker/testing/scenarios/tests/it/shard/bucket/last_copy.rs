@@ -108,6 +108,24 @@ fn records_of_a_lost_object_are_uploaded_again_if_the_disks_have_them() {
 }
 
 #[test]
+fn neither_an_undamaged_lane_nor_a_later_claim_uploads_records_again() {
+    let mut scene = Scene::with_bucket();
+    scene.configure("local.retention.ms", "3600000");
+    scene.produce(scene.partitions[0], "in another lane");
+    scene.produce(scene.partitions[1], "in a lost pack");
+    scene.checkpoint();
+    scene.operate(BucketAction::Hold);
+    let lost = scene.objects_with("in a lost pack");
+    lose_and_accept(&mut scene, &lost);
+
+    scene.operate(BucketAction::Detach);
+    scene.attach(&attachment()).unwrap();
+    for text in ["in another lane", "in a lost pack"] {
+        assert_eq!(scene.objects_with(text).len(), 1, "{text}");
+    }
+}
+
+#[test]
 fn erasure_finds_the_first_upload_of_a_record_that_was_uploaded_again() {
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];
