@@ -1,5 +1,7 @@
 //! A cluster heals itself: it replaces dead brokers and disks, and gives new brokers their share.
 
+mod public_reports;
+
 use std::cell::Cell;
 use std::rc::Rc;
 

@@ -6,5 +6,6 @@ mod deletion;
 mod last_copy;
 mod planted;
 mod points;
+mod public_reports;
 mod reading;
 mod scene;
