@@ -166,5 +166,5 @@ fn stalled(command: &Consume, spans: &Spans) -> Failure {
         command.topic
     );
     Failure::new(Exit::Unreachable, what)
-        .fix("check the broker with `corelog status`, or allow more time with --timeout")
+        .fix("see `corelog cluster status` for the cause, or allow more time with --timeout")
 }

@@ -92,8 +92,9 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
         let summary =
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
-            "if this cluster shall go on, `corelog bucket attach {url}` claims the bucket, or says why \
-             it cannot; otherwise stop this cluster, or accept its state with `corelog bucket detach`"
+            "a drill needs no action; if this cluster shall go on, `corelog bucket attach {url}` claims \
+             the bucket, or says why it cannot; otherwise stop this cluster, or accept its state \
+             with `corelog bucket detach`"
         );
         round.add(Condition::BucketReadOnly, "", summary, &advice);
     }
@@ -123,7 +124,8 @@ fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
         );
         let advice = match is_defect {
             true => {
-                "run `corelog bucket verify`, which names the lost objects; readers wait, and skip nothing"
+                "run `corelog bucket verify`, which names the lost objects; readers wait, and skip nothing; \
+                 this finding ends a minute after the last failed read"
             }
             false => CHECK_BUCKET,
         };

@@ -213,6 +213,11 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
     if lanes.clone().any(|lane| !lane.is_replicated()) {
         return None;
     }
+    if lanes.clone().next().is_none() {
+        return Some(format!(
+            "remove it with `corelog cluster remove {id}`, since it has no replicas"
+        ));
+    }
     Some(match lanes.all(has_spare_broker) {
         true => {
             format!(

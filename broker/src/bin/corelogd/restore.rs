@@ -68,11 +68,7 @@ fn format_time(time: Wall) -> String {
 pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
     if arguments.list {
         let points = list_points(&arguments.url)?;
-        say(if points.is_empty() {
-            "The bucket has no restore point."
-        } else {
-            "POINT         STORED"
-        });
+        say("POINT         STORED");
         for point in points {
             say(&format!("{:<13} {}", point.id.to_string(), format_time(point.written_at)));
         }

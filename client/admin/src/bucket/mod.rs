@@ -146,9 +146,10 @@ impl Change for VerifyBucket {
             let refusal = "no loss is known: run `corelog bucket verify` without --accept-loss";
             return Ok(Preview { refusal: Some(refusal.into()), ..Preview::default() });
         }
-        let text = format!("These objects are given up, with their records: {}.", status.finding);
+        let text = format!("These objects are given up: {}.", status.finding);
         Ok(Preview::default().loss(None, "records", text).note(
-            "Readers then get an error that names the lost offsets, and queues skip those jobs. If the \
+            "Records that the disks still have are uploaded again, and the others are lost. Readers then get \
+             an error that names the lost offsets, and queues skip those jobs. If the \
              bucket was emptied, all records that have left the disks are trimmed for good: check first \
              that a directory is mounted, and that the brokers have the right endpoint.",
         ))

@@ -122,7 +122,9 @@ fn summary(healing: HealingStatus) -> String {
         }
         HealingState::Idle => "healing has nothing to do".into(),
         HealingState::Waiting => {
-            format!("a broker or a disk is absent: healing gives its replicas up in {wait}")
+            format!(
+                "a broker or a disk is absent: healing begins to rebuild its replicas in {wait}"
+            )
         }
         HealingState::Rebuilding => format!("healing rebuilds {lost}"),
         HealingState::Settling => {

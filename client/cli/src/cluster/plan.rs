@@ -39,7 +39,7 @@ impl Cluster<'_> {
         let onto: Vec<BrokerId> = onto.iter().copied().map(BrokerId).collect();
         let plan = |status: &ClusterStatusReply| plan_removal(status, broker, &onto);
         let done = format!(
-            "broker {broker} is removed permanently: stop it if it is running; its number cannot be \
+            "broker {broker} is removed permanently: stop it if it is running; its data directory cannot be \
              reused; if the cluster is secured, its host still has the cluster key"
         );
         let guard = Guard { preview: &|status| previews::removal(status, broker), yes };

@@ -17,7 +17,9 @@ use corelog_history::point::{self, ListedPoint};
 use corelog_history::{Bucket, PendingOrder};
 use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
-use corelog_restore::{Mode, Output, PointChoice, Progress, Request, Restored, RestoredFile};
+use corelog_restore::{
+    Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
+};
 
 use super::identity::{self, Identity, Origin, STANDALONE};
 use super::recover::{METADATA_FILE, write_durably};
@@ -93,15 +95,19 @@ impl Restore {
 /// The restore points of a bucket, the oldest first.
 ///
 /// # Errors
-/// The URL is wrong, or the bucket fails.
+/// The URL is wrong, the bucket has no point, or it fails.
 pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
     check_url(url, &[])?;
     let bucket = Bucket::new(0).at(url);
 
     let listed = run(&bucket, point::list(&bucket));
-    listed.map_err(|error| StartError::Runtime {
+    let points = listed.map_err(|error| StartError::Runtime {
         sentence: format!("Cannot list the restore points: {error}."),
-    })
+    })?;
+    if points.is_empty() {
+        return Err(StartError::Runtime { sentence: RestoreError::NoPoints.to_string() });
+    }
+    Ok(points)
 }
 
 fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {

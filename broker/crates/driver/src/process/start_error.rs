@@ -36,7 +36,7 @@ pub enum StartError {
     DirectoryInUse { path: PathBuf },
     #[error(
         "Data directory {path} belongs to {found}, not to {expected}: set `data` to the \
-         directories of one broker."
+         directories of one broker, or after `corelogd restore` remove the table [cluster]."
     )]
     ForeignDirectory { path: PathBuf, found: String, expected: String },
     #[error(
