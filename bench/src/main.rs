@@ -1,6 +1,7 @@
 //! Measures Corelog and proves that it works. `corelog-bench help` lists the commands.
 
 mod brokers;
+mod bucket;
 mod conditions;
 mod demo;
 mod faults;
@@ -66,12 +67,14 @@ enum Check {
     Hostile(OnDisk<hostile::Arguments>),
     /// Measure a producer beside a storm of TLS handshakes and wrong passwords, and the memory that TLS takes
     Storm(OnDisk<storm::Arguments>),
-    /// Measure one application alone, and beside each of ten careless ones; also on Kafka
+    /// Measure one application alone, and beside each of eleven careless ones; also on Kafka
     Neighbours(OnDisk<neighbours::Arguments>),
     /// Serve 10,000 topics to 5,000 groups from one broker, before and after a kill
     FullSize(OnDisk<neighbours::full_size::Arguments>),
     /// Measure what cleaning costs producers, and fill and free a small disk again and again
     Space(OnDisk<space::Arguments>),
+    /// Measure readers of a bucket, producers beside its uploads, and a broker whose history grows
+    Bucket(OnDisk<bucket::Arguments>),
     /// Disturb the members of a consumer group, then measure 10,000 idle groups and their failover
     Groups(OnDisk<groups::Arguments>),
     /// Kill the workers and leaders of a queue, then measure its rate and a million delayed records
@@ -125,6 +128,7 @@ fn run_check(check: Check) -> Result<bool> {
         Check::Neighbours(command) => command.run(neighbours::run),
         Check::FullSize(command) => command.run(neighbours::full_size::run),
         Check::Space(command) => command.run(space::run),
+        Check::Bucket(command) => command.run(bucket::run),
         Check::Groups(command) => command.run(groups::run),
         Check::Queues(command) => command.run(queues::run),
         Check::Harness { seconds } => harness::null::run(seconds),

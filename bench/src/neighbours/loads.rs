@@ -16,11 +16,14 @@ use corelog_protocol::compression::pack_batch;
 
 use super::Arguments;
 use super::kafka::{self, Call, Connection};
+use super::target::Target;
 use crate::os;
 use crate::report::{megabytes, thousands};
 
 /// The topic with old records. Each cold reader has one of its partitions.
 const BACKLOG: &str = "backlog";
+/// The same records once more, which only the bucket has.
+const ARCHIVE: &str = "archive";
 const BACKLOG_PARTITIONS: i32 = 50;
 const BACKLOG_BATCH_RECORDS: u32 = 100;
 const RECORD: [u8; 1_000] = [7; 1_000];
@@ -41,6 +44,8 @@ pub enum Load {
     Bulk,
     /// 50 consumers read old records
     ColdReaders,
+    /// 50 consumers read records from a bucket; not on Kafka
+    BucketReaders,
     /// 100 clients connect, ask for all topics, and disconnect
     Storm,
     /// 200 consumers ask for 50 MB each, and never read the response
@@ -63,7 +68,7 @@ impl Load {
     fn clients(self) -> i32 {
         match self {
             Self::Bulk | Self::Patterns => 8,
-            Self::ColdReaders => BACKLOG_PARTITIONS,
+            Self::ColdReaders | Self::BucketReaders => BACKLOG_PARTITIONS,
             Self::Storm => 100,
             Self::Frozen => 200,
             Self::Waiting => 40,
@@ -94,7 +99,17 @@ pub struct Served {
 }
 
 impl Loads {
-    pub fn prepare(address: SocketAddr, arguments: &Arguments, chosen: &[Load]) -> Result<Self> {
+    pub fn prepare(target: &mut Target, arguments: &Arguments, chosen: &[Load]) -> Result<Self> {
+        let address = target.kafka_address();
+        let round_bytes = BACKLOG_PARTITIONS as usize * BACKLOG_BATCH_BYTES;
+        let backlog_batches = (arguments.backlog_mb * 1_000_000 / round_bytes).max(1);
+
+        // The archive comes first, so that no other topic leaves the disk.
+        if chosen.contains(&Load::BucketReaders) {
+            create_backlog(address, ARCHIVE, backlog_batches)?;
+            target.move_records_to_bucket()?;
+        }
+
         let mut connection = Connection::open(address, "setup")?;
         // The first search for a coordinator creates its topic: that of groups, and that of transactions.
         for key_type in [0, 1] {
@@ -108,18 +123,11 @@ impl Loads {
         let idle_topics: Vec<_> = (0..arguments.topics).map(super::topic_name).collect();
         connection.create_topics(&idle_topics, 1, &[])?;
         connection.create_topics(&[WIDE.into()], WIDE_PARTITIONS, &[])?;
-        connection.create_topics(&[BACKLOG.into()], BACKLOG_PARTITIONS, &[])?;
         let configs = [("max.message.bytes", "12000000"), ("retention.bytes", "1000000000")];
         connection.create_topics(&[SINK.into()], 1, &configs)?;
 
-        let round_bytes = BACKLOG_PARTITIONS as usize * BACKLOG_BATCH_BYTES;
-        let backlog_batches = (arguments.backlog_mb * 1_000_000 / round_bytes).max(1);
         if chosen.iter().any(|load| matches!(load, Load::ColdReaders | Load::Frozen)) {
-            let mut batch = kafka::batch_of(BACKLOG_BATCH_RECORDS, &RECORD, &[])?;
-            let round = kafka::produce(BACKLOG, 0..BACKLOG_PARTITIONS, batch.finish());
-            for _ in 0..backlog_batches {
-                connection.call(&round)?;
-            }
+            create_backlog(address, BACKLOG, backlog_batches)?;
         }
         Ok(Self { address, idle_topics, backlog_batches })
     }
@@ -170,9 +178,24 @@ impl Loads {
             Load::Waiting => fetch(
                 self.idle_topics.iter().map(|name| kafka::fetched_topic(name, 0..1, 0)).collect(),
             ),
-            Load::ColdReaders | Load::Groups | Load::Ids | Load::Patterns => Vec::new(),
+            Load::ColdReaders | Load::BucketReaders | Load::Groups | Load::Ids | Load::Patterns => {
+                Vec::new()
+            }
         })
     }
+}
+
+/// Creates a topic with so many batches in each partition.
+fn create_backlog(address: SocketAddr, topic: &str, batches: usize) -> Result<()> {
+    let mut connection = Connection::open(address, "setup")?;
+    connection.create_topics(&[topic.into()], BACKLOG_PARTITIONS, &[])?;
+
+    let mut batch = kafka::batch_of(BACKLOG_BATCH_RECORDS, &RECORD, &[])?;
+    let round = kafka::produce(topic, 0..BACKLOG_PARTITIONS, batch.finish());
+    for _ in 0..batches {
+        connection.call(&round)?;
+    }
+    Ok(())
 }
 
 /// A load while it runs.
@@ -237,7 +260,8 @@ impl Application<'_> {
                 Load::Bulk | Load::LargeRecords | Load::Batches => {
                     self.exchange::<ProduceRequest>(connection, &self.repeated)?;
                 }
-                Load::ColdReaders => self.read_backlog(connection, client)?,
+                Load::ColdReaders => self.read_backlog(connection, BACKLOG, client)?,
+                Load::BucketReaders => self.read_backlog(connection, ARCHIVE, client)?,
                 Load::Storm => return self.repeat_undecoded(connection),
                 Load::Waiting => self.repeat_undecoded(connection)?,
                 Load::Frozen => return self.freeze(connection),
@@ -272,11 +296,11 @@ impl Application<'_> {
     }
 
     /// Reads one partition once. All batches have the same size, so the length of a response gives the next offset.
-    fn read_backlog(&self, connection: &mut Connection, partition: i32) -> Result<()> {
+    fn read_backlog(&self, connection: &mut Connection, topic: &str, partition: i32) -> Result<()> {
         let mut batches = 0;
         while batches < self.loads.backlog_batches {
             let offset = batches as i64 * i64::from(BACKLOG_BATCH_RECORDS);
-            let topics = vec![kafka::fetched_topic(BACKLOG, partition..=partition, offset)];
+            let topics = vec![kafka::fetched_topic(topic, partition..=partition, offset)];
             let fetch =
                 FetchRequest { topics, max_wait_ms: 500, min_bytes: 1, ..Default::default() };
             connection.send(&fetch.encode(&self.load.to_string()))?;

@@ -52,7 +52,7 @@ pub struct Arguments {
     /// Idle topics
     #[arg(long, default_value_t = 10_000)]
     topics: usize,
-    /// Old records for the cold readers and the frozen consumers, in MB
+    /// Old records for the readers and the frozen consumers, in MB
     #[arg(long, default_value_t = 500)]
     backlog_mb: usize,
     /// Report latencies and steps without judging them, for a busy machine
@@ -75,10 +75,14 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     os::demand_open_files(4_000)?;
     let watch = Watch::start();
     let length = Duration::from_secs(arguments.seconds.into());
-    let chosen = if arguments.loads.is_empty() { Load::value_variants() } else { &arguments.loads };
+    let mut chosen = arguments.loads.clone();
+    if chosen.is_empty() {
+        chosen.extend(Load::value_variants());
+        chosen.retain(|load| *load != Load::BucketReaders || arguments.kafka.is_none());
+    }
 
-    let target = Target::start(arguments, folder)?;
-    let loads = Loads::prepare(target.kafka_address(), arguments, chosen)?;
+    let mut target = Target::start(arguments, folder)?;
+    let loads = Loads::prepare(&mut target, arguments, &chosen)?;
     let mut judge =
         Judge { target, bounds: Bounds::new(), has_speed_bounds: !arguments.no_speed_bounds };
 
@@ -91,7 +95,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let alone = victim.finish();
     judge.add("alone", &alone, &alone)?;
 
-    for &load in chosen {
+    for load in chosen {
         println!("\n== beside {load}");
         if load == Load::Bulk {
             std::thread::sleep(VICTIM_FORGOTTEN_AFTER);

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
+use corelog::bucket::{BucketAction, BucketOperate};
 
 use super::Arguments;
 use crate::brokers::{Brokers, Program, all_cores, base_config};
+use crate::bucket::store::{self, Store};
 use crate::load::admin::Admin;
 use crate::os;
 use crate::report::megabytes;
@@ -47,6 +49,20 @@ impl Target {
             megabytes(idle)
         );
         Ok(Self::Corelog { brokers, bytes_max: idle + budget + budget / 4 })
+    }
+
+    /// Evicts all present records to a directory. Later records are not uploaded, so that each load is measured alone.
+    pub fn move_records_to_bucket(&mut self) -> Result<()> {
+        let Self::Corelog { brokers, .. } = self else {
+            bail!("the load bucket-readers cannot run on Kafka");
+        };
+        Store::default().attach(brokers, Some(0))?;
+        store::evict(brokers)?;
+
+        let client = brokers.admin_client()?;
+        ensure!(store::activity(&client)?.evicted_partitions > 0, "no record has left the disk");
+        client.admin().operate_bucket(BucketOperate::of(BucketAction::Detach))?;
+        Ok(())
     }
 
     pub fn kafka_address(&self) -> SocketAddr {

@@ -1,0 +1,71 @@
+//! A broker's memory, files and reads at a start must follow its local records, and not its history (I31).
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use corelog::{ConfigChange, TopicChanges};
+
+use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, store};
+use crate::brokers::{Brokers, base_config};
+use crate::report::{Bounds, Table, thousands};
+use crate::rounds::counter;
+
+const GROWTH_MAX: f64 = 1.1;
+const FIGURES: [&str; 3] = ["bytes of memory", "open files", "bytes read at the start"];
+/// The cleaner counts as finished when it has freed nothing for this time.
+const CLEANER_PAUSE: Duration = Duration::from_secs(8);
+
+pub fn run(setup: &Setup<'_>, bounds: &mut Bounds) -> Result<()> {
+    let short = measure(setup, setup.bytes())?;
+    let long = measure(setup, 10 * setup.bytes())?;
+
+    let mut table = Table::new("after a start | short history | ten times as long");
+    for (name, (short, long)) in FIGURES.into_iter().zip(short.into_iter().zip(long)) {
+        table.row([name.into(), thousands(short), thousands(long)]);
+        bounds.at_most(&format!("growth: {name}"), long / short, GROWTH_MAX, ratio);
+    }
+    print!("{table}");
+    Ok(())
+}
+
+/// Returns the [`FIGURES`] of a new broker with this history, and always the same local records.
+fn measure(setup: &Setup<'_>, history_bytes: usize) -> Result<[f64; 3]> {
+    // Small segments let the history pass through hundreds of files.
+    let mut config = base_config(1);
+    config.log.segment_bytes = 16 << 20;
+    let mut brokers = setup.start(1, &config)?;
+    setup.store.attach(&brokers, Some(0))?;
+
+    // The local records come first. So the cleaner cannot just drop the oldest segments.
+    let client = brokers.admin_client()?;
+    let admin = client.admin();
+    admin.create_topic("local", 200)?;
+    admin.create_topic("history", 200)?;
+    let stays = [ConfigChange::set("remote.storage.enable", "false")];
+    admin.alter_topic_with_configs("local", TopicChanges::default(), &stays)?;
+    fill(&client, "local", LARGE_RECORD_BYTES, setup.bytes())?;
+    fill(&client, "history", LARGE_RECORD_BYTES, history_bytes)?;
+    drop((admin, client));
+
+    store::evict(&mut brokers)?;
+    await_cleaner(&brokers)?;
+
+    let client = store::restart(&mut brokers)?;
+    let downloaded = store::activity(&client)?.get_bytes;
+    let read = counter(&brokers.addresses(), "log_recovery_read_bytes")?;
+    let process = brokers.process(0).context("the broker has ended")?;
+    let files = std::fs::read_dir(format!("/proc/{process}/fd"))?.count();
+    println!("the first upkeep after the start has downloaded {downloaded} bytes");
+    Ok([brokers.resident_bytes(0) as f64, files as f64, read as f64])
+}
+
+fn await_cleaner(brokers: &Brokers) -> Result<()> {
+    let mut before = None;
+    loop {
+        let reclaimed = counter(&brokers.addresses(), "log_bytes_reclaimed")?;
+        if before.replace(reclaimed) == Some(reclaimed) {
+            return Ok(());
+        }
+        std::thread::sleep(CLEANER_PAUSE);
+    }
+}
