@@ -1,10 +1,11 @@
 //! [`Bucket`]: turns the calls of futures into orders, and their results into return values.
 //!
-//! Reads of one object that are ordered together, and lie close to each other, become one request. So a consumer of all
-//! partitions of a lane causes about as many requests as a consumer of one, and no caller has to plan for that.
+//! Reads of one object that wait together, and lie close to each other, become one request. Only a few requests are in
+//! flight, so the more reads there are, the more of them wait together. A consumer of all partitions of a lane thus
+//! causes few requests, and no caller has to plan for that.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
@@ -25,6 +26,9 @@ use crate::semaphore::{Permit, Semaphore};
 const HOLE_BYTES_MAX: u32 = 64 << 10;
 /// Reads are not merged beyond this size, since several requests are faster than one large one.
 const MERGED_BYTES_MAX: u32 = 2 << 20;
+/// Reads of ranges wait while so many orders are in flight. In the driver's queue they could not be merged any more, and
+/// their time limit would run.
+const IN_FLIGHT_MAX: usize = 32;
 
 /// A shard's way to a bucket. Clones share their orders and bounds.
 #[derive(Clone, Debug)]
@@ -60,10 +64,16 @@ pub struct BucketCounts {
 #[derive(Debug, Default)]
 struct Calls {
     queued: Vec<Call>,
+    /// The reads of ranges that wait, and their objects in the order of each one's first read.
+    waiting: BTreeMap<Object, Readers>,
+    turns: VecDeque<Object>,
     in_flight: BTreeMap<OpId, Request>,
     issued: u64,
     counts: BucketCounts,
 }
+
+/// The URL of a bucket, and a name in it.
+type Object = (Arc<str>, Box<str>);
 
 /// Receives the result of a call. A caller that is dropped lets go of it.
 type Answer = Rc<RefCell<Option<BucketResult>>>;
@@ -214,26 +224,36 @@ impl Bucket {
     }
 
     pub fn has_orders(&self) -> bool {
-        !self.calls.borrow().queued.is_empty()
+        let calls = self.calls.borrow();
+        !calls.queued.is_empty() || !calls.turns.is_empty() && calls.has_room()
     }
 
-    /// Returns the orders for the calls since the last time.
+    /// Returns the orders for the calls since the last time, except the reads that have to wait.
     pub fn take_orders(&self) -> Vec<PendingOrder> {
         let calls = &mut *self.calls.borrow_mut();
         let mut orders = Vec::new();
-        let mut ranges = BTreeMap::<_, Vec<_>>::new();
 
         for Call { url, order, answer } in std::mem::take(&mut calls.queued) {
             match order {
                 _ if Rc::strong_count(&answer) == 1 => {}
                 BucketOrder::Get { name, range: Some(range) } => {
-                    ranges.entry((url, name)).or_default().push((range, answer));
+                    let object = (url, name);
+                    if !calls.waiting.contains_key(&object) {
+                        calls.turns.push_back(object.clone());
+                    }
+                    calls.waiting.entry(object).or_default().push((range, answer));
                 }
                 order => orders.push(calls.issue(url, order, Request::Single(answer))),
             }
         }
 
-        for ((url, name), readers) in ranges {
+        while calls.has_room()
+            && let Some(object) = calls.turns.pop_front()
+        {
+            let mut readers = calls.waiting.remove(&object).unwrap_or_default();
+            readers.retain(|(_, answer)| Rc::strong_count(answer) > 1);
+
+            let (url, name) = object;
             for (whole, readers) in merge(readers) {
                 let order = BucketOrder::Get { name: name.clone(), range: Some(whole.clone()) };
                 let request = Request::Ranges { name: name.clone(), whole, readers };
@@ -291,6 +311,10 @@ impl Bucket {
 }
 
 impl Calls {
+    fn has_room(&self) -> bool {
+        self.in_flight.len() < IN_FLIGHT_MAX
+    }
+
     fn issue(&mut self, url: Arc<str>, order: BucketOrder, request: Request) -> PendingOrder {
         let counts = &mut self.counts;
         match &order {
@@ -363,7 +387,7 @@ fn part_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::try_join_all;
+    use crate::{Job, try_join_all};
 
     #[test]
     fn near_reads_share_a_request_and_each_gets_its_own_bytes() {
@@ -384,6 +408,32 @@ mod tests {
         let expected = ranges.map(|range| object.slice(range.start as usize..range.end as usize));
         assert_eq!(read.unwrap(), expected);
         assert_eq!(bucket.counts().gets, 2);
+    }
+
+    #[test]
+    fn reads_that_come_one_by_one_are_merged_while_the_bucket_is_busy() {
+        let bucket = Bucket::new(0);
+        let mut jobs = Vec::new();
+        let mut orders = Vec::new();
+        for start in 0..100 {
+            let own = bucket.clone();
+            let mut job = Job::new(async move { own.get("pack", Some(start..start + 1)).await });
+            assert!(job.poll().is_none());
+            jobs.push(job);
+            orders.extend(bucket.take_orders());
+        }
+        assert_eq!(orders.len(), IN_FLIGHT_MAX);
+        assert!(!bucket.has_orders());
+
+        // The last reader gives up.
+        jobs.pop();
+        bucket.on_done(orders[0].op, Ok(BucketDone::Read(Bytes::from_static(b"a"))));
+        assert!(bucket.has_orders());
+        let rest = IN_FLIGHT_MAX as u32..99;
+        assert!(matches!(
+            &bucket.take_orders()[..],
+            [PendingOrder { order: BucketOrder::Get { range: Some(range), .. }, .. }] if *range == rest
+        ));
     }
 
     #[test]
