@@ -29,6 +29,9 @@ const HURRIED_READ_BYTES: u32 = 1 << 20;
 /// A scan ends after so many packs, or after reading twice their bytes, unless it is for a cut.
 /// That bounds its index, and the wait of other lanes.
 const PACKS_MAX: usize = 16;
+/// It also ends with the first pack that is stored after this time. A failure or a change of leaders costs the whole
+/// scan, so a lane that is disturbed often would otherwise never finish one.
+const DURATION_MAX: Nanos = Nanos::from_secs(5);
 /// A batch counts as old, and its upload is limited in speed, once it has this age in ms.
 const OLD_MS: i64 = 15 * 60_000;
 
@@ -42,6 +45,7 @@ pub struct Scan {
     position: Lsn,
     end: Lsn,
     read_bytes: usize,
+    began_at: Monotonic,
     /// The first offset that was read of each partition.
     first_offsets: BTreeMap<PartitionId, Offset>,
     history: Packs,
@@ -115,6 +119,7 @@ impl Scan {
         upload: Upload,
         end: Lsn,
         suspect: Option<Lsn>,
+        now: Monotonic,
     ) -> Self {
         let position = match (&goal, image.renewal) {
             (Goal::Renew, Some(renewal)) => renewal.position,
@@ -127,6 +132,7 @@ impl Scan {
             position,
             end,
             read_bytes: 0,
+            began_at: now,
             first_offsets: BTreeMap::new(),
             history: Packs::default(),
             backup: Packs::default(),
@@ -173,6 +179,9 @@ impl Scan {
         if matches!(self.wait, Wait::Nothing) {
             self.put_full_pack(access.pack_bytes);
         }
+
+        let now = cx.io.now.monotonic;
+        let mut is_late = false;
         match &mut self.wait {
             Wait::Nothing => {}
             Wait::Read(_) => return Ok(ScanState::Running),
@@ -181,17 +190,18 @@ impl Scan {
                 let Some(stored) = job.poll() else { return Ok(ScanState::Running) };
                 let destination = *destination;
                 self.packs(destination).stored.push(stored?);
+                is_late = now >= self.began_at + DURATION_MAX;
                 self.wait = Wait::Nothing;
             }
         }
 
-        let is_enough = self.history.stored.len() + self.backup.stored.len() >= PACKS_MAX
+        let is_enough = is_late
+            || self.history.stored.len() + self.backup.stored.len() >= PACKS_MAX
             || self.read_bytes >= 2 * PACKS_MAX * access.pack_bytes;
         if self.position >= self.end || is_enough && !matches!(self.goal, Goal::Cut(_)) {
             return Ok(ScanState::Complete);
         }
 
-        let now = cx.io.now.monotonic;
         if haste == Haste::DiskFull {
             self.allowed_at = now;
         }

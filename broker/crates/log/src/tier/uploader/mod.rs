@@ -446,7 +446,8 @@ impl Log {
                 return Stage::Writing(job, turn);
             }
         };
-        Stage::Scanning(Box::new(Scan::new(goal, image, upload, end, uploader.unreadable)), turn)
+        let scan = Scan::new(goal, image, upload, end, uploader.unreadable, turn.began_at);
+        Stage::Scanning(Box::new(scan), turn)
     }
 
     fn log_starts_for_upload(&self) -> LogStarts {

@@ -8,6 +8,7 @@ use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply};
 use corelog_protocol::{Durability, ErrorCode};
+use corelog_sim::bucket::unavailable;
 use corelog_sim::scene::{batch, produce, topic_create};
 
 use super::scene::{EVICTION, FAILOVER, MOMENT, SEGMENT_FILLERS, Scene};
@@ -89,6 +90,26 @@ pub fn absent_bucket_delays_no_acknowledgment_and_no_election_and_nothing_is_evi
     scene.pass(Nanos(2 * EVICTION.0));
     assert!(!scene.is_on_a_disk("the first record"));
     scene.assert_settled(partition, &["the first record"]);
+}
+
+#[test]
+fn slow_upload_of_a_backlog_keeps_its_first_pack_although_all_later_ones_fail() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.set_bucket_down(true);
+    scene.produce(partition, "the first record");
+    (0..3).for_each(|_| scene.evict(partition));
+
+    hold_orders(&mut scene, 1);
+    scene.pass(Nanos::from_secs(30));
+    let bucket = scene.bucket();
+    scene.set_bucket_fault(move |order| {
+        let is_refused = order.name().ends_with(".pack") && !bucket.names(".pack").is_empty();
+        is_refused.then(|| unavailable(order))
+    });
+    release_orders(&mut scene, 1);
+    scene.pass(Nanos::from_secs(120));
+    assert!(!scene.is_on_a_disk("the first record"));
 }
 
 #[test]
