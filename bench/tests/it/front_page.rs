@@ -198,7 +198,7 @@ fn facts() -> Vec<String> {
         // `broker/testing/system/readme` connects to Kafka's port, and finds the console's address in the broker's log.
         format!("ports {} and 9092", defaults.listen.port()),
         "<http://127.0.0.1:9420/>".to_owned(),
-        found("broker/deploy/monitoring/README.md", r"(ssh -L \S+)"),
+        found("broker/docs/operating/monitoring.md", r"(ssh -L \S+)"),
     ]
 }
 

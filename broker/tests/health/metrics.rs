@@ -30,7 +30,8 @@ fn lint(broker: &Broker) {
 fn every_condition_has_a_rule_and_every_rule_fires_in_its_test() {
     run(Command::new("promtool").args(["check", "rules", "alerts.yml"]).current_dir(FOLDER));
     run(Command::new("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(FOLDER));
-    let (rules, tests, guide) = (file("alerts.yml"), file("alerts.test.yml"), file("README.md"));
+    let (rules, tests) = (file("alerts.yml"), file("alerts.test.yml"));
+    let guide = include_str!("../../docs/operating/findings.md");
     for name in Condition::ALL.iter().map(|it| it.name()) {
         assert!(rules.contains(name) && guide.contains(name), "{name}");
     }
