@@ -65,7 +65,7 @@ pub use thread::{
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 
-/// Compiles the program in the project's README.
+/// Compiles the first program of the book.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct ProjectReadme;
+#[doc = include_str!("../../broker/docs/start/clients.md")]
+struct FirstProgram;

@@ -176,7 +176,14 @@ fn rows_from_results() -> Vec<String> {
     rows
 }
 
-/// The README's other figures, as their sources have them.
+const FIRST_PAGES: [&str; 4] = [
+    "README.md",
+    "broker/docs/start/container.md",
+    "broker/docs/start/cluster.md",
+    "broker/docs/start/what-works.md",
+];
+
+/// The other figures of [`FIRST_PAGES`], as their sources have them.
 fn facts() -> Vec<String> {
     let found = |path: &str, pattern: &str| {
         let (text, pattern) = (read(path), Regex::new(pattern).unwrap());
@@ -203,11 +210,11 @@ fn facts() -> Vec<String> {
 }
 
 #[test]
-fn every_figure_of_the_readme_has_a_source() {
-    let text = prose(Path::new("README.md"));
+fn every_figure_of_the_first_pages_has_a_source() {
+    let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
     let mut text = Regex::new(r"\]\([^)]*\)").unwrap().replace_all(&text, "]").into_owned();
     for expected in rows_from_results().into_iter().chain(facts()) {
-        assert!(text.contains(&expected), "the README lacks: {expected}");
+        assert!(text.contains(&expected), "the first pages lack: {expected}");
         text = text.replace(&expected, "");
     }
     let has_figure = |line: &&str| line.contains(|letter: char| letter.is_ascii_digit());
