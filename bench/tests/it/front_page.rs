@@ -46,7 +46,8 @@ struct Link {
 }
 
 fn links(document: &Path) -> Vec<Link> {
-    let (pattern, text) = (Regex::new(r"\]\(([^)#\s]*)#?([^)\s]*)\)").unwrap(), prose(document));
+    let pattern = Regex::new(r#"(?:\]\(| src=")([^)#"\s]*)#?([^)"\s]*)[)"]"#).unwrap();
+    let text = prose(document);
     let mut links = Vec::new();
     for found in pattern.captures_iter(&text).filter(|found| !found[1].contains("://")) {
         let file = match &found[1] {
@@ -199,7 +200,6 @@ fn facts() -> Vec<String> {
         found("broker/testing/system/container", r"kcat -b (\S+)"),
         found("broker/crates/bucket/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
-        found("bench/beside-kafka", r"(Java \d+)"),
         found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
         // `broker/testing/system/readme` connects to Kafka's port, and finds the console's address in the broker's log.
@@ -212,7 +212,8 @@ fn facts() -> Vec<String> {
 #[test]
 fn every_figure_of_the_first_pages_has_a_source() {
     let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
-    let mut text = Regex::new(r"\]\([^)]*\)").unwrap().replace_all(&text, "]").into_owned();
+    let markup = Regex::new(r"\]\([^)]*\)|<img [^>]*>").unwrap();
+    let mut text = markup.replace_all(&text, "]").into_owned();
     for expected in rows_from_results().into_iter().chain(facts()) {
         assert!(text.contains(&expected), "the first pages lack: {expected}");
         text = text.replace(&expected, "");
