@@ -1,0 +1,57 @@
+# Follows a page of the book as its reader would: block after block, in one shell. Needs `$root`, `$scratch` and common.sh.
+
+# Runs the calling script again with `--inside`, where all ports are free and no process outlives it.
+# Arguments: a limit in seconds, since the pages' loops wait for ever, and the script's arguments.
+run_isolated() {
+    local as_root=()
+    ((EUID == 0)) || as_root=(--map-root-user)
+    scratch=$(mktemp --directory)
+    trap '(($? == 0)) || find "$scratch" -name "*.log" -exec tail --verbose -n 20 {} +; rm -rf "$scratch"' EXIT
+
+    env -u CORELOG_PROFILE -u CORELOG_BROKER scratch="$scratch" timeout --foreground --signal KILL "$1" \
+        unshare "${as_root[@]}" --net --pid --mount-proc --kill-child "$0" --inside "${@:2}"
+}
+
+# Argument: the page's path in the book, without `.md`.
+open_page() {
+    step "$1"
+    page=$root/broker/docs/$1.md
+    : >"$scratch/used"
+    mkdir -p "$scratch/$1"
+    cd "$scratch/$1"
+}
+
+# Fails if the page has a block that was left out.
+close_page() {
+    local blocks used
+    blocks=$(grep --count '^```.' "$page")
+    used=$(sort --unique "$scratch/used" | wc --lines)
+    ((used == blocks)) || fail "$page has $blocks blocks of code, and this script knows $used"
+}
+
+# Prints a block of code, and notes that it was used. Arguments: the heading, and the number of the block below it.
+printed() {
+    echo "$1 $2" >>"$scratch/used"
+    code_block "$page" "$@"
+}
+
+# Runs a block in this shell, and keeps its output for `expect`.
+run() {
+    echo "-- $1, block $2"
+    eval "$(printed "$@")" >"$scratch/output.log"
+    cat "$scratch/output.log"
+}
+
+# Runs a block that may fail, and keeps its errors too. Arguments: a pattern for its exit code, and the block.
+run_with_exit() {
+    local status=0
+    echo "-- $2, block $3"
+    bash -ec "$(printed "${@:2}")" >"$scratch/output.log" 2>&1 || status=$?
+    cat "$scratch/output.log"
+    [[ $status == $1 ]] || fail "the exit code is $status, and not $1"
+}
+
+expect() {
+    local text
+    for text in "$@"; do grep --quiet --fixed-strings -- "$text" "$scratch/output.log" || fail "the output lacks: $text"; done
+}
