@@ -2,15 +2,20 @@
 
 import sys
 
-from .. import downloads, java, processes
+from .. import ROOT, downloads, java, processes
 from ..processes import Process, expect, wait_until
 from ..trial import needs
 from .clients import kcat
 
+GUIDE = ROOT / "broker/docs/guides/moving-from-kafka.md"
 PARTITIONS = 3
 RECORDS = 3000
 # MirrorMaker translates an offset by the nearest earlier pair that it has noted, and notes them less densely for older records.
 REPEATED_PART_MAX = 0.5
+
+
+def run_python(script, cluster, topic):
+    return processes.run([sys.executable, "-c", script, cluster.bootstrap, topic], env={"PYTHONPATH": str(downloads.confluent_kafka())})
 
 
 def fill(cluster, topic, count):
@@ -18,6 +23,18 @@ def fill(cluster, topic, count):
     cluster.create_topic(topic, PARTITIONS)
     lines = "".join(f"key-{number}\t{f'value-{number}' if number % 10 else ''}\n" for number in range(count))
     kcat(cluster, "-P", "-t", topic, "-K", "\t", "-Z", "-H", f"origin={topic}", "-z", "zstd", "-X", "enable.idempotence=true", stdin=lines)
+
+
+def append_aborted_record(cluster, topic):
+    """A copy of this record would be one too many at the target."""
+    script = (
+        "import sys; from confluent_kafka import Producer\n"
+        "producer = Producer({'bootstrap.servers': sys.argv[1], 'transactional.id': 'aborter'})\n"
+        "producer.init_transactions(); producer.begin_transaction()\n"
+        "producer.produce(sys.argv[2], key='aborted', value='aborted')\n"
+        "producer.flush(); producer.abort_transaction()"
+    )
+    run_python(script, cluster, topic)
 
 
 def read(cluster, topic):
@@ -40,20 +57,17 @@ def committed_count(cluster, topic):
         f"offsets = consumer.committed([TopicPartition(sys.argv[2], index) for index in range({PARTITIONS})], timeout=60)\n"
         "print(sum(max(0, partition.offset) for partition in offsets))"
     )
-    return int(processes.run([sys.executable, "-c", script, cluster.bootstrap, topic], env={"PYTHONPATH": str(downloads.confluent_kafka())}))
+    return int(run_python(script, cluster, topic))
+
+
+def settings_of_guide():
+    block = GUIDE.read_text().split("```properties\n")[1].split("```")[0]
+    return dict(line.split(" = ") for line in block.splitlines() if line and not line.startswith("#"))
 
 
 def start_mirror_maker(trial, clusters):
-    settings = {
-        "clusters": ",".join(clusters),
-        "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy",
-        "plugin.discovery": "service_load",
-        "emit.heartbeats.enabled": False,
-        "sync.topic.acls.enabled": False,
-        "sync.group.offsets.enabled": True,
-        "offset.lag.max": 0,
-        "offset.flush.interval.ms": 500,
-    }
+    """Uses the settings that the guide prints, with the addresses, topics and replicas of these clusters, and shorter waits."""
+    settings = settings_of_guide() | {"plugin.discovery": "service_load", "offset.flush.interval.ms": 500}
     for task in ["sync.group.offsets", "emit.checkpoints", "refresh.groups", "refresh.topics"]:
         settings[f"{task}.interval.seconds"] = 1
 
@@ -96,6 +110,7 @@ def suite(trial):
         clusters = {"old": old, "new": new}
         for name, cluster in clusters.items():
             fill(cluster, f"from-{name}", count)
+            append_aborted_record(cluster, f"from-{name}")
         start_mirror_maker(trial, clusters)
 
         for source, target, topic in [(old, new, "from-old"), (new, old, "from-new")]:
