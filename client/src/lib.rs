@@ -69,3 +69,8 @@ pub use unreachable::{FailedAttempt, Unreachable};
 #[cfg(doctest)]
 #[doc = include_str!("../../broker/docs/start/clients.md")]
 struct FirstProgram;
+
+/// Compiles the program of the guide to low latency.
+#[cfg(doctest)]
+#[doc = include_str!("../../broker/docs/guides/low-latency.md")]
+struct LatencyProgram;
