@@ -30,6 +30,8 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
+      # For helm, MinIO and mdBook.
+      - uses: mamba-org/setup-micromamba@v2
       - name: Prepare
         run: |
           chmod 1777 /tmp
