@@ -10,6 +10,7 @@ mod groups;
 mod harness;
 mod history;
 mod hostile;
+mod interrupt;
 mod latency;
 mod load;
 mod neighbours;
@@ -29,6 +30,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::interrupt::{EXIT_INTERRUPTED, Interrupted};
 use crate::place::OnDisk;
 
 #[derive(Parser)]
@@ -99,7 +101,7 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("corelog-bench: {error:#}");
-            ExitCode::FAILURE
+            if error.is::<Interrupted>() { EXIT_INTERRUPTED.into() } else { ExitCode::FAILURE }
         }
     }
 }
@@ -139,3 +141,4 @@ fn seed_from_clock() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     now.map_or(1, |time| time.as_nanos() as u64)
 }
+

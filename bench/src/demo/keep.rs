@@ -5,10 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use corelog_broker::config::Listen;
 
-use super::screen::{Interrupt, LOOK_INTERVAL};
+use super::screen::LOOK_INTERVAL;
 use super::shop;
 use crate::brokers::Brokers;
 use crate::brokers::network::Network;
+use crate::interrupt::Interrupt;
 
 /// How long the restarted brokers may take to serve a request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use corelog_protocol::Durability;
-use screen::{Interrupt, Screen};
+use screen::Screen;
 
 use crate::brokers::{Brokers, Program, all_cores, base_config};
 use crate::conditions;
@@ -28,6 +28,7 @@ use crate::harness::drivers::corelog::Corelog;
 use crate::harness::run::{Prepared, Progress};
 use crate::harness::scenario::{Messages, Scenario, Topics};
 use crate::history::{History, Stream};
+use crate::interrupt::Interrupt;
 use crate::report::thousands;
 use crate::schedule::Plan;
 

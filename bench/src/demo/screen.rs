@@ -2,43 +2,16 @@
 //! after its time limit, and removes its files.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
-use std::{fs, io, process, thread};
+use std::{fs, process, thread};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::interrupt::{EXIT_INTERRUPTED, Interrupt};
 
 /// How often a waiting thread looks for an interrupt.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The exit code that shells give a program which Ctrl-C has ended.
-const EXIT_INTERRUPTED: i32 = 130;
-
-/// Whether the demo should end: after Ctrl-C, SIGTERM, or the end of its terminal.
-#[derive(Clone, Default)]
-pub struct Interrupt(Arc<AtomicBool>);
-
-impl Interrupt {
-    /// Catches SIGINT, SIGTERM and SIGHUP: they raise the interrupt instead of ending the process.
-    pub fn catch() -> io::Result<Self> {
-        let interrupt = Self::default();
-        for signal in [SIGINT, SIGTERM, SIGHUP] {
-            signal_hook::flag::register(signal, Arc::clone(&interrupt.0))?;
-        }
-        Ok(interrupt)
-    }
-
-    pub fn raise(&self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-
-    pub fn is_raised(&self) -> bool {
-        self.0.load(Ordering::SeqCst)
-    }
-}
 
 pub struct Screen {
     /// Hidden unless stderr is a terminal.
@@ -119,12 +92,12 @@ impl Drop for Screen {
 }
 
 /// Removes the folder, and ends the process with its brokers.
-fn exit(folder: &Path, code: i32) -> ! {
+fn exit(folder: &Path, code: u8) -> ! {
     // The brokers still run, and may create a file in a folder that was just emptied.
     for _ in 0..10 {
         if fs::remove_dir_all(folder).is_ok() {
             break;
         }
     }
-    process::exit(code)
+    process::exit(code.into())
 }

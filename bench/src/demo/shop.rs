@@ -21,7 +21,8 @@ use corelog::{Admin, Client, Header, Producer, Record, TopicSettings};
 use corelog_protocol::random::Random;
 use serde_json::{Value, json};
 
-use super::screen::{Interrupt, LOOK_INTERVAL};
+use super::screen::LOOK_INTERVAL;
+use crate::interrupt::Interrupt;
 
 pub const ORDERS: &str = "orders";
 const PAGE_VIEWS: &str = "page-views";

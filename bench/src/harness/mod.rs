@@ -32,21 +32,25 @@ mod verify;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, StopSignal};
 use outcome::Outcome;
 use run::Progress;
-use scenario::{Fault, FaultKind, Scenario, shipped};
+use scenario::{Fault, FaultKind, LoadOptions, Scenario, shipped};
 use target::{Session, Target};
 
 use crate::brokers;
+use crate::schedule::Plan;
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run a scenario, verify every message, and write a report
-    Run(RunArguments),
+    /// Send a load, verify every message, and write a report
+    ///
+    /// Describe the load with options, as in `corelog-bench run --rate 10000 --size 1KiB --partitions 12`, or name a
+    /// scenario. With both, the options replace those keys of the scenario.
+    Run(Box<RunArguments>),
     /// Run scenarios briefly, without floor and report, and print their figures as JSON
     #[command(hide = true)]
     Trial(trial::Arguments),
@@ -87,7 +91,10 @@ pub enum Command {
 #[derive(Args)]
 pub struct RunArguments {
     /// TOML file, or name of a shipped scenario
-    scenario: String,
+    scenario: Option<String>,
+    /// Print the scenario as a TOML file, and run nothing
+    #[arg(long)]
+    print_scenario: bool,
     #[command(flatten)]
     target: Target,
     /// Run this many times as long as the scenario says
@@ -96,18 +103,20 @@ pub struct RunArguments {
     /// Length of each measurement of the floor
     #[arg(long, default_value_t = 1.0)]
     floor_seconds: f64,
-    /// Folder for the result (default: bench-results/NAME)
+    /// Folder for the result (default: bench-results/NAME, or bench-results/run without a scenario)
     #[arg(long)]
     out: Option<PathBuf>,
     /// Replace the scenario's faults: freeze the brokers for a second at this time
     #[arg(long, value_name = "SECONDS")]
     freeze_at: Option<f64>,
+    #[command(flatten)]
+    load: LoadOptions,
 }
 
 /// Returns whether everything was as it should be.
 pub fn run(command: Command) -> Result<bool> {
     match command {
-        Command::Run(arguments) => run_scenario(arguments),
+        Command::Run(arguments) => run_scenario(*arguments),
         Command::Trial(arguments) => trial::run(&arguments),
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
@@ -136,14 +145,24 @@ pub fn run(command: Command) -> Result<bool> {
 }
 
 fn run_scenario(arguments: RunArguments) -> Result<bool> {
-    let RunArguments { scenario: name, target, scale, floor_seconds, out, freeze_at } = arguments;
-    let mut scenario = scenario::read(&name)?.scaled(scale);
-    if let Some(at_seconds) = freeze_at {
+    let name = arguments.scenario.as_deref();
+    let mut scenario = arguments.load.scenario(name)?.scaled(arguments.scale);
+    if let Some(at_seconds) = arguments.freeze_at {
         scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
     }
-    scenario.check().with_context(|| format!("{name} with --scale {scale}"))?;
-    let out = out.unwrap_or_else(|| results_folder(&stem(&name)));
-    let outcome = run_once(&scenario, &target, floor_seconds, &out)?;
+    scenario.check().context("the scenario of these options")?;
+
+    if arguments.print_scenario {
+        ensure!(
+            !matches!(scenario.schedule, Plan::Trace { .. }),
+            "a scenario with a trace is two files: run it, and take both from the folder of its result"
+        );
+        print!("{}", toml::to_string(&scenario)?);
+        return Ok(true);
+    }
+
+    let out = arguments.out.unwrap_or_else(|| results_folder(&stem(name.unwrap_or("run"))));
+    let outcome = run_once(&scenario, &arguments.target, arguments.floor_seconds, &out)?;
     print!("{}\n{}\n", text::render(&outcome), out.join("report.html").display());
     Ok(outcome.is_clean())
 }
@@ -165,11 +184,10 @@ fn run_once(
     floor_seconds: f64,
     out: &Path,
 ) -> Result<Outcome> {
-    if !target.broker.is_empty() && !scenario.faults.is_empty() {
-        bail!(
-            "`faults` need brokers that this command starts: those of --broker cannot be stopped"
-        );
-    }
+    ensure!(
+        !target.is_running() || scenario.faults.is_empty(),
+        "`faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
+    );
     let mut session = Session::start(target, scenario)?;
     let floor = floors::measure(scenario, &session, floor_seconds)?;
     let measured = session.measure(scenario, Progress::Shown)?;

@@ -12,6 +12,7 @@ use super::scenario::Scenario;
 use super::target::Cores;
 use crate::conditions::{self, Watch};
 use crate::floor::echo::round_trips;
+use crate::interrupt::Interrupt;
 use crate::latency::{median, show};
 use crate::load::Span;
 use crate::os;
@@ -76,7 +77,14 @@ fn closed_loop(address: SocketAddr, in_flight: u32, seconds: f64) -> Result<Meas
     scenario.warm_up_seconds = seconds * 0.2;
     scenario.messages.bytes = BYTES;
     let driver = Null::connect(address);
-    let measured = run::measure(&scenario, &driver, Processes::Given(&[]), 1, Progress::Hidden)?;
+    let measured = run::measure(
+        &scenario,
+        &driver,
+        Processes::Given(&[]),
+        1,
+        Progress::Hidden,
+        &Interrupt::default(),
+    )?;
     let (result, counts) = (&measured.checked, measured.checked.total());
     if !result.is_clean() || counts.acknowledged == 0 || counts.unknown > 0 {
         bail!("the echoes differ: {result:?}");

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use corelog::Profile;
 use corelog_broker::IoBackend;
 use corelog_broker::config::Config;
@@ -17,9 +17,11 @@ use super::run::{self, Measured, Processes, Progress};
 use super::scenario::{FaultKind, Scenario};
 use crate::brokers::network::Network;
 use crate::brokers::{Brokers, Program, all_cores, io};
+use crate::interrupt::Interrupt;
 use crate::{os, place};
 
 #[derive(Args, Clone, Debug, Default)]
+#[command(group = ArgGroup::new("running").args(["broker", "profile"]).multiple(true))]
 pub struct Target {
     /// Folder on the disk to use (default: under target/)
     #[arg(long)]
@@ -28,16 +30,20 @@ pub struct Target {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
     /// Process ids of these brokers, if they run on this machine: to measure processor time and reads from the disk
-    #[arg(long, value_delimiter = ',', requires = "broker")]
+    #[arg(long, value_delimiter = ',', requires = "running")]
     pub pid: Vec<u32>,
-    /// Credentials for the brokers of --broker, if they are secured (default: CORELOG_PROFILE)
-    #[arg(long, value_name = "FILE", requires = "broker")]
+    /// Profile of a secured cluster that already runs. CORELOG_PROFILE counts only with --broker, so that no load
+    /// reaches a cluster by accident
+    #[arg(long, value_name = "FILE")]
     pub profile: Option<PathBuf>,
+    /// Leave the topics of the run on brokers that already run (default: delete them)
+    #[arg(long, requires = "running")]
+    pub keep_topics: bool,
     /// Start this corelogd instead of the broker that is linked into the bench
-    #[arg(long, value_name = "PATH", conflicts_with = "broker")]
+    #[arg(long, value_name = "PATH", conflicts_with = "running")]
     pub binary: Option<PathBuf>,
     /// Start the broker on this layout of `corelog-tune plan`, and the load on its client cores
-    #[arg(long, value_name = "FILE", conflicts_with = "broker")]
+    #[arg(long, value_name = "FILE", conflicts_with = "running")]
     pub layout: Option<PathBuf>,
     /// Kind of broker
     #[arg(long, value_enum, default_value_t)]
@@ -45,6 +51,28 @@ pub struct Target {
     /// Environment variables of the brokers that are started.
     #[arg(skip)]
     pub variables: Vec<(String, String)>,
+}
+
+impl Target {
+    /// Whether the brokers already run. Otherwise the bench starts them.
+    pub fn is_running(&self) -> bool {
+        !self.broker.is_empty() || self.profile.is_some()
+    }
+
+    /// Addresses of the running brokers, as `host:port`.
+    fn addresses(&self, profile: &Profile) -> Result<Vec<String>> {
+        let addresses = match self.driver {
+            _ if !self.broker.is_empty() => &self.broker,
+            Kind::Kafka => &profile.kafka_addresses,
+            _ => &profile.addresses,
+        };
+        ensure!(
+            !addresses.is_empty(),
+            "the profile has no address for the driver {}: add --broker HOST:PORT",
+            self.driver.name()
+        );
+        Ok(addresses.clone())
+    }
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,7 +186,8 @@ pub struct Session {
     brokers: Option<Brokers>,
     /// Process ids of brokers that were already running, as far as they are known.
     given_pids: Vec<u32>,
-    addresses: Vec<SocketAddr>,
+    /// As `host:port`. Kafka's clients need the names to verify certificates.
+    addresses: Vec<String>,
     /// Empty if the brokers are not secured.
     profile: Profile,
     pub label: Label,
@@ -168,6 +197,8 @@ pub struct Session {
     load_cores: Vec<usize>,
     /// Seed of the next run, also part of its topic names.
     seed: u64,
+    keeps_topics: bool,
+    interrupt: Interrupt,
     // Last: the brokers end before their folder is removed.
     folder: TempDir,
 }
@@ -182,36 +213,38 @@ impl Session {
             );
         }
 
+        let interrupt = Interrupt::catch()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
         if matches!(target.driver, Kind::Nats | Kind::Redis) && target.broker.is_empty() {
             bail!("--driver needs a broker that runs already: --broker HOST:PORT");
         }
-        let (brokers, addresses, mut label) = if target.broker.is_empty() {
-            let (brokers, label) = start_brokers(target, scenario, folder.path())?;
-            let addresses = match target.driver {
-                Kind::Kafka => brokers.kafka_addresses(),
-                _ => brokers.addresses(),
+        let (brokers, addresses, profile, mut label) = if target.is_running() {
+            let profile = match &target.profile {
+                Some(path) => Profile::load(path)?,
+                None => Profile::from_env()?.unwrap_or_default(),
             };
-            (Some(brokers), addresses, label)
-        } else {
-            let addresses =
-                target.broker.iter().map(|name| resolve(name)).collect::<Result<Vec<_>>>()?;
+            let addresses = target.addresses(&profile)?;
             let text = match addresses.len() {
                 1 => "the address that was given".to_owned(),
                 count => format!("the {count} addresses that were given"),
             };
             let label = Label { origin: Origin::Given, text, settings: String::new() };
-            (None, addresses, label)
-        };
-        let profile = match (&brokers, &target.profile) {
-            (Some(brokers), _) => brokers.add_load_user()?,
-            (None, Some(path)) => Profile::load(path)?,
-            (None, None) => Profile::from_env()?.unwrap_or_default(),
+            (None, addresses, profile, label)
+        } else {
+            let (brokers, label) = start_brokers(target, scenario, folder.path())?;
+            let addresses = match target.driver {
+                Kind::Kafka => brokers.kafka_addresses(),
+                _ => brokers.addresses(),
+            };
+            let profile = brokers.add_load_user()?;
+            (Some(brokers), addresses.iter().map(ToString::to_string).collect(), profile, label)
         };
 
         let io_backend = match &brokers {
             Some(brokers) => io::backend_of(&brokers.addresses(), &profile),
-            None if target.driver == Kind::Corelog => io::backend_of(&addresses, &profile),
+            None if target.driver == Kind::Corelog => {
+                io::backend_of(&resolve(&addresses)?, &profile)
+            }
             None => None,
         };
         if let Some(backend) = io_backend {
@@ -231,35 +264,56 @@ impl Session {
             io_backend,
             load_cores,
             seed,
+            keeps_topics: target.keep_topics,
+            interrupt,
             folder,
         })
     }
 
+    /// Measures on new topics. Brokers that were already running lose these topics again, however the run ends.
     pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
-        self.measure_and_keep_driver(scenario, progress).map(|(measured, _)| measured)
+        let driver = self.next_driver(scenario)?;
+        let measured = self.run(scenario, &*driver, progress);
+
+        let prefix = run::topic_prefix(self.seed);
+        if self.keeps_topics {
+            eprintln!("The topics {prefix}-* are kept.");
+        } else if self.brokers.is_none()
+            && let Err(error) = driver.delete_topics()
+        {
+            // The figures are good all the same.
+            eprintln!("corelog-bench: delete the topics {prefix}-* yourself: {error:#}");
+        }
+        measured
     }
 
-    /// Measures without showing progress, and deletes the topics afterwards.
+    /// Measures without showing progress, and deletes the topics afterwards, also on brokers that the bench has started.
     pub fn measure_and_delete(&mut self, scenario: &Scenario) -> Result<Measured> {
-        let (measured, driver) = self.measure_and_keep_driver(scenario, Progress::Hidden)?;
-        driver.delete_topics()?;
-        Ok(measured)
+        let driver = self.next_driver(scenario)?;
+        let measured = self.run(scenario, &*driver, Progress::Hidden);
+        let deleted = driver.delete_topics();
+        measured.and_then(|measured| deleted.map(|()| measured))
     }
 
-    fn measure_and_keep_driver(
-        &mut self,
-        scenario: &Scenario,
-        progress: Progress,
-    ) -> Result<(Measured, Box<dyn Driver>)> {
+    /// Prepares the next run. The driver's threads inherit the cores of the load.
+    fn next_driver(&mut self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
+        self.interrupt.check()?;
         self.seed += 1;
         os::pin_to_any(&self.load_cores)?;
-        let driver = self.driver(scenario)?;
+        self.driver(scenario)
+    }
+
+    fn run(
+        &mut self,
+        scenario: &Scenario,
+        driver: &dyn Driver,
+        progress: Progress,
+    ) -> Result<Measured> {
         let processes = match &mut self.brokers {
             Some(brokers) => Processes::Started(brokers),
             None => Processes::Given(&self.given_pids),
         };
-        let measured = run::measure(scenario, &*driver, processes, self.seed, progress)?;
-        Ok((measured, driver))
+        run::measure(scenario, driver, processes, self.seed, progress, &self.interrupt)
     }
 
     pub fn folder(&self) -> &Path {
@@ -267,18 +321,19 @@ impl Session {
     }
 
     pub fn driver(&self, scenario: &Scenario) -> Result<Box<dyn Driver>> {
+        let resolved = resolve(&self.addresses)?;
         Ok(match self.kind {
             #[cfg(feature = "kafka")]
             Kind::Kafka => {
                 Box::new(drivers::kafka::Kafka::connect(&self.addresses, &self.profile, scenario)?)
             }
             #[cfg(feature = "nats")]
-            Kind::Nats => Box::new(drivers::nats::Nats::connect(self.addresses[0])?),
+            Kind::Nats => Box::new(drivers::nats::Nats::connect(resolved[0])?),
             #[cfg(feature = "redis")]
-            Kind::Redis => Box::new(drivers::redis::Redis::connect(self.addresses[0])?),
+            Kind::Redis => Box::new(drivers::redis::Redis::connect(resolved[0])?),
             // `Kind::check` has refused the drivers that this build lacks.
             _ => Box::new(drivers::corelog::Corelog::connect(
-                &self.addresses,
+                &resolved,
                 &self.profile,
                 &scenario.messages,
             )?),
@@ -353,7 +408,10 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
     Ok((brokers, Label { origin, text, settings }))
 }
 
-fn resolve(name: &str) -> Result<SocketAddr> {
-    let mut found = name.to_socket_addrs().with_context(|| format!("--broker {name}"))?;
-    found.next().with_context(|| format!("--broker {name} has no address"))
+fn resolve(names: &[String]) -> Result<Vec<SocketAddr>> {
+    let first_address = |name: &String| {
+        let mut found = name.to_socket_addrs().with_context(|| format!("broker {name}"))?;
+        found.next().with_context(|| format!("broker {name} has no address"))
+    };
+    names.iter().map(first_address).collect()
 }

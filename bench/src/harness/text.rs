@@ -1,6 +1,7 @@
 //! A result in the terminal: first whether the machine was quiet, last whether every message was verified.
 
 use super::outcome::{Outcome, Ratio, Spread, Stages};
+use super::results::STAGES;
 use super::run::CatchUp;
 use super::scenario::Fault;
 use crate::latency::show;
@@ -37,20 +38,11 @@ pub fn render(outcome: &Outcome) -> String {
     if !outcome.resources.is_empty() {
         text += &format!("\n{}", resources(outcome));
     }
-    for of in &outcome.stages {
-        let mut table = Table::new("stage | mean | p50 | p99 | share");
-        for stage in of.stages.iter().filter(|stage| stage.mean_ns > 0.0) {
-            table.row([
-                format!("{}, {}", of.core, stage.name),
-                show(stage.mean_ns as u64),
-                show(stage.p50),
-                show(stage.p99),
-                format!("{:.0} %", stage.mean_ns * 100.0 / of.service_mean_ns.max(1.0)),
-            ]);
-        }
-        text += &format!("\n{table}");
+    let slowest = outcome.stages.iter().max_by_key(|core| core.service_mean_ns as u64);
+    if let Some(sentence) = slowest.and_then(longest_stage) {
+        let choice = if outcome.stages.len() > 1 { "The slowest is " } else { "" };
+        text += &format!("\n{}{choice}{sentence}\n", stages(&outcome.stages));
     }
-    longest_stages(outcome).iter().for_each(|sentence| text += &format!("{sentence}\n"));
     readers(outcome).iter().for_each(|sentence| text += &format!("\n{sentence}"));
     text + &format!("\n{}\n", verification(outcome))
 }
@@ -135,20 +127,54 @@ pub fn unsent(outcome: &Outcome) -> Option<String> {
     })
 }
 
+/// The stages of all cores together. Percentiles cannot be added, so each is that of the core where it is highest.
+fn stages(cores: &[Stages]) -> Table {
+    let mut table = Table::new(match cores {
+        [_] => "stage | mean | p50 | p99 | share",
+        _ => "stage, of all shards | mean | highest p50 | highest p99 | share",
+    });
+    let messages: f64 = cores.iter().map(|core| core.messages as f64).sum();
+    let service_ns: f64 =
+        cores.iter().map(|core| core.service_mean_ns * core.messages as f64).sum();
+
+    for name in STAGES {
+        let (mut total_ns, mut p50, mut p99) = (0.0, 0, 0);
+        for core in cores {
+            let Some(stage) = core.stages.iter().find(|stage| stage.name == name) else { continue };
+            total_ns += stage.mean_ns * core.messages as f64;
+            p50 = stage.p50.max(p50);
+            p99 = stage.p99.max(p99);
+        }
+
+        if total_ns > 0.0 {
+            let share = format!("{:.0} %", total_ns * 100.0 / service_ns.max(1.0));
+            table.row([
+                name.into(),
+                show((total_ns / messages) as u64),
+                show(p50),
+                show(p99),
+                share,
+            ]);
+        }
+    }
+    table
+}
+
 /// The broker's longest stage on each core.
 pub fn longest_stages(outcome: &Outcome) -> Vec<String> {
-    let sentence = |of: &Stages| {
-        let stage = of.longest()?;
-        Some(format!(
-            "{}: mean service time {}, the broker's longest stage is {}, {} ({:.0} %).",
-            of.core,
-            show(of.service_mean_ns as u64),
-            stage.name,
-            show(stage.mean_ns as u64),
-            stage.mean_ns * 100.0 / of.service_mean_ns.max(1.0)
-        ))
-    };
-    outcome.stages.iter().filter_map(sentence).collect()
+    outcome.stages.iter().filter_map(longest_stage).collect()
+}
+
+fn longest_stage(of: &Stages) -> Option<String> {
+    let stage = of.longest()?;
+    Some(format!(
+        "{}: mean service time {}, the broker's longest stage is {}, {} ({:.0} %).",
+        of.core,
+        show(of.service_mean_ns as u64),
+        stage.name,
+        show(stage.mean_ns as u64),
+        stage.mean_ns * 100.0 / of.service_mean_ns.max(1.0)
+    ))
 }
 
 /// The results of the further readers, and the cost of reading.
@@ -202,4 +228,24 @@ pub fn verification(outcome: &Outcome) -> String {
     }
     let first: String = checked.anomalies.iter().map(|anomaly| format!("\n  {anomaly}")).collect();
     format!("FAILED: {} anomalies. The first:{first}", count(checked.anomalies_found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::outcome::Stage;
+
+    #[test]
+    fn stage_of_two_cores_is_one_row_that_weighs_them_by_their_messages() {
+        let core = |messages, mean_ns: f64, p50, p99| Stages {
+            messages,
+            service_mean_ns: 2.0 * mean_ns,
+            stages: vec![Stage { name: "flush".into(), mean_ns, p50, p99 }],
+            ..Stages::default()
+        };
+        let table = stages(&[core(3, 100e3, 90_000, 900_000), core(1, 500e3, 400_000, 700_000)]);
+
+        let text = table.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.ends_with("-- flush 200 µs 400 µs 900 µs 50 %"), "{text}");
+    }
 }

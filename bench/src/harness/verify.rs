@@ -81,12 +81,12 @@ fn check_target(before: &Outcome, target: &Target) -> Result<()> {
         "the stored run measured {}, and this one would measure {driver}: choose it with --driver",
         before.about.name
     );
-    if before.origin == Origin::Given && target.broker.is_empty() {
+    if before.origin == Origin::Given && !target.is_running() {
         bail!(
             "the brokers of the stored run were already running: name them with --broker HOST:PORT"
         );
     }
-    if before.origin == Origin::Binary && target.binary.is_none() && target.broker.is_empty() {
+    if before.origin == Origin::Binary && target.binary.is_none() && !target.is_running() {
         bail!(
             "the stored run measured another program ({}): name it with --binary PATH",
             before.brokers

@@ -16,7 +16,7 @@ use crate::machine;
 use crate::support::{BENCH, bench, fails, measuring, result, succeeds};
 
 /// Settings of brokers that are not started by the run under test.
-fn config(folder: &Path) -> Config {
+pub fn config(folder: &Path) -> Config {
     Config { shards: 1, free_bytes_min: 0, ..Config::embedded(folder.join("data")) }
 }
 
@@ -83,13 +83,11 @@ fn a_running_broker_is_measured_and_keeps_running() {
     let address = broker.address().to_string();
     let out = folder.path().join("out");
     let scenario = scenario(folder.path(), "");
-    // Twice: the topics of the first are still there.
-    for _ in 0..2 {
-        let result = verified(&[&scenario, "--broker", &address], &out);
-        assert_eq!(result["origin"], "given");
-        assert_eq!(cores(&result), BTreeSet::from(["shard 0".to_owned()]));
-        assert!(result["conditions"]["others_percent"].is_null(), "its processor time is unknown");
-    }
+    let result = verified(&[&scenario, "--broker", &address], &out);
+    assert_eq!(result["origin"], "given");
+    assert_eq!(cores(&result), BTreeSet::from(["shard 0".to_owned()]));
+    assert!(result["conditions"]["others_percent"].is_null(), "its processor time is unknown");
+
     let command = run(&[&scenario, "--broker", &address, "--freeze-at", "1"], &out);
     fails(command, "`faults` need brokers that");
     // The result does not contain the address, so `verify` needs it.

@@ -10,6 +10,7 @@ mod idle_topics;
 mod kafka;
 mod machine;
 mod neighbours;
+mod one_line;
 mod report;
 mod space;
 mod stages;

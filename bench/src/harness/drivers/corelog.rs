@@ -17,6 +17,7 @@ use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     ShardWork, TopicPlan, id_of, tag_of,
 };
+use crate::harness::mailbox::Mailbox;
 use crate::harness::scenario::{Messages, SharedReading};
 use crate::history::Partition;
 
@@ -30,6 +31,8 @@ pub struct Corelog {
     replicas: usize,
     /// Creates and describes topics.
     client: Client,
+    /// Topics whose creation the brokers have not refused.
+    created: Mailbox<String>,
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
     senders: Mutex<Vec<Client>>,
@@ -80,6 +83,7 @@ impl Corelog {
             brokers,
             replicas,
             client,
+            created: Mailbox::default(),
             topics: OnceLock::new(),
             senders: Mutex::default(),
         })
@@ -174,7 +178,11 @@ impl Driver for Corelog {
         };
         let names: Vec<String> = (0..plan.count).map(|topic| plan.name(topic)).collect();
         for name in &names {
-            self.client.admin().create_topic_with(name, settings)?;
+            let result = self.client.admin().create_topic_with(name, settings);
+            if !result.as_ref().is_err_and(corelog::Error::is_definite) {
+                self.created.push(name.clone());
+            }
+            result?;
         }
         let senders = (0..self.messages.clients()).map(|_| self.sender(&names));
         let senders = senders.collect::<Result<Vec<_>>>()?;
@@ -184,8 +192,13 @@ impl Driver for Corelog {
     }
 
     fn delete_topics(&self) -> Result<()> {
-        for name in &self.topics()?.names {
-            self.client.admin().delete_topic(name)?;
+        let mut names = Vec::new();
+        self.created.take(&mut names);
+        for name in &names {
+            match self.client.admin().delete_topic(name) {
+                Err(corelog::Error::UnknownTopic(_)) => {}
+                deleted => deleted?,
+            }
         }
         Ok(())
     }
@@ -391,5 +404,40 @@ impl Reader for Worker {
         }
         self.worker.answer(jobs, &Ack::Accept);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_broker::Broker;
+    use corelog_broker::config::Config;
+
+    use super::*;
+
+    #[test]
+    fn creation_that_meets_an_existing_topic_is_undone_and_spares_that_topic() {
+        let Some(folder) = corelog_testhost::real_directory() else { return };
+        let config =
+            Config { shards: 1, free_bytes_min: 0, ..Config::embedded(folder.path().join("data")) };
+        let broker = Broker::start(config).unwrap();
+        let driver =
+            Corelog::connect(&[broker.address()], &Profile::default(), &Messages::default())
+                .unwrap();
+        let admin = driver.client.admin();
+        admin.create_topic("bench-1", 1).unwrap();
+
+        let plan = TopicPlan {
+            prefix: "bench".into(),
+            count: 3,
+            partitions: 1,
+            retention_bytes: None,
+            retention_ms: None,
+        };
+        driver.make_topics(&plan).unwrap_err();
+        admin.describe_topic("bench-0").unwrap();
+
+        driver.delete_topics().unwrap();
+        admin.describe_topic("bench-0").unwrap_err();
+        admin.describe_topic("bench-1").unwrap();
     }
 }

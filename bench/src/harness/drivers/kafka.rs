@@ -8,7 +8,6 @@
 //! | `leader_memory` | `acks=1`, no retries | |
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -30,6 +29,7 @@ use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     TopicPlan, id_of, tag_of,
 };
+use crate::harness::mailbox::Mailbox;
 use crate::harness::scenario::{Messages, Scenario};
 
 /// Limit of each request, and of the delivery of a message.
@@ -56,6 +56,8 @@ pub struct Kafka {
     messages: Messages,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
+    /// Topics whose creation the brokers have not refused.
+    created: Mailbox<String>,
     /// The run's topics, once they exist.
     plan: OnceLock<TopicPlan>,
     /// Clients for the next producers, connected before the run begins.
@@ -63,18 +65,15 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    pub fn connect(
-        addresses: &[SocketAddr],
-        profile: &Profile,
-        scenario: &Scenario,
-    ) -> Result<Self> {
-        let servers: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-        let servers = servers.join(",");
+    pub fn connect(addresses: &[String], profile: &Profile, scenario: &Scenario) -> Result<Self> {
+        let servers = addresses.join(",");
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", &servers)
             .set("client.id", "corelog-bench")
             .set("socket.nagle.disable", "true")
+            // A client that outlives the run must not bring its topics back.
+            .set("allow.auto.create.topics", "false")
             // Connects to all brokers at once, and not at the first message for each.
             .set("enable.sparse.connections", "false");
         apply_profile(profile, &mut config)?;
@@ -86,6 +85,7 @@ impl Kafka {
             messages: scenario.messages.clone(),
             replicas: scenario.broker.count.min(REPLICAS_MAX),
             admin,
+            created: Mailbox::default(),
             plan: OnceLock::new(),
             senders: Mutex::default(),
         })
@@ -108,9 +108,20 @@ impl Kafka {
                 let topic = NewTopic::new(name, plan.partitions as i32, replication);
                 topics.push(NewTopic { config: configs.clone(), ..topic });
             }
-            for result in
-                futures_lite::future::block_on(self.admin.create_topics(&topics, &options))?
-            {
+            let results =
+                futures_lite::future::block_on(self.admin.create_topics(&topics, &options));
+
+            // After a timeout or without an answer, the topic may exist.
+            let errors = results.iter().flatten().filter_map(|result| result.as_ref().err());
+            let refused: Vec<_> = errors
+                .filter(|(_, code)| *code != RDKafkaErrorCode::RequestTimedOut)
+                .map(|(name, _)| name)
+                .collect();
+            for name in names.iter().filter(|name| !refused.contains(name)) {
+                self.created.push(name.clone());
+            }
+
+            for result in results? {
                 result
                     .map_err(|(name, code)| anyhow!("the topic {name} was not created: {code}"))?;
             }
@@ -213,16 +224,17 @@ impl Driver for Kafka {
     }
 
     fn delete_topics(&self) -> Result<()> {
-        let plan = self.plan.get().context("there are no topics yet")?;
-        let mut names = topic_names(plan);
-        names.push(warm_up_topic(plan));
+        let mut names = Vec::new();
+        self.created.take(&mut names);
         let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
         for names in names.chunks(CREATION_SIZE_MAX) {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
             let results = self.admin.delete_topics(&names, &options);
             for result in futures_lite::future::block_on(results)? {
-                result
-                    .map_err(|(name, code)| anyhow!("the topic {name} was not deleted: {code}"))?;
+                match result {
+                    Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => {}
+                    Err((name, code)) => anyhow::bail!("the topic {name} was not deleted: {code}"),
+                }
             }
         }
         Ok(())

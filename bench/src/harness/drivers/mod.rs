@@ -34,7 +34,7 @@ pub trait Driver: Send + Sync {
     /// Called once, before producers and readers are asked for.
     fn make_topics(&self, topics: &TopicPlan) -> Result<()>;
 
-    /// Deletes the topics of [`Self::make_topics`], after the run.
+    /// Deletes the topics that [`Self::make_topics`] has created, also if it has failed halfway. A topic that existed before stays.
     fn delete_topics(&self) -> Result<()> {
         anyhow::bail!("the driver {} cannot delete topics", self.about().name)
     }

@@ -12,7 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use series::{Interval, Series};
-pub use stages::ShardStages;
+pub use stages::{STAGES, ShardStages};
 
 use super::drivers::Delivery;
 use super::scenario::Scenario;

@@ -31,6 +31,7 @@ use super::results::{Results, Sent, Series, ShardStages, Totals};
 use super::scenario::{FaultKind, Scenario};
 use crate::conditions::Watch;
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
+use crate::interrupt::Interrupt;
 use crate::os::{self, join};
 
 /// Between the creation of the clients and the first message.
@@ -60,6 +61,8 @@ pub struct Run<'a> {
     /// Records from `read` that were entered into the results.
     read_count: AtomicU64,
     phase: AtomicU8,
+    /// Ends all phases at once.
+    interrupt: Interrupt,
 }
 
 /// A run's phases, in this order.
@@ -94,7 +97,7 @@ impl Run<'_> {
     }
 
     fn has_reached(&self, phase: Phase) -> bool {
-        self.phase.load(Ordering::SeqCst) >= phase as u8
+        self.phase.load(Ordering::SeqCst) >= phase as u8 || self.interrupt.is_raised()
     }
 
     /// Sleeps until this time of the run. Returns false if the run is over before.
@@ -167,6 +170,7 @@ impl<'a> Prepared<'a> {
             sent_count: AtomicU64::new(0),
             read_count: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Sending as u8),
+            interrupt: Interrupt::default(),
         };
         Ok(Self { run, driver, producers, consumers, catch_up, fan_out })
     }
@@ -217,10 +221,15 @@ impl<'a> Prepared<'a> {
     }
 }
 
+/// Start of the names of a run's topics.
+pub fn topic_prefix(seed: u64) -> String {
+    format!("bench-{seed:x}")
+}
+
 fn topic_plan(scenario: &Scenario, content: &Content) -> TopicPlan {
     let topics = &scenario.topics;
     TopicPlan {
-        prefix: format!("bench-{:x}", content.seed),
+        prefix: topic_prefix(content.seed),
         count: topics.count,
         partitions: topics.partitions,
         retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
@@ -338,11 +347,13 @@ pub fn measure(
     mut processes: Processes<'_>,
     seed: u64,
     progress: Progress,
+    interrupt: &Interrupt,
 ) -> Result<Measured> {
     let began = super::unix_seconds();
     let history = History::new(seed, &scenario.streams()).streaming();
     let content = history.content().clone();
-    let prepared = Prepared::new(scenario, driver, history)?;
+    let mut prepared = Prepared::new(scenario, driver, history)?;
+    prepared.run.interrupt = interrupt.clone();
 
     let mut work = work::WorkMeter::new(driver.shards()?);
     let cpu_before = processes.cpu_seconds();
@@ -351,8 +362,11 @@ pub fn measure(
     let own_cpu = os::cpu_seconds();
     let jitter = Jitter::start();
     let begin = Instant::now();
-    let (resources, finished) = prepared
-        .run(progress, |run| faults::inflict(run, driver, processes.started(), &mut work))?;
+    let ended =
+        prepared.run(progress, |run| faults::inflict(run, driver, processes.started(), &mut work));
+    // Ctrl-C also stops the brokers that the bench has started, so it comes before their errors.
+    interrupt.check()?;
+    let (resources, finished) = ended?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
     }

@@ -187,7 +187,8 @@ impl<'a> Sender<'a> {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {
             let answered = self.run.deliveries.count();
-            if answered >= self.count || Instant::now() > limit {
+            if answered >= self.count || Instant::now() > limit || self.run.has_reached(Phase::Over)
+            {
                 return Ok(());
             }
             self.wait_for_answers(answered, Duration::from_millis(20))?;

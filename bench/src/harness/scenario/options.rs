@@ -1,0 +1,133 @@
+//! The most common keys of a scenario as options, so that a first load test needs no file.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bytesize::ByteSize;
+use clap::Args;
+use corelog_protocol::Durability;
+
+use super::{Scenario, read};
+use crate::report::thousands;
+use crate::schedule::Plan;
+
+const PER_SECOND_DEFAULT: f64 = 1_000.0;
+const SECONDS_DEFAULT: f64 = 30.0;
+const WARM_UP_SECONDS_MAX: f64 = 3.0;
+
+// No option has a default in clap, because an absent option leaves the key of a named scenario as it is.
+#[derive(Args, Default, PartialEq)]
+#[command(next_help_heading = "Load")]
+pub struct LoadOptions {
+    /// Messages per second of all producers together, at equal intervals (default: 1000)
+    #[arg(long, value_name = "N")]
+    rate: Option<f64>,
+    /// In place of a rate, keep so many messages unanswered. This measures throughput, but no latency
+    #[arg(long, value_name = "N", conflicts_with = "rate")]
+    in_flight: Option<u32>,
+    /// Length of a message's value, such as 200 or 1KiB (default: 100)
+    #[arg(long)]
+    size: Option<ByteSize>,
+    /// Time of sending with the warm-up, such as 10s or 5m (default: 30s)
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    duration: Option<Duration>,
+    /// First part of that time, which is in no figure (default: a tenth, at most 3s)
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    warm_up: Option<Duration>,
+    /// Topics to create (default: 1)
+    #[arg(long, value_name = "N")]
+    topics: Option<u32>,
+    /// Partitions of each topic (default: 1)
+    #[arg(long, value_name = "N")]
+    partitions: Option<u32>,
+    /// Producers, which share up to 4 clients (default: 1)
+    #[arg(long, value_name = "N")]
+    producers: Option<u32>,
+    /// Distinct keys of each producer (default: messages have no key)
+    #[arg(long, value_name = "N")]
+    keys: Option<u64>,
+    /// Consumers that each read every message (default: 1)
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    consumers: Option<u32>,
+    /// quorum_durable, quorum_memory, leader_durable or leader_memory (default: quorum_durable)
+    #[arg(long, value_name = "LEVEL")]
+    durability: Option<Durability>,
+    /// Time for which a client may wait to fill a batch, such as 5ms (default: 0s)
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    linger: Option<Duration>,
+    /// Brokers to start on this machine. For a running Kafka: the replication factor, at most 3 (default: 1)
+    #[arg(long, value_name = "N")]
+    brokers: Option<usize>,
+}
+
+impl LoadOptions {
+    /// Returns the named scenario or the default one, with these options in place of its keys. The caller checks it.
+    pub fn scenario(&self, name: Option<&str>) -> Result<Scenario> {
+        let seconds = self.duration.map(|duration| duration.as_secs_f64());
+        let mut scenario = match (name.map(read).transpose()?, seconds) {
+            (Some(named), _) if *self == Self::default() => return Ok(named),
+            (Some(named), None) => named,
+            // Spikes and faults keep their share of the time.
+            (Some(named), Some(seconds)) => {
+                let scale = seconds / named.seconds;
+                Scenario { seconds, ..named.scaled(scale) }
+            }
+            (None, seconds) => default_scenario(seconds.unwrap_or(SECONDS_DEFAULT)),
+        };
+        self.replace_keys(&mut scenario);
+
+        // The texts of a named scenario describe another load.
+        scenario.title = title(&scenario);
+        scenario.about.clear();
+        Ok(scenario)
+    }
+
+    fn replace_keys(&self, scenario: &mut Scenario) {
+        let Scenario { schedule, warm_up_seconds, messages, topics, readers, broker, .. } =
+            scenario;
+        replace(schedule, self.rate.map(|per_second| Plan::Constant { per_second }));
+        replace(schedule, self.in_flight.map(|in_flight| Plan::Closed { in_flight }));
+        replace(warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
+
+        replace(&mut messages.bytes, self.size.map(|size| size.as_u64() as usize));
+        replace(&mut messages.producers, self.producers);
+        replace(&mut messages.keys, self.keys);
+        replace(&mut messages.level, self.durability);
+        replace(&mut messages.linger_us, self.linger.map(|time| time.as_micros() as u64));
+
+        replace(&mut topics.count, self.topics);
+        replace(&mut topics.partitions, self.partitions);
+        // The consumer that verifies is always there.
+        replace(&mut readers.fan_out, self.consumers.map(|consumers| consumers - 1));
+        replace(&mut broker.count, self.brokers);
+    }
+}
+
+fn replace<T>(key: &mut T, option: Option<T>) {
+    if let Some(value) = option {
+        *key = value;
+    }
+}
+
+fn default_scenario(seconds: f64) -> Scenario {
+    let warm_up_seconds = (seconds / 10.0).min(WARM_UP_SECONDS_MAX);
+    let schedule = Plan::Constant { per_second: PER_SECOND_DEFAULT };
+    Scenario { warm_up_seconds, ..Scenario::new(schedule, seconds) }
+}
+
+fn title(scenario: &Scenario) -> String {
+    let pace = match scenario.schedule {
+        Plan::Constant { per_second } | Plan::Poisson { per_second } => {
+            format!("{} per second", thousands(per_second))
+        }
+        Plan::Closed { in_flight } => format!("{} in flight", thousands(in_flight.into())),
+        Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. } => "at a changing rate".into(),
+    };
+    let partitions = match u64::from(scenario.topics.count) * u64::from(scenario.topics.partitions)
+    {
+        1 => "1 partition".into(),
+        count => format!("{} partitions", thousands(count as f64)),
+    };
+    let bytes = thousands(scenario.messages.bytes as f64);
+    format!("Messages of {bytes} bytes, {pace}, to {partitions}")
+}
