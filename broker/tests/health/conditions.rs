@@ -38,7 +38,9 @@ impl Operator {
         self.reads_console(broker, sentence);
         until(|| broker.log(), |log| log.lines().any(|it| is_reported(it) && it.contains("next=")));
         until(|| findings(broker, condition), |count| *count >= 1.0);
-        until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
+        let status =
+            until(|| broker.status(&[]), |it| it.starts_with(state) && it.contains(sentence));
+        assert!(status.contains(&format!("book: operating/findings.md#{condition}\n")), "{status}");
         self.seen.push(condition);
     }
 

@@ -7,6 +7,7 @@ use corelog::access::{Pattern, Quota, QuotaEntity, QuotaKind};
 use corelog::group::{GroupConfig, ResetTo};
 use corelog::queue::{QueueConfig, QueueStart};
 use corelog::{Client, Position, Record};
+use corelog_admin::cluster::finding_page;
 use corelog_health::Condition;
 use serde_json::{Value, json};
 
@@ -40,6 +41,22 @@ fn every_condition_has_a_rule_and_every_rule_fires_in_its_test() {
             tests.contains(&format!("ALERTS{{alertname=\"{name}\", alertstate=\"firing\"")),
             "{name}"
         );
+    }
+}
+
+#[test]
+fn every_rule_names_a_page_of_the_book_and_that_of_its_condition_if_it_has_one() {
+    let between = |text: &str, start: &str, end: char| {
+        Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
+    };
+    for rule in file("alerts.yml").split("- alert: ").skip(1) {
+        let runbook = between(rule, "runbook: ", '\n').expect(rule);
+        let page = file(&format!("../../docs/{}", runbook.split('#').next().unwrap()));
+
+        if let Some(condition) = between(rule, "condition=\"", '"') {
+            assert_eq!(runbook, finding_page(&condition));
+            assert!(page.contains(&format!("\n## {condition}\n")), "{runbook}");
+        }
     }
 }
 

@@ -20,6 +20,11 @@ use crate::{Operation, Result, Session, input, results};
 /// them.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
+/// Returns the place in the book that explains a condition, as a path from the book's folder.
+pub fn finding_page(condition: &str) -> String {
+    format!("operating/findings.md#{condition}")
+}
+
 input! {
     /// Show the problems of the cluster with the next step for each, and all brokers and lanes.
     pub struct ShowStatus {}
@@ -72,10 +77,12 @@ results! {
     }
 
     struct Finding(finding: cluster::Finding) {
-        condition: String = finding.condition,
+        condition: String = finding.condition.clone(),
         severity: &'static str = finding.severity.name(),
         summary: String = finding.summary,
         advice: String = finding.advice,
+        /// The place in the book that explains this condition.
+        page: String = finding_page(&finding.condition),
         since_ms: i64 = finding.since_ms,
     }
 

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use corelog::BrokerId;
 use corelog::cluster::{Finding, HealthReply, Severity};
+use corelog_admin::cluster::finding_page;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
@@ -35,8 +36,9 @@ fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]
         let since = jiff::Timestamp::from_second(since_ms / 1_000).unwrap_or_default();
         writeln!(
             output,
-            "\n{condition} ({}, since {since})\n  {summary}\n  next: {advice}",
-            severity.name()
+            "\n{condition} ({}, since {since})\n  {summary}\n  next: {advice}\n  book: {}",
+            severity.name(),
+            finding_page(condition)
         )?;
     }
     writeln!(output, "\nas seen by broker {}{unasked}", health.broker)
