@@ -6,7 +6,7 @@
 //! | connections, requests, responses | `server`, `stream`, `http`; `host` for the guard against DNS rebinding |
 //! | logins, with a cluster key | `login`, `sessions`; `viewer` for the rights of a request's sender |
 //! | the fuzz target of the parsers | `fuzz` |
-//! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `account_metrics`, `exposition` |
+//! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `account_metrics`, `exposition`; `families` declares them |
 //! | the sources of all answers | `site`, `clients`, `cached` |
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
@@ -84,6 +84,7 @@ const FILES: &[File] = &[
     ("/graphs.js", SCRIPT, include_str!("console/graphs.js")),
     ("/lists.js", SCRIPT, include_str!("console/lists.js")),
     ("/main.js", SCRIPT, include_str!("console/main.js")),
+    ("/overview.js", SCRIPT, include_str!("console/overview.js")),
     ("/record.js", SCRIPT, include_str!("console/record.js")),
     ("/records.js", SCRIPT, include_str!("console/records.js")),
     ("/topics.js", SCRIPT, include_str!("console/topics.js")),

@@ -15,7 +15,7 @@ function points({ state, newest_point: point, point_interval_ms, points_kept_ms,
     h("h2", "Restore points"),
     h("section.card",
       figures({
-        "Age of the newest": point ? duration(point.age_ms / 1000) : "none yet",
+        Newest: point ? `${duration(point.age_ms / 1000)} ago` : "none yet",
         "Taken every": isOwner ? millis(point_interval_ms) : "never",
         "Kept for": held || !isOwner ? "unlimited" : millis(points_kept_ms),
       }),

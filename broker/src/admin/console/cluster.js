@@ -1,7 +1,7 @@
-// The pages about health, brokers and lanes.
+// The pages about brokers and lanes.
 
 import { session } from "./api.js";
-import { badge, figures, h, link, prose, table } from "./dom.js";
+import { badge, figures, h, link, table } from "./dom.js";
 import { coreName, empty, filter, pager, quorumNotice, topicLink } from "./lists.js";
 import { bytes, count, duration, percent, rate, time } from "./units.js";
 
@@ -14,35 +14,10 @@ export const traffic = (rates) => ({ "Records/s": count(rates?.records_in), Prod
 /** Only a user who may see reports can open the graphs of a core. */
 export const coreLink = (text, { broker, shard }) => (session.rights.reports ? link(text, "core", { broker, shard }) : text);
 
-const findingRow = (finding) => h(`div.finding.${finding.severity}`,
-  h("h2", finding.summary),
-  h("p", "Next: ", prose(finding.advice), "."),
-  h("p.muted", `${finding.severity} · ${finding.condition} · since ${time(finding.since_ms)}`));
-
-const noFindings = () => h("div.finding.healthy",
-  h("h2", "No problems"),
-  h("p", "Brokers, quorums, replicas, disks, clocks and groups are in order."));
-
 export const changeList = (title, changes) => changes.length > 0 && [
   h("h2", title),
   h("section.card", changes.map((change) => h("div.change", h("span.muted", time(change.time_ms)), badge(change.state), h("p", change.summary)))),
 ];
-
-export const health = {
-  title: () => "Health",
-  right: "reports",
-  panels: () => [{
-    api: "health",
-    name: "the health",
-    refreshMs: 500,
-    render: (data) => [
-      h("section.card", figures({ "Brokers up": `${data.reachable} of ${data.brokers}`, Topics: count(data.topics), ...traffic(data.rates) })),
-      h("section.card", data.findings.length ? data.findings.map(findingRow) : noFindings()),
-      data.uneven_load && h("p.muted", `The load is uneven: ${data.uneven_load}.`),
-      changeList("Recent changes", data.changes),
-    ],
-  }],
-};
 
 const cell = (busy) => h("i", busy != null && { "data-level": LEVELS.findLastIndex((level) => level <= busy), title: `${busy} % busy` });
 
@@ -124,8 +99,7 @@ export const lane = {
       h("section.card", figures({ Partitions: count(partitions), ...traffic(rates) })),
       h("h2", "Busiest partitions"),
       table(busiest, "No partition has had traffic in the last seconds.", {
-        Topic: ({ topic }) => topicLink(topic),
-        "#Partition": ({ partition }) => String(partition),
+        Partition: ({ topic, partition }) => [topicLink(topic), `/${partition}`],
         "#Records/s": (row) => count(row.rates.records_in),
         "#Produced": (row) => rate(row.rates.bytes_in),
         "#Fetched": (row) => rate(row.rates.bytes_out),

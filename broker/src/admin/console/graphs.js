@@ -23,12 +23,16 @@ const named = (all, label, field) => all.map((series) => ({ label: label(series)
 const latency = (load, title = "Produce latency") =>
   ({ title, format: micros, isLatency: true, lines: fields(load, { p50_us: "Median", p99_us: "p99", max_us: "Slowest" }), blank: "No produce request is recorded for this time." });
 
+const byteRates = (points) => ({ title: "Bytes per second", format: rate, lines: fields(points, { bytes_in: "Produced", bytes_out: "Fetched" }) });
+
 const trafficCharts = (points) => [
   { title: "Records per second", format: count, lines: fields(points, { records_in: "Produced" }) },
-  { title: "Bytes per second", format: rate, lines: fields(points, { bytes_in: "Produced", bytes_out: "Fetched" }) },
+  byteRates(points),
 ];
 
 const busy = (load, label) => ({ title: "Busy share", format: percent, lines: fields(load, { busy_percent: label }) });
+
+const busiestTopics = (topics) => ({ title: "Busiest topics", format: rate, lines: named(topics, ({ name }) => topicLink(name), "bytes_in") });
 
 const lagCharts = (groups) => [
   { title: "Lag in records", format: count, lines: named(groups, ({ name }) => groupLink(name), "records") },
@@ -75,6 +79,9 @@ const graphPanels = (query, parameters, render) => [
   { api: "graphs", name: "the graphs", parameters: { ...parameters, minutes: query.minutes ?? "" }, refreshMs: 5000, render },
 ];
 
+/** The graphs of the first page. */
+export const mainCharts = (data) => grid(data, [byteRates(data.load), latency(data.load), busiestTopics(data.topics)]);
+
 export const topicGraphs = (query) => graphPanels(query, { topic: query.topic }, (data) => [
   !data.topics.length && notTracked("topics with the most traffic"),
   grid(data, [...(data.topics.length ? trafficCharts(data.topics[0].points) : []), latency(data.load, "Produce latency of its cores")]),
@@ -94,7 +101,7 @@ export const graphs = {
       latency(data.load),
       ...trafficCharts(data.load),
       busy(data.load, "Busiest core"),
-      { title: "Busiest topics", format: rate, lines: named(data.topics, ({ name }) => topicLink(name), "bytes_in") },
+      busiestTopics(data.topics),
       ...lagCharts(data.groups),
       ...jobCharts(data.queues),
     ]),

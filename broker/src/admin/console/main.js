@@ -5,17 +5,19 @@
 //
 // - `{ controls() }`: inputs for parameters of the address. They stay while these parameters change.
 // - `{ api, name, parameters, refreshMs, render(data, query) }`: shows the data of `api`. Each panel fails by itself,
-//   with an error that has its `name`.
+//   with an error that has its `name`. `detail(data)` may name a second, slower request. Its answer is the third
+//   argument of `render`, which does not wait for it.
 // - `{ mount(element, query, signal) }`: loads its own data until the signal aborts.
 
 import { clients, transactions, users } from "./access.js";
 import { onActionDone } from "./actions.js";
 import { poll, post, session } from "./api.js";
 import { bucket } from "./bucket.js";
-import { brokers, health, lane, lanes } from "./cluster.js";
+import { brokers, lane, lanes } from "./cluster.js";
 import { group, groups, queue, queues } from "./consumers.js";
 import { h, notice, route, setValue, update } from "./dom.js";
 import { core, graphs, moment } from "./graphs.js";
+import { health } from "./overview.js";
 import { topic, topics } from "./topics.js";
 
 const PAGES = { health, graphs, moment, topics, topic, groups, group, queues, queue, transactions, brokers, core, lanes, lane, bucket, clients, users };
@@ -60,9 +62,26 @@ function layOut(title, panels, key) {
 function start(panel, element, query, signal) {
   panel.mount?.(element, query, signal);
   if (!panel.api) return;
+
+  let data, detail, detailRequest;
+  const render = () => data !== undefined && update(element, panel.render(data, query, detail));
+  const onDetail = (answer) => {
+    detail = answer;
+    render();
+  };
+  const onData = (answer) => {
+    data = answer;
+    render();
+    if (detailRequest) return;
+    detailRequest = panel.detail?.(data);
+    if (detailRequest) poll(detailRequest, signal, onDetail, () => onDetail(undefined));
+  };
   // Old figures must not pass for current ones, so an error takes their place.
-  const onError = (text) => update(element, notice("critical", `Cannot show ${panel.name ?? "this"}: ${text}`));
-  poll({ parameters: query, ...panel }, signal, (data) => update(element, panel.render(data, query)), onError);
+  const onError = (text) => {
+    data = undefined;
+    update(element, notice("critical", `Cannot show ${panel.name ?? "this"}: ${text}`));
+  };
+  poll({ parameters: query, ...panel }, signal, onData, onError);
 }
 
 const showBanner = (state, text) => update(banner, h(`a.${state}`, { href: "#health" }, text));

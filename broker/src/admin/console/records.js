@@ -112,20 +112,31 @@ class Scan {
   }
 }
 
-const START = { "": "Newest first", oldest: "Oldest first", live: "Live tail" };
+const START = { "": "Newest first", oldest: "Oldest first" };
 const PLACES = { "": "Anywhere", "exact-key": "Whole key", key: "Key", value: "Value", header: "Headers" };
+
+const searchControls = () => [
+  control("Search (Enter)", h("input.wide", { name: "text", type: "search", maxlength: 1000 })),
+  control("In", select("in", PLACES)),
+  control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "all" })),
+];
+
+const formatControl = () => control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" }));
 
 export const recordPanels = () => [
   {
     controls: () => [
-      control("Search (Enter)", h("input.wide", { name: "text", type: "search", maxlength: 1000 })),
-      control("In", select("in", PLACES)),
-      control("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "all" })),
+      searchControls(),
       control("Read", select("from", START), { offset: "", time: "" }),
       control("From offset", h("input", { name: "offset", type: "number", min: 0 }), { from: "oldest", time: "" }),
       control("Appended since (local)", h("input", { name: "time", type: "datetime-local", step: 1 }), { from: "oldest", offset: "" }),
-      control("Show as", select("format", { "": "Auto", text: "Text", json: "JSON", hex: "Hex" })),
+      formatControl(),
     ],
   },
   { mount: (element, query, signal) => new Scan(element, query, signal) },
+];
+
+export const tailPanels = () => [
+  { controls: () => [searchControls(), formatControl()] },
+  { mount: (element, query, signal) => new Scan(element, { ...query, from: "live" }, signal) },
 ];

@@ -6,8 +6,8 @@ import { traffic } from "./cluster.js";
 import { address, control, figures, h, link, select, table } from "./dom.js";
 import { topicGraphs } from "./graphs.js";
 import { empty, filter, pager, quorumNotice, topicLink } from "./lists.js";
-import { recordPanels } from "./records.js";
-import { bytes, count, rate } from "./units.js";
+import { recordPanels, tailPanels } from "./records.js";
+import { bytes, count, largeCount, rate } from "./units.js";
 
 function keeps({ policy, retention_text: retention, retention_bytes_text: retention_bytes }) {
   const limits = [
@@ -45,21 +45,33 @@ export const topics = {
   ],
 };
 
-function renderSummary(topic) {
+/** Counting costs a request for each partition, so a wide topic is counted less often. */
+const offsetsRequest = ({ name, partitions, has_quorum }) =>
+  has_quorum && { api: "topic/describe", parameters: { topic: name }, refreshMs: Math.max(5000, 50 * partitions) };
+
+/** Counts the offsets of all partitions. Null if the leader of one has not answered. */
+function offsetCount({ places }) {
+  if (places.some((place) => place.problem)) return null;
+  return places.reduce((total, place) => total + place.committed_end - place.log_start, 0);
+}
+
+function renderSummary(topic, _query, offsets) {
   const { name, partitions, policy, retention_text: retention, retention_bytes_text: retention_bytes } = topic;
   const unfit = topic.protected ? ["topic/protect", "topic/delete"] : ["topic/unprotect"];
   const actions = topic.actions.filter((action) => !unfit.includes(action));
   const buttons = topic.has_quorum ? actionButtons(actions, { topic: name }, { current: { partitions, policy, retention, retention_bytes } }) : [];
+  // The other policies leave offsets without a record.
+  const records = { [policy === "delete" ? "Records" : "Records, at most"]: largeCount(offsets && offsetCount(offsets)) };
   return h("section.card",
-    figures({ Partitions: count(partitions), Keeps: keeps(topic), Size: bytes(topic.live_bytes), ...traffic(topic.rates) }),
-    buttons.length > 0 && h("div.line", buttons));
+    figures({ ...records, Partitions: count(partitions), Keeps: keeps(topic), Size: bytes(topic.live_bytes), ...traffic(topic.rates) }),
+    h("div.line", buttons, h("span.muted.push", "The count includes any markers and aborted records of transactions.")));
 }
 
 const renderPartitions = ({ rows, total, has_quorum }, { topic }) => [
   quorumNotice(has_quorum, "leaders and offsets"),
   table(rows, "There are no further partitions.", {
     Partition: ({ partition }) => link(`Partition ${partition}`, "topic", { topic, partition }),
-    Lane: ({ lane }) => (session.rights.cluster ? link(`Lane ${lane}`, "lanes", { filter: lane }) : `Lane ${lane}`),
+    Lane: ({ lane }) => (session.rights.cluster ? link(`Lane ${lane}`, "lane", { lane }) : `Lane ${lane}`),
     Leader: ({ leader }) => (leader ? `Broker ${leader}` : has_quorum ? "none" : "–"),
     Replicas: (row) => row.replicas.join(", "),
     "#Start": (row) => count(row.log_start),
@@ -83,6 +95,7 @@ const renderSettings = ({ configs, config_defaults: defaults, configs_without_ef
 
 const TABS = {
   "": { label: "Records", panels: recordPanels },
+  live: { label: "Live tail", panels: tailPanels },
   partitions: { label: "Partitions", panels: () => [{ api: "partitions", name: "the partitions", refreshMs: 3000, render: renderPartitions }] },
   graphs: { label: "Graphs", right: "reports", panels: topicGraphs },
   settings: { label: "Settings", panels: () => [{ api: "topic", name: "the settings", refreshMs: 5000, render: renderSettings }] },
@@ -99,7 +112,7 @@ export const topic = {
   title: ({ topic }) => `Topic ${topic}`,
   section: "topics",
   panels: (query) => [
-    { api: "topic", name: "the topic", refreshMs: 2000, render: renderSummary },
+    { api: "topic", name: "the topic", refreshMs: 2000, detail: offsetsRequest, render: renderSummary },
     { controls: () => tabs(query) },
     ...TABS[Object.hasOwn(TABS, query.tab) ? query.tab : ""].panels(query),
   ],

@@ -4,6 +4,10 @@ const orDash = (format) => (value) => (value == null ? "–" : format(value));
 
 export const count = orDash((value) => value.toLocaleString("en-US"));
 
+/** From nine digits on, a number does not fit a phone's column. It is then rounded up, as in "1.24 billion". */
+export const largeCount = orDash((value) =>
+  (value < 1e8 ? count(value) : value.toLocaleString("en-US", { notation: "compact", compactDisplay: "long", maximumSignificantDigits: 3, roundingMode: "ceil" })));
+
 export const percent = orDash((value) => `${Math.round(value)} %`);
 
 export const bytes = orDash((value) => {

@@ -2,6 +2,7 @@
 
 mod actions;
 mod graphs;
+mod overview;
 mod records;
 mod scale;
 mod views;

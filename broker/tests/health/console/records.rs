@@ -89,7 +89,10 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
     browser.visit("topic?topic=samples&text=trace-9&in=header");
     sees_places(&browser, &["0:0"]);
 
-    browser.visit("topic?topic=samples&from=live&text=new");
+    browser.click("Live tail");
+    browser.sees(".scan", "Live · 0 new");
+    browser.check_page("tail");
+    browser.visit("topic?topic=samples&tab=live&text=new");
     browser.sees(".scan", "Live · 0 new");
     assert_eq!(browser.evaluate("document.querySelector('[name=in]').value"), "");
     // The tail may still be looking up the ends of the partitions.
