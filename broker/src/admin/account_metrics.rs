@@ -6,14 +6,12 @@ use corelog_driver::monitor::Results;
 use corelog_protocol::message::AccountUse;
 
 use super::exposition::Exposition;
+use super::families;
 
 const ACCOUNTS_MAX: usize = 20;
 
 pub fn write(page: &mut Exposition, results: &Results, count_max: usize) {
-    page.family(
-        "resource_fill_ratio",
-        "Nearness of a shared resource to its first refusal, from 0 to 1.",
-    );
+    page.family(families::RESOURCE_FILL_RATIO);
     for used in &results.reporter.resources {
         page.sample(
             &[("shard", &used.shard), ("resource", &used.resource.name())],
@@ -25,28 +23,22 @@ pub fn write(page: &mut Exposition, results: &Results, count_max: usize) {
     let mut accounts = AccountUse::join(parts.cloned());
     accounts.truncate(count_max.min(ACCOUNTS_MAX));
 
-    page.family(
-        "account_share_ratio",
-        "Used part of an account's share, in its fullest resource and shard.",
-    );
+    page.family(families::ACCOUNT_SHARE_RATIO);
     for used in &accounts {
         page.sample(&[("account", &used.account)], ratio(used.share_percent));
     }
 
-    page.family(
-        "account_work_cores",
-        "Estimated processor time per second that an account has lately caused.",
-    );
+    page.family(families::ACCOUNT_WORK_CORES);
     for used in &accounts {
         page.sample(&[("account", &used.account)], ratio(used.work_percent));
     }
 
-    page.family("account_connections", "Open connections of an account.");
+    page.family(families::ACCOUNT_CONNECTIONS);
     for used in &accounts {
         page.sample(&[("account", &used.account)], used.connections);
     }
 
-    page.family("account_memory_bytes", "Memory that an account holds.");
+    page.family(families::ACCOUNT_MEMORY_BYTES);
     for used in &accounts {
         for (purpose, bytes) in used.memory_by_use() {
             page.sample(&[("account", &used.account), ("use", &purpose)], bytes);

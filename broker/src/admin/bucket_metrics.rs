@@ -4,6 +4,7 @@ use corelog::bucket::{BucketState, BucketStatusReply};
 use corelog_health::bucket::{BucketReport, LaneUse, RequestCounts};
 
 use super::exposition::Exposition;
+use super::families;
 
 /// `own`: this broker's work, so that sums over brokers count nothing twice.
 pub fn write(page: &mut Exposition, status: &BucketStatusReply, own: &BucketReport) {
@@ -11,15 +12,13 @@ pub fn write(page: &mut Exposition, status: &BucketStatusReply, own: &BucketRepo
         return;
     }
 
-    page.family("bucket_state", "The cluster's relation to its bucket: 1 for that state.");
+    page.family(families::BUCKET_STATE);
     for state in BucketState::ALL {
         page.sample(&[("state", &state.name())], u8::from(state == status.state));
     }
-    page.family("bucket_held", "Whether an operator keeps all restore points and objects.")
-        .sample(&[], u8::from(status.is_held));
+    page.family(families::BUCKET_HELD).sample(&[], u8::from(status.is_held));
     if let Some(age_ms) = status.point_age_ms() {
-        page.family("restore_point_age_seconds", "Age of the newest restore point.")
-            .sample(&[], age_ms as f64 / 1e3);
+        page.family(families::RESTORE_POINT_AGE_SECONDS).sample(&[], age_ms as f64 / 1e3);
     }
 
     write_lanes(page, &own.lanes);
@@ -28,42 +27,28 @@ pub fn write(page: &mut Exposition, status: &BucketStatusReply, own: &BucketRepo
 
 fn write_lanes(page: &mut Exposition, lanes: &[LaneUse]) {
     let total = |of: fn(&LaneUse) -> u64| lanes.iter().map(of).sum::<u64>();
-    page.family(
-        "bucket_backlog_bytes",
-        "Estimate of the bytes of the led lanes that are not uploaded yet.",
-    )
-    .sample(&[], total(|lane| lane.backlog_bytes));
+    page.family(families::BUCKET_BACKLOG_BYTES).sample(&[], total(|lane| lane.backlog_bytes));
 
-    page.family(
-        "bucket_stored_bytes",
-        "Bytes of the led lanes in the bucket, without unused objects.",
-    );
+    page.family(families::BUCKET_STORED_BYTES);
     page.sample(&[("part", &"history")], total(|lane| lane.history_bytes));
     page.sample(&[("part", &"backup")], total(|lane| lane.backup_bytes));
 
-    page.family(
-        "bucket_evicted_partitions",
-        "Led partitions that have records only in the bucket.",
-    )
-    .sample(&[], total(|lane| lane.evicted_partitions.into()));
+    page.family(families::BUCKET_EVICTED_PARTITIONS)
+        .sample(&[], total(|lane| lane.evicted_partitions.into()));
 }
 
 fn write_requests(page: &mut Exposition, counts: RequestCounts) {
-    page.family("bucket_requests_total", "Requests to the bucket, without their retries.");
+    page.family(families::BUCKET_REQUESTS_TOTAL);
     for (kind, count) in [("put", counts.puts), ("get", counts.gets), ("list", counts.lists)] {
         page.sample(&[("kind", &kind)], count);
     }
 
-    for (name, help, count) in [
-        (
-            "bucket_failed_requests_total",
-            "Requests that have failed after all retries.",
-            counts.failures,
-        ),
-        ("bucket_deleted_objects_total", "Objects that were deleted.", counts.deleted_objects),
-        ("bucket_uploaded_bytes_total", "Bytes sent to the bucket.", counts.put_bytes),
-        ("bucket_downloaded_bytes_total", "Bytes read from the bucket.", counts.get_bytes),
+    for (family, count) in [
+        (families::BUCKET_FAILED_REQUESTS_TOTAL, counts.failures),
+        (families::BUCKET_DELETED_OBJECTS_TOTAL, counts.deleted_objects),
+        (families::BUCKET_UPLOADED_BYTES_TOTAL, counts.put_bytes),
+        (families::BUCKET_DOWNLOADED_BYTES_TOTAL, counts.get_bytes),
     ] {
-        page.family(name, help).sample(&[], count);
+        page.family(family).sample(&[], count);
     }
 }

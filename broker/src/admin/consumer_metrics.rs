@@ -12,7 +12,7 @@ use super::exposition::Exposition;
 use super::groups::worst_topics;
 use super::http::HttpError;
 use super::queues::{QueueList, topic_names};
-use super::{Site, lock};
+use super::{Site, families, lock};
 
 /// This broker's groups and queues. The metrics and the history of the console both need them.
 #[derive(Default)]
@@ -81,10 +81,10 @@ fn homes_with_groups(results: &Results) -> Vec<u32> {
 }
 
 fn write_groups(page: &mut Exposition, all: &[RankedGroup], count_max: usize) {
-    page.omitted("groups", all.len(), count_max);
-    page.family("groups_lag_unknown", "Groups whose lag could not be looked up in time.")
+    page.omitted(families::GROUPS_OMITTED, all.len(), count_max);
+    page.family(families::GROUPS_LAG_UNKNOWN)
         .sample(&[], all.iter().filter(|it| it.topics.is_none()).count());
-    page.family("group_members", "Members of a consumer group.");
+    page.family(families::GROUP_MEMBERS);
     let mut lags = Vec::new();
     for ranked in all.iter().take(count_max) {
         let group = &ranked.group;
@@ -93,35 +93,25 @@ fn write_groups(page: &mut Exposition, all: &[RankedGroup], count_max: usize) {
             lags.push((&group.name, topic, lag));
         }
     }
-    page.family(
-        "group_lag_records",
-        "Records behind a group's committed offsets. Its further topics are summed up as (other).",
-    );
+    page.family(families::GROUP_LAG_RECORDS);
     for (group, topic, lag) in &lags {
         page.sample(&[("group", group), ("topic", topic)], lag.records);
     }
-    page.family(
-        "group_lag_seconds",
-        "Age of the oldest record behind a group's committed offsets.",
-    );
+    page.family(families::GROUP_LAG_SECONDS);
     for (group, topic, lag) in &lags {
         page.sample(&[("group", group), ("topic", topic)], lag.time.as_secs_f64());
     }
-    page.family(
-        "group_lost_records",
-        "Records that were deleted before a group read them, since its last reset.",
-    );
+    page.family(families::GROUP_LOST_RECORDS);
     for (group, topic, lag) in &lags {
         page.sample(&[("group", group), ("topic", topic)], lag.lost);
     }
 }
 
 fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
-    page.omitted("queues", all.queues.len(), count_max);
-    page.family("queue_topics_unknown", "Topics whose queues could not be looked up in time.")
-        .sample(&[], all.unknown_topics.len());
+    page.omitted(families::QUEUES_OMITTED, all.queues.len(), count_max);
+    page.family(families::QUEUE_TOPICS_UNKNOWN).sample(&[], all.unknown_topics.len());
     let queues = || all.queues.iter().take(count_max);
-    page.family("queue_records", "Unfinished records of a queue.");
+    page.family(families::QUEUE_RECORDS);
     for it in queues() {
         for (state, count) in [
             ("waiting", it.jobs.waiting),
@@ -133,14 +123,11 @@ fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {
             page.sample(&[("topic", &it.topic), ("queue", &it.queue), ("state", &state)], count);
         }
     }
-    page.family(
-        "queue_overdue_seconds",
-        "Time for which the oldest due record of a queue has waited for a worker.",
-    );
+    page.family(families::QUEUE_OVERDUE_SECONDS);
     for it in queues() {
         page.sample(&[("topic", &it.topic), ("queue", &it.queue)], it.jobs.overdue_seconds);
     }
-    page.family("queue_finished_records_total", "Finished records since the creation of a queue.");
+    page.family(families::QUEUE_FINISHED_RECORDS_TOTAL);
     for it in queues() {
         for (outcome, count) in [
             ("accepted", it.jobs.accepted),

@@ -4,6 +4,8 @@ use std::fmt::{Display, Write};
 
 use corelog_admin::shell::is_deceptive;
 
+use super::families::Family;
+
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub type Labels<'a> = [(&'a str, &'a dyn Display)];
@@ -13,30 +15,22 @@ pub struct Exposition {
     pub text: String,
     /// Name of the family to which the next samples belong.
     family: String,
+    declared_labels: &'static [&'static str],
 }
 
 impl Exposition {
-    /// Begins a family: a counter if the name ends in `_total`, else a gauge.
-    pub fn family(&mut self, name: &str, help: &str) -> &mut Self {
-        self.begin(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help)
-    }
-
-    /// Writes how many of `count` subjects, such as "topics", get no series.
-    pub fn omitted(&mut self, subjects: &str, count: usize, count_max: usize) {
-        let help =
-            format!("Number of {subjects} that have no series, because of admin.series_max.");
-        self.family(&format!("{subjects}_omitted"), &help)
-            .sample(&[], count.saturating_sub(count_max));
-    }
-
-    pub fn histogram(&mut self, name: &str, help: &str) -> &mut Self {
-        self.begin(name, "histogram", help)
-    }
-
-    fn begin(&mut self, name: &str, kind: &str, help: &str) -> &mut Self {
-        self.family = format!("corelog_{name}");
-        _ = writeln!(self.text, "# HELP {0} {help}\n# TYPE {0} {kind}", self.family);
+    /// Begins a family.
+    pub fn family(&mut self, family: Family) -> &mut Self {
+        self.family = family.name();
+        self.declared_labels = family.labels();
+        _ = writeln!(self.text, "# HELP {} {}", self.family, family.help());
+        _ = writeln!(self.text, "# TYPE {} {}", self.family, family.kind());
         self
+    }
+
+    /// Writes how many of `count` subjects, such as topics, get no series.
+    pub fn omitted(&mut self, family: Family, count: usize, count_max: usize) {
+        self.family(family).sample(&[], count.saturating_sub(count_max));
     }
 
     pub fn sample(&mut self, labels: &Labels<'_>, value: impl Display) {
@@ -45,6 +39,9 @@ impl Exposition {
 
     /// Adds a sample with a suffix, such as a histogram's `_bucket`.
     pub fn part(&mut self, suffix: &str, labels: &Labels<'_>, value: impl Display) {
+        let names = labels.iter().map(|(name, _)| name).filter(|name| **name != "le");
+        debug_assert!(names.eq(self.declared_labels), "{} declares other labels", self.family);
+
         _ = write!(self.text, "{}{suffix}", self.family);
         for (at, (name, text)) in labels.iter().enumerate() {
             let text = label_value(&text.to_string());

@@ -13,12 +13,13 @@ use corelog_health::report::{BrokerReport, Disk};
 
 use super::consumer_metrics::OwnConsumers;
 use super::exposition::Exposition;
+use super::families::{self, Family};
 use super::http::HttpError;
 use super::usage_metrics::Usage;
 use super::{Site, account_metrics, bucket_metrics, overview, shard_metrics};
 
-/// Name and help of a family, and how to read its value from a row.
-type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
+/// A family, and how to read its value from a row.
+type Column<T> = (Family, fn(&T) -> u64);
 
 pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     let mut page = Exposition::default();
@@ -51,39 +52,30 @@ fn own_report(results: &Results) -> Option<&BrokerReport> {
 
 fn write_health(page: &mut Exposition, results: &Results) {
     let Results { evaluator, health, view, .. } = results;
-    page.family("build_info", "Number and version of this broker.")
+    page.family(families::BUILD_INFO)
         .sample(&[("broker", &health.broker), ("version", &env!("CARGO_PKG_VERSION"))], 1);
-    page.family("health_state", "Health of the cluster: 0 healthy, 1 degraded, 2 critical.")
-        .sample(&[], health.severity().map_or(0, |it| it as u8 + 1));
-    page.family("health_findings", "Current problems of the cluster, as this broker sees them.");
+    page.family(families::HEALTH_STATE).sample(&[], health.severity().map_or(0, |it| it as u8 + 1));
+    page.family(families::HEALTH_FINDINGS);
     for &condition in Condition::ALL {
         page.sample(&[("condition", &condition.name())], evaluator.count(condition));
     }
     if let Some(healing) = evaluator.healing() {
-        page.family(
-            "healing_state",
-            "The present work of healing, or its reason for none: 1 for that state.",
-        );
+        page.family(families::HEALING_STATE);
         for state in HealingState::ALL {
             page.sample(&[("state", &state.name())], u8::from(state == healing.state));
         }
-        page.family("healing_replicas_lost", "Replicas that are given up, and not rebuilt yet.")
-            .sample(&[], healing.replicas_lost);
+        page.family(families::HEALING_REPLICAS_LOST).sample(&[], healing.replicas_lost);
     }
-    page.family("ready", "Whether this broker is ready for clients.")
-        .sample(&[], u8::from(evaluator.unready().is_none()));
-    page.family("peer_reachable", "Whether this broker gets the reports of a broker.");
+    page.family(families::READY).sample(&[], u8::from(evaluator.unready().is_none()));
+    page.family(families::PEER_REACHABLE);
     for (id, broker) in &evaluator.brokers {
         page.sample(&[("peer", id)], u8::from(broker.current_report().is_some()));
     }
-    page.family(
-        "peer_clock_offset_seconds",
-        "Distance by which a broker's clock is ahead of this one's.",
-    );
+    page.family(families::PEER_CLOCK_OFFSET_SECONDS);
     for (id, broker) in evaluator.brokers.iter().filter(|(_, it)| it.current_report().is_some()) {
         page.sample(&[("peer", id)], broker.clock_ahead_ms as f64 / 1e3);
     }
-    page.family("topics", "Topics of the cluster.").sample(&[], view.state().topics().size());
+    page.family(families::TOPICS).sample(&[], view.state().topics().size());
 }
 
 fn write_disk_quotas(page: &mut Exposition, results: &Results) {
@@ -92,25 +84,19 @@ fn write_disk_quotas(page: &mut Exposition, results: &Results) {
         return;
     }
 
-    page.family("quota_disk_limit_bytes", "Limit of a quota on disk space.");
+    page.family(families::QUOTA_DISK_LIMIT_BYTES);
     for (topics, limit) in results.view.access().disk_quotas() {
         page.sample(&[("topics", topics)], limit);
     }
 
-    page.family(
-        "quota_disk_used_bytes",
-        "Size of one copy of the records under a quota, in the whole cluster.",
-    );
+    page.family(families::QUOTA_DISK_USED_BYTES);
     for used in results.evaluator.disk_quotas().uses() {
         page.sample(&[("topics", &used.topics)], used.bytes);
     }
 }
 
 fn write_certificates(page: &mut Exposition, keyring: &Keyring) {
-    page.family(
-        "certificate_expiry_seconds",
-        "Time until the first certificate in a setting's file expires.",
-    );
+    page.family(families::CERTIFICATE_EXPIRY_SECONDS);
     for expiry in keyring.expiries() {
         let left = expiry.not_after.duration_since(SystemTime::now()).unwrap_or_default();
         page.sample(&[("setting", &expiry.setting)], left.as_secs());
@@ -118,33 +104,24 @@ fn write_certificates(page: &mut Exposition, keyring: &Keyring) {
 }
 
 fn write_audit(page: &mut Exposition, counts: AuditCounts) {
-    page.family("audit_events_total", "Events for the audit log, with repeats and dropped ones.")
-        .sample(&[], counts.recorded);
-    page.family("audit_dropped_events_total", "Events that are in no line of the audit log.")
-        .sample(&[], counts.dropped);
-    page.family(
-        "audit_unstored_events_total",
-        "Events that are in the broker's log, but were dropped before the topic __audit.",
-    )
-    .sample(&[], counts.unstored);
+    page.family(families::AUDIT_EVENTS_TOTAL).sample(&[], counts.recorded);
+    page.family(families::AUDIT_DROPPED_EVENTS_TOTAL).sample(&[], counts.dropped);
+    page.family(families::AUDIT_UNSTORED_EVENTS_TOTAL).sample(&[], counts.unstored);
 }
 
 fn write_disks(page: &mut Exposition, disks: &[Disk]) {
     let columns: [Column<Disk>; 2] = [
-        ("disk_used_bytes", "Size of the logs in a data directory.", |it| it.used_bytes),
-        ("disk_free_bytes", "Free space above the reserve.", |it| it.free_bytes),
+        (families::DISK_USED_BYTES, |it| it.used_bytes),
+        (families::DISK_FREE_BYTES, |it| it.free_bytes),
     ];
-    for (name, help, value) in columns {
-        page.family(name, help);
+    for (family, value) in columns {
+        page.family(family);
         disks
             .iter()
             .filter(|disk| !disk.path.is_empty())
             .for_each(|disk| page.sample(&[("directory", &disk.path)], value(disk)));
     }
-    page.family(
-        "disk_until_full_seconds",
-        "Time until the free space is used up. Absent if the data does not grow.",
-    );
+    page.family(families::DISK_UNTIL_FULL_SECONDS);
     for (path, seconds) in disks.iter().filter_map(|it| Some((&it.path, it.seconds_until_full?))) {
         page.sample(&[("directory", path)], seconds);
     }

@@ -23,6 +23,7 @@ mod clients;
 mod connections;
 mod consumer_metrics;
 mod exposition;
+mod families;
 pub mod fuzz;
 mod graphs;
 mod groups;

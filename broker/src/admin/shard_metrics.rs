@@ -1,10 +1,11 @@
 //! Exports the shards' status counters under Prometheus's conventions: base units, and `_total` for counters.
 
 use super::exposition::{Exposition, Labels};
+use super::families::{self, Family};
 
 /// Status counter, name of the metric, and its help. Counters in µs become seconds.
 #[rustfmt::skip]
-const METRICS: &[(&str, &str, &str)] = &[
+pub const METRICS: &[(&str, &str, &str)] = &[
     ("busy_us", "shard_busy_seconds_total", "CPU time of the shard's thread."),
     ("stolen_us", "shard_stolen_seconds_total", "Time in which the shard waited for its core."),
     ("memory_used_bytes", "memory_used_bytes", "Memory that counts against the shard's budget."),
@@ -142,7 +143,7 @@ pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
             .flat_map(|(shard, it)| it.iter().map(move |(name, value)| (shard, name, *value)))
     };
     for (counter, name, help) in METRICS {
-        page.family(name, help);
+        page.family(Family::of_shards(name, help));
         for (shard, _, value) in all().filter(|(_, name, _)| name == counter) {
             page.sample(
                 &[("shard", &shard)],
@@ -156,17 +157,11 @@ pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
         })
     };
     // The total is a family of its own, so that a sum over all stages counts nothing twice.
-    page.histogram(
-        "produce_duration_seconds",
-        "Time from a produce request's arrival to its acknowledgment.",
-    );
+    page.family(families::PRODUCE_DURATION_SECONDS);
     for (shard, (_, part), value) in stages().filter(|(_, (stage, _), _)| *stage == "total") {
         write_histogram_part(page, &[("shard", &shard)], part, value);
     }
-    page.histogram(
-        "produce_stage_duration_seconds",
-        "Time that acknowledged produce requests spent in each stage.",
-    );
+    page.family(families::PRODUCE_STAGE_DURATION_SECONDS);
     for (shard, (stage, part), value) in stages().filter(|(_, (stage, _), _)| *stage != "total") {
         write_histogram_part(page, &[("shard", &shard), ("stage", &stage)], part, value);
     }

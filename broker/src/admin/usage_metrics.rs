@@ -15,6 +15,7 @@ use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_replica::Traffic;
 
 use super::exposition::Exposition;
+use super::families::{self, Family};
 
 /// A copy of the monitor's figures.
 pub struct Usage {
@@ -31,15 +32,49 @@ struct Used {
     stored_bytes: u64,
 }
 
-/// End of a family's name, its help, and how to read its value.
-type Column = (&'static str, &'static str, fn(&Used) -> u64);
+/// The families of one kind of subject.
+struct Kind {
+    /// In the order of [`COLUMNS`].
+    columns: [Family; 4],
+    omitted: Family,
+}
 
-const COLUMNS: [Column; 4] = [
-    ("produced_records_total", "Records appended as leader.", |it| it.traffic.records_in),
-    ("produced_bytes_total", "Bytes of batches appended as leader.", |it| it.traffic.bytes_in),
-    ("fetched_bytes_total", "Bytes of batches served to consumers.", |it| it.traffic.bytes_out),
-    ("stored_bytes", "Live bytes of this broker's replicas.", |it| it.stored_bytes),
+const COLUMNS: [fn(&Used) -> u64; 4] = [
+    |used| used.traffic.records_in,
+    |used| used.traffic.bytes_in,
+    |used| used.traffic.bytes_out,
+    |used| used.stored_bytes,
 ];
+
+const TOPICS: Kind = Kind {
+    columns: [
+        families::TOPIC_PRODUCED_RECORDS_TOTAL,
+        families::TOPIC_PRODUCED_BYTES_TOTAL,
+        families::TOPIC_FETCHED_BYTES_TOTAL,
+        families::TOPIC_STORED_BYTES,
+    ],
+    omitted: families::TOPICS_OMITTED,
+};
+
+const PARTITIONS: Kind = Kind {
+    columns: [
+        families::PARTITION_PRODUCED_RECORDS_TOTAL,
+        families::PARTITION_PRODUCED_BYTES_TOTAL,
+        families::PARTITION_FETCHED_BYTES_TOTAL,
+        families::PARTITION_STORED_BYTES,
+    ],
+    omitted: families::PARTITIONS_OMITTED,
+};
+
+const LANES: Kind = Kind {
+    columns: [
+        families::LANE_PRODUCED_RECORDS_TOTAL,
+        families::LANE_PRODUCED_BYTES_TOTAL,
+        families::LANE_FETCHED_BYTES_TOTAL,
+        families::LANE_STORED_BYTES,
+    ],
+    omitted: families::LANES_OMITTED,
+};
 
 impl Usage {
     pub fn copy(results: &Results) -> Self {
@@ -72,11 +107,11 @@ impl Usage {
             partitions.insert((&topic.name, index), used);
             lanes.entry(assignment.lane).or_default().stored_bytes += used.stored_bytes;
         }
-        write_kind(page, "topic", topics, count_max, |name| [("topic", name)]);
-        write_kind(page, "partition", partitions, count_max, |(name, index)| {
+        write_kind(page, &TOPICS, topics, count_max, |name| [("topic", name)]);
+        write_kind(page, &PARTITIONS, partitions, count_max, |(name, index)| {
             [("topic", name), ("partition", index)]
         });
-        write_kind(page, "lane", lanes, count_max, |lane| [("lane", &lane.0)]);
+        write_kind(page, &LANES, lanes, count_max, |lane| [("lane", &lane.0)]);
         self.write_replica_lags(page, count_max);
     }
 
@@ -87,12 +122,8 @@ impl Usage {
         let mut lags: Vec<_> =
             self.followers.iter().filter_map(|replica| Some((replica, lag(replica)?))).collect();
         lags.sort_by_key(|(_, entries)| Reverse(*entries));
-        page.omitted("replicas", lags.len(), count_max);
-        page.family(
-            "replica_lag_entries",
-            "Entries that this broker has as leader, and that a \
-            replica has not flushed. Absent if the replica takes no part.",
-        );
+        page.omitted(families::REPLICAS_OMITTED, lags.len(), count_max);
+        page.family(families::REPLICA_LAG_ENTRIES);
         for (replica, entries) in lags.into_iter().take(count_max) {
             page.sample(&[("lane", &replica.lane.0), ("broker", &replica.broker)], entries);
         }
@@ -103,10 +134,10 @@ fn with_traffic<K: Ord + Copy>(traffic: &BTreeMap<K, Traffic>) -> BTreeMap<K, Us
     traffic.iter().map(|(&key, &traffic)| (key, Used { traffic, stored_bytes: 0 })).collect()
 }
 
-/// Writes the families of one kind of subject, such as "topic".
+/// Writes the families of one kind of subject, such as topics.
 fn write_kind<K, const N: usize>(
     page: &mut Exposition,
-    kind: &str,
+    kind: &Kind,
     subjects: BTreeMap<K, Used>,
     count_max: usize,
     labels: impl Fn(&K) -> [(&'static str, &dyn Display); N],
@@ -115,9 +146,9 @@ fn write_kind<K, const N: usize>(
     subjects.sort_by_key(|(_, used)| {
         Reverse(used.traffic.bytes_in + used.traffic.bytes_out + used.stored_bytes)
     });
-    page.omitted(&format!("{kind}s"), subjects.len(), count_max);
-    for (name, help, value) in COLUMNS {
-        page.family(&format!("{kind}_{name}"), help);
+    page.omitted(kind.omitted, subjects.len(), count_max);
+    for (family, value) in kind.columns.into_iter().zip(COLUMNS) {
+        page.family(family);
         for (key, used) in subjects.iter().take(count_max) {
             page.sample(&labels(key), value(used));
         }

@@ -1,0 +1,143 @@
+//! Declares the families of `/metrics`, so that the reference also lists those that a broker exports only at times.
+//! The shards' counters have their own table, in `shard_metrics.rs`.
+
+#[derive(Clone, Copy, Debug)]
+pub struct Family {
+    /// Without the prefix, in upper or lower case.
+    name: &'static str,
+    labels: &'static [&'static str],
+    help: &'static str,
+}
+
+impl Family {
+    pub fn of_shards(name: &'static str, help: &'static str) -> Self {
+        Self { name, labels: &["shard"], help }
+    }
+
+    pub fn name(self) -> String {
+        format!("corelog_{}", self.name.to_ascii_lowercase())
+    }
+
+    /// Prometheus's type, which follows from the end of the name.
+    pub fn kind(self) -> &'static str {
+        match self.name() {
+            name if name.ends_with("_total") => "counter",
+            name if name.ends_with("_duration_seconds") => "histogram",
+            _ => "gauge",
+        }
+    }
+
+    pub fn labels(self) -> &'static [&'static str] {
+        self.labels
+    }
+
+    pub fn help(self) -> &'static str {
+        self.help
+    }
+}
+
+/// Defines a constant for each row `NAME [labels] help;`.
+macro_rules! families {
+    ($($part:literal { $($name:ident [$($label:tt),*] $help:literal;)* })*) => {
+        $($(pub const $name: Family =
+            Family { name: stringify!($name), labels: &[$(stringify!($label)),*], help: $help };)*)*
+
+        /// The families of each part of the reference page.
+        #[cfg(test)]
+        pub const PARTS: &[(&str, &[Family])] = &[$(($part, &[$($name),*])),*];
+    };
+}
+
+families! {
+    "health" {
+        BUILD_INFO [broker, version] "Number and version of this broker.";
+        HEALTH_STATE [] "Health of the cluster: 0 healthy, 1 degraded, 2 critical.";
+        HEALTH_FINDINGS [condition] "Current problems of the cluster, as this broker sees them.";
+        HEALING_STATE [state] "The present work of healing, or its reason for none: 1 for that state.";
+        HEALING_REPLICAS_LOST [] "Replicas that are given up, and not rebuilt yet.";
+        READY [] "Whether this broker is ready for clients.";
+        PEER_REACHABLE [peer] "Whether this broker gets the reports of a broker.";
+        PEER_CLOCK_OFFSET_SECONDS [peer] "Distance by which a broker's clock is ahead of this one's.";
+        TOPICS [] "Topics of the cluster.";
+    }
+
+    "latency" {
+        PRODUCE_DURATION_SECONDS [shard] "Time from a produce request's arrival to its acknowledgment.";
+        PRODUCE_STAGE_DURATION_SECONDS [shard, stage] "Time that acknowledged produce requests spent in each stage.";
+    }
+
+    "disks" {
+        DISK_USED_BYTES [directory] "Size of the logs in a data directory.";
+        DISK_FREE_BYTES [directory] "Free space above the reserve.";
+        DISK_UNTIL_FULL_SECONDS [directory] "Time until the free space is used up. Absent if the data does not grow.";
+        QUOTA_DISK_LIMIT_BYTES [topics] "Limit of a quota on disk space.";
+        QUOTA_DISK_USED_BYTES [topics] "Size of one copy of the records under a quota, in the whole cluster.";
+    }
+
+    "usage" {
+        TOPIC_PRODUCED_RECORDS_TOTAL [topic] "Records appended as leader.";
+        TOPIC_PRODUCED_BYTES_TOTAL [topic] "Bytes of batches appended as leader.";
+        TOPIC_FETCHED_BYTES_TOTAL [topic] "Bytes of batches served to consumers.";
+        TOPIC_STORED_BYTES [topic] "Live bytes of this broker's replicas.";
+        TOPICS_OMITTED [] "Number of topics that have no series, because of admin.series_max.";
+        PARTITION_PRODUCED_RECORDS_TOTAL [topic, partition] "Records appended as leader.";
+        PARTITION_PRODUCED_BYTES_TOTAL [topic, partition] "Bytes of batches appended as leader.";
+        PARTITION_FETCHED_BYTES_TOTAL [topic, partition] "Bytes of batches served to consumers.";
+        PARTITION_STORED_BYTES [topic, partition] "Live bytes of this broker's replicas.";
+        PARTITIONS_OMITTED [] "Number of partitions that have no series, because of admin.series_max.";
+        LANE_PRODUCED_RECORDS_TOTAL [lane] "Records appended as leader.";
+        LANE_PRODUCED_BYTES_TOTAL [lane] "Bytes of batches appended as leader.";
+        LANE_FETCHED_BYTES_TOTAL [lane] "Bytes of batches served to consumers.";
+        LANE_STORED_BYTES [lane] "Live bytes of this broker's replicas.";
+        LANES_OMITTED [] "Number of lanes that have no series, because of admin.series_max.";
+        REPLICA_LAG_ENTRIES [lane, broker]
+            "Entries that this broker has as leader, and that a replica has not flushed. Absent if the replica takes no part.";
+        REPLICAS_OMITTED [] "Number of replicas that have no series, because of admin.series_max.";
+    }
+
+    "consumers" {
+        GROUP_MEMBERS [group] "Members of a consumer group.";
+        GROUP_LAG_RECORDS [group, topic]
+            "Records behind a group's committed offsets. Its further topics are summed up as (other).";
+        GROUP_LAG_SECONDS [group, topic] "Age of the oldest record behind a group's committed offsets.";
+        GROUP_LOST_RECORDS [group, topic] "Records that were deleted before a group read them, since its last reset.";
+        GROUPS_LAG_UNKNOWN [] "Groups whose lag could not be looked up in time.";
+        GROUPS_OMITTED [] "Number of groups that have no series, because of admin.series_max.";
+        QUEUE_RECORDS [topic, queue, state] "Unfinished records of a queue.";
+        QUEUE_OVERDUE_SECONDS [topic, queue]
+            "Time for which the oldest due record of a queue has waited for a worker.";
+        QUEUE_FINISHED_RECORDS_TOTAL [topic, queue, outcome] "Finished records since the creation of a queue.";
+        QUEUE_TOPICS_UNKNOWN [] "Topics whose queues could not be looked up in time.";
+        QUEUES_OMITTED [] "Number of queues that have no series, because of admin.series_max.";
+    }
+
+    "accounts" {
+        RESOURCE_FILL_RATIO [shard, resource] "Nearness of a shared resource to its first refusal, from 0 to 1.";
+        ACCOUNT_SHARE_RATIO [account] "Used part of an account's share, in its fullest resource and shard.";
+        ACCOUNT_WORK_CORES [account] "Estimated processor time per second that an account has lately caused.";
+        ACCOUNT_CONNECTIONS [account] "Open connections of an account.";
+        ACCOUNT_MEMORY_BYTES [account, use] "Memory that an account holds.";
+    }
+
+    "bucket" {
+        BUCKET_STATE [state] "The cluster's relation to its bucket: 1 for that state.";
+        BUCKET_HELD [] "Whether an operator keeps all restore points and objects.";
+        RESTORE_POINT_AGE_SECONDS [] "Age of the newest restore point.";
+        BUCKET_BACKLOG_BYTES [] "Estimate of the bytes of the led lanes that are not uploaded yet.";
+        BUCKET_STORED_BYTES [part] "Bytes of the led lanes in the bucket, without unused objects.";
+        BUCKET_EVICTED_PARTITIONS [] "Led partitions that have records only in the bucket.";
+        BUCKET_REQUESTS_TOTAL [kind] "Requests to the bucket, without their retries.";
+        BUCKET_FAILED_REQUESTS_TOTAL [] "Requests that have failed after all retries.";
+        BUCKET_DELETED_OBJECTS_TOTAL [] "Objects that were deleted.";
+        BUCKET_UPLOADED_BYTES_TOTAL [] "Bytes sent to the bucket.";
+        BUCKET_DOWNLOADED_BYTES_TOTAL [] "Bytes read from the bucket.";
+    }
+
+    "security" {
+        CERTIFICATE_EXPIRY_SECONDS [setting] "Time until the first certificate in a setting's file expires.";
+        AUDIT_EVENTS_TOTAL [] "Events for the audit log, with repeats and dropped ones.";
+        AUDIT_DROPPED_EVENTS_TOTAL [] "Events that are in no line of the audit log.";
+        AUDIT_UNSTORED_EVENTS_TOTAL []
+            "Events that are in the broker's log, but were dropped before the topic __audit.";
+    }
+}
