@@ -142,3 +142,12 @@ fn seed_from_clock() -> u64 {
     now.map_or(1, |time| time.as_nanos() as u64)
 }
 
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_of_commands_is_current() {
+        corelog_manual::reference::assert_commands(Arguments::command());
+    }
+}

@@ -10,6 +10,8 @@ mod broker;
 mod cluster;
 pub mod init;
 mod own_client;
+#[cfg(test)]
+mod reference;
 
 #[doc(hidden)]
 pub use admin::fuzz as fuzz_admin_port;

@@ -54,7 +54,7 @@ static VIEWS: LazyLock<Vec<View>> = LazyLock::new(|| {
     ]
 });
 
-static OPENAPI: LazyLock<String> = LazyLock::new(|| {
+pub static OPENAPI: LazyLock<String> = LazyLock::new(|| {
     let mut document = OpenApi::of_operations();
     for view in VIEWS.iter() {
         document.add_get(view.name, Some(view.description), view.signature);
@@ -192,20 +192,5 @@ pub struct Page<Row> {
 impl<Row> Page<Row> {
     pub fn of<T>(all: &[T], skip: usize, row: impl FnMut(&T) -> Row) -> Self {
         Self { total: all.len(), rows: all.iter().skip(skip).take(ROWS).map(row).collect() }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn openapi_file_is_that_of_the_types() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
-        if std::env::var_os("UPDATE_OPENAPI").is_some() {
-            std::fs::write(path, &*super::OPENAPI).unwrap();
-        }
-        assert!(
-            std::fs::read_to_string(path).unwrap() == *super::OPENAPI,
-            "run `UPDATE_OPENAPI=1 cargo test -p corelog-broker --lib openapi`"
-        );
     }
 }

@@ -7,6 +7,7 @@
 //! | logins, with a cluster key | `login`, `sessions`; `viewer` for the rights of a request's sender |
 //! | the fuzz target of the parsers | `fuzz` |
 //! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `account_metrics`, `exposition`; `families` declares them |
+//! | the reference pages of the metrics and the HTTP API | `reference` |
 //! | the sources of all answers | `site`, `clients`, `cached` |
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
@@ -35,6 +36,8 @@ mod metrics;
 mod overview;
 mod queues;
 mod records;
+#[cfg(test)]
+mod reference;
 mod sampler;
 mod server;
 mod sessions;

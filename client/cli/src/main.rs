@@ -19,6 +19,8 @@ mod operation;
 mod output;
 mod produce;
 mod queue;
+#[cfg(test)]
+mod reference;
 mod space;
 mod status;
 mod top;
@@ -112,4 +114,14 @@ fn dispatch(context: &Context, output: &mut Output, command: Command) -> Result<
         }
     }
     output.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_of_commands_is_current() {
+        corelog_manual::reference::assert_commands(Arguments::command());
+    }
 }

@@ -75,3 +75,13 @@ fn run(command: Command) -> Result<ExitCode> {
     }
     Ok(ExitCode::SUCCESS)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_of_commands_is_current() {
+        corelog_manual::reference::assert_commands(Command::command());
+    }
+}

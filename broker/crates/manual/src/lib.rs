@@ -2,8 +2,12 @@
 //!
 //! `broker/deploy/package` runs each program with `--write-manual FOLDER DATE`. The option is no part of that definition,
 //! so help texts and completions do not offer it.
+//!
+//! With [`mod@reference`], tests keep the reference pages of the book current.
 
+mod commands;
 mod page;
+pub mod reference;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -120,11 +120,11 @@ fn set_positional_apart(argument: Arg) -> Arg {
 }
 
 /// Ends a text with a period. A text of several paragraphs keeps its end: clap has dropped nothing, and it may be an example.
-fn sentence(text: &str) -> String {
+pub fn sentence(text: &str) -> String {
     if text.ends_with('.') || text.contains('\n') { text.to_owned() } else { format!("{text}.") }
 }
 
-fn about(command: &Command) -> String {
+pub fn about(command: &Command) -> String {
     command.get_about().map(ToString::to_string).unwrap_or_default()
 }
 
@@ -132,7 +132,7 @@ fn page_name(command: &Command) -> &str {
     command.get_display_name().unwrap_or(command.get_name())
 }
 
-fn visible_commands(command: &Command) -> impl Iterator<Item = &Command> {
+pub fn visible_commands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|command| !command.is_hide_set())
 }
 

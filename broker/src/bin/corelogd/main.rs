@@ -405,6 +405,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reference_of_commands_is_current() {
+        corelog_manual::reference::assert_commands(Arguments::command());
+    }
+
+    #[test]
+    fn reference_of_exit_codes_is_current() {
+        corelog_manual::reference::assert_exit_codes("corelogd", AFTER_HELP);
+    }
+
+    #[test]
     fn only_the_noise_of_libraries_is_hidden() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let lines = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap());

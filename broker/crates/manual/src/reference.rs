@@ -1,0 +1,122 @@
+//! Lets tests compare the generated parts of `broker/docs` with their sources. With `UPDATE_DOCS=1` they write them.
+//!
+//! A page has handwritten text around its parts. Each part lies between `<!-- generated: NAME -->` and `<!-- end -->`.
+
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::{env, fs};
+
+use clap::Command;
+
+use crate::commands;
+
+/// Checks one part of a page in `reference/`.
+pub fn assert_part(page: &str, part: &str, text: &str) {
+    assert_unchanged(&format!("reference/{page}"), |stored| {
+        with_part(stored, part, text)
+            .unwrap_or_else(|| panic!("{page} lacks the markers of {part}"))
+    });
+}
+
+/// Checks a file that is generated as a whole.
+pub fn assert_file(file: &str, text: &str) {
+    assert_unchanged(file, |_| text.to_owned());
+}
+
+/// Checks a program's part of the page of commands.
+pub fn assert_commands(program: Command) {
+    let name = program.get_name().to_owned();
+    assert_part("commands.md", &name, &commands::render(program));
+}
+
+/// Checks a program's part of the page of errors. `help` ends with a line for each exit code.
+pub fn assert_exit_codes(program: &str, help: &str) {
+    let (_, codes) = help.split_once("Exit codes:\n").expect("a list of exit codes");
+    let rows = codes.lines().map(|line| {
+        let (code, meaning) = line.trim().split_once("  ").expect("a code and its meaning");
+        [code.to_owned(), meaning.to_owned()]
+    });
+    assert_part("errors.md", program, &table(["Exit code", "Meaning"], rows));
+}
+
+fn assert_unchanged(file: &str, generate: impl FnOnce(&str) -> String) {
+    // Several tests of one program may write parts of the same page.
+    static FILES: Mutex<()> = Mutex::new(());
+    let _files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(file);
+    let stored = fs::read_to_string(&path).expect(file);
+    let wanted = generate(&stored);
+    if wanted != stored {
+        assert!(
+            env::var_os("UPDATE_DOCS").is_some(),
+            "broker/docs/{file} is out of date: run `UPDATE_DOCS=1 cargo test --lib --bins reference_`"
+        );
+        fs::write(&path, wanted).expect(file);
+    }
+}
+
+fn with_part(page: &str, part: &str, text: &str) -> Option<String> {
+    const END: &str = "<!-- end -->";
+    let start = format!("<!-- generated: {part} -->");
+    let (before, rest) = page.split_once(&start)?;
+    let (_, after) = rest.split_once(END)?;
+    Some(format!("{before}{start}\n\n{}\n\n{END}{after}", text.trim()))
+}
+
+/// Returns a table and an empty line, or nothing without rows. A column without any text is left out.
+pub fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+
+    let has_text = |column: &usize| rows.iter().any(|row| !row[*column].is_empty());
+    let head = [headings.map(String::from), ["---"; N].map(String::from)];
+    let mut text = String::new();
+    for row in head.iter().chain(&rows) {
+        for column in (0..N).filter(has_text) {
+            let words: Vec<_> = row[column].split_whitespace().collect();
+            text += &format!("| {} ", prose(&words.join(" ")).replace('|', "\\|"));
+        }
+        text += "|\n";
+    }
+    text + "\n"
+}
+
+/// Escapes the characters that Markdown would take for a tag, an emphasis or an escape, except between backticks.
+pub fn prose(text: &str) -> String {
+    let mut escaped = String::new();
+    let mut is_code = false;
+    for letter in text.chars() {
+        is_code ^= letter == '`';
+        if !is_code && matches!(letter, '<' | '*' | '\\') {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_named_part_of_a_page_is_replaced() {
+        let page = |text| {
+            format!("<!-- generated: a -->1<!-- end -->2<!-- generated: b -->{text}<!-- end -->3")
+        };
+        assert_eq!(with_part(&page("old"), "b", "new"), Some(page("\n\nnew\n\n")));
+        assert_eq!(with_part(&page("old"), "c", "new"), None);
+    }
+
+    #[test]
+    fn cell_cannot_break_its_table() {
+        let text = table(["A", "Empty"], [["<a>|\n`<b>`".into(), String::new()]]);
+        assert_eq!(text, "| A |\n| --- |\n| \\<a>\\| `<b>` |\n\n");
+    }
+}

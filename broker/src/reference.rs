@@ -1,0 +1,146 @@
+//! Generates the book's references of the settings and of the topic configs.
+
+use corelog_controller::{ConfigError, ConfigKey};
+use corelog_driver::config::DOCUMENTED;
+use corelog_manual::reference::{assert_part, prose, table};
+use corelog_protocol::message::NoEffect;
+
+/// The driver's tests keep `corelogd.toml` complete, and equal to the defaults.
+#[test]
+fn reference_of_settings_is_current() {
+    let (mut text, mut prefix, mut comment) = (String::new(), String::new(), String::new());
+    for line in DOCUMENTED.lines() {
+        if let Some(words) = line.strip_prefix('#') {
+            comment += &format!("{}\n", words.trim());
+            continue;
+        }
+
+        if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            text += &format!("## `{line}`\n\n");
+            prefix = format!("{section}.");
+        } else if let Some((key, default)) = line.split_once(" = ") {
+            let name = format!("{prefix}{key}");
+            let variable = name.replace('.', "_").to_uppercase();
+            text += &format!("### `{name}`\n\n{}\n", prose(&comment));
+            text += &format!("Default: `{default}`. Variable: `CORELOG_{variable}`.\n\n");
+        }
+        comment.clear();
+    }
+    assert_part("settings.md", "settings", &text);
+}
+
+#[test]
+fn reference_of_topic_configs_is_current() {
+    let mut keys: Vec<_> = ConfigKey::all().collect();
+    keys.sort_by_key(|key| key.name());
+
+    let (mut in_force, mut without_effect) = (String::new(), Vec::new());
+    for key in keys {
+        let name = format!("`{}`", key.name());
+        let (_, values) = ConfigError::Value(key).message().split_once(" must be ").unwrap();
+        let default = match key.default_value() {
+            "" => "empty".to_owned(),
+            value if value.parse() == Ok(i64::MAX) => "unlimited".to_owned(),
+            value => format!("`{value}`"),
+        };
+
+        match treatment(key) {
+            Some(text) => without_effect.push([name, default, format!("{text} Values: {values}.")]),
+            None => {
+                in_force += &format!(
+                    "### {name}\n\n{}\n\nDefault: {default}. Values: {values}.\n\n",
+                    effect(key)
+                )
+            }
+        }
+    }
+
+    assert_part("topic-configs.md", "in force", &in_force);
+    let text = table(["Config", "Default", "Another value is"], without_effect);
+    assert_part("topic-configs.md", "without effect", &text);
+}
+
+/// Says how a cluster with a bucket treats a value other than the default. `None`: it obeys the value.
+fn treatment(key: ConfigKey) -> Option<String> {
+    // `NoEffect` parses no value, and none of its configs has this default.
+    Some(match NoEffect::of(key.name(), "true", true)? {
+        NoEffect::Harmless(reason) => format!("Accepted: {reason}."),
+        NoEffect::Costly(reason) => format!("Accepted with a warning: {reason}."),
+        NoEffect::Refused(reason) => format!("Refused: {reason}."),
+    })
+}
+
+fn effect(key: ConfigKey) -> &'static str {
+    match key {
+        ConfigKey::CLEANUP_POLICY => {
+            "`delete` removes records beyond the retention, `compact` all but the latest of each \
+             key, and `queue` the jobs that all queues have finished. Without `delete`, a \
+             retention has no effect."
+        }
+        ConfigKey::RETENTION_MS => {
+            "Time for which a record is kept after its append. -1 is unlimited. The brokers' \
+             `log.retention_ms` replaces the default for new topics."
+        }
+        ConfigKey::RETENTION_BYTES => {
+            "Size up to which each partition is kept, exact to one segment. -1 is unlimited."
+        }
+        ConfigKey::DELETE_RETENTION_MS => {
+            "Time for which a tombstone stays after the older values of its key have left all \
+             replicas."
+        }
+        ConfigKey::MIN_COMPACTION_LAG_MS => {
+            "Compaction spares younger records, so a consumer that lags less sees every change."
+        }
+        ConfigKey::MAX_COMPACTION_LAG_MS => {
+            "Records of this age are due for compaction, whatever the rewrite costs."
+        }
+        ConfigKey::MAX_MESSAGE_BYTES => {
+            "The largest batch, after compression. Values above 15.8 MiB count as that."
+        }
+        ConfigKey::MESSAGE_TIMESTAMP_TYPE => {
+            "With `LogAppendTime`, readers get the time of the append as a record's timestamp."
+        }
+        ConfigKey::MIN_INSYNC_REPLICAS => {
+            "A value above the majority of the replicas is refused. A lower one changes nothing: \
+             `acks=all` always waits for a majority."
+        }
+        ConfigKey::REMOTE_STORAGE_ENABLE => {
+            "Lets old records leave the disks. With a bucket the default is `true`, and a topic \
+             with `false` is still uploaded."
+        }
+        ConfigKey::DEAD_LETTER_GROUP_ENABLE => {
+            "With `false`, no queue or share group writes dead letters to the topic."
+        }
+        ConfigKey::LOCAL_RETENTION_BYTES => {
+            "Bytes that the disks keep of each partition, up to a segment more. -2 and -1 are \
+             unlimited."
+        }
+        ConfigKey::LOCAL_RETENTION_MS => {
+            "Time for which the disks keep a record. -2 is the cluster's local retention, and -1 \
+             is unlimited."
+        }
+        ConfigKey::MAX_DECOMPRESSED_MESSAGE_BYTES => {
+            "The largest record in a compressed batch. A limit makes the leader open every batch."
+        }
+        ConfigKey::TIMESTAMP_AFTER_MAX_MS => {
+            "With `CreateTime`, a record that is further ahead of the leader's clock is refused. \
+             A limit makes the leader open every batch."
+        }
+        ConfigKey::TIMESTAMP_BEFORE_MAX_MS => {
+            "With `CreateTime`, a record that is further behind the leader's clock is refused. A \
+             limit makes the leader open every batch."
+        }
+        ConfigKey::MIN_CLEANABLE_DIRTY_RATIO => {
+            "The part of a partition that must be new before it is compacted again."
+        }
+        ConfigKey::KAFKA_FACTOR => {
+            "The most replicas that Kafka's port lists for a partition. It does not change the \
+             number of copies."
+        }
+        ConfigKey::PROTECTED => {
+            "With `true`, no client can delete the topic. Its records still expire, and can be \
+             trimmed."
+        }
+        _ => panic!("describe {key:?} here, or give it a reason in `NoEffect`"),
+    }
+}
