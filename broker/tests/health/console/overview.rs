@@ -10,10 +10,10 @@ use crate::until;
 fn first_page_shows_load_latency_and_space_and_leads_to_the_busiest_topic_and_its_lane() {
     let (browser, mut brokers) = (Browser::start(), prepared::<3>());
     let client = start(&mut brokers);
-    client.admin().create_topic("orders", 1).unwrap();
     let sees_under_load = |selector: &str, text: &str| {
         let look = || {
-            client.producer().send(&Record::to("orders").value("x")).unwrap().wait().unwrap();
+            let record = Record::to("orders").partition(0).value("x");
+            client.producer().send(&record).unwrap().wait().unwrap();
             browser.text(selector)
         };
         until(look, |shown| shown.contains(text));

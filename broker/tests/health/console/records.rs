@@ -135,7 +135,7 @@ fn long_search_shows_its_progress_and_can_be_stopped_and_continued() {
     browser.sees("main", "Brokers up");
     // The page itself clicks, since the search could end before a busy machine has passed on a click.
     browser.evaluate(
-        "void setInterval(() => document.querySelector('progress:not([hidden])') && \
+        "void setInterval(() => document.querySelector('.scan progress:not([hidden])') && \
         !window.clicked && (window.clicked = true, document.querySelector('.scan \
         button').click()), 10)",
     );
