@@ -224,9 +224,10 @@ impl World {
             let mut offsets = header.base_offset.max(found.log_start).0..header.next_offset().0;
             let is_needed = !policy.compacts()
                 && !offsets.all(|offset| commits.expired.may_be_compacted(partition, offset));
+            let may_be_thinned = policy != CleanupPolicy::Delete || !is_needed;
 
             match restored.next_if(|restored| restored.base_offset == header.base_offset) {
-                Some(restored) if !is_copy_of(restored, header, policy) => {
+                Some(restored) if !is_copy_of(restored, header, may_be_thinned) => {
                     return Err(format!("{restored:?} stands for {header:?}"));
                 }
                 None if is_needed => return Err(format!("{header:?} is missing")),
@@ -245,10 +246,10 @@ impl World {
     }
 }
 
-/// The restored broker's cleaner may have removed records from a batch, unless the policy is `delete`.
-fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, policy: CleanupPolicy) -> bool {
+/// `may_be_thinned`: a cleaner may have removed records from the batch. Under the policy `delete` it only empties aborted ones.
+fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, may_be_thinned: bool) -> bool {
     let EntryHeader { body_len, body_crc, .. } = *original;
-    let is_thinned = policy != CleanupPolicy::Delete && restored.body_len < body_len;
+    let is_thinned = may_be_thinned && restored.body_len < body_len;
     restored == original
         || is_thinned && EntryHeader { body_len, body_crc, ..*restored } == *original
 }
