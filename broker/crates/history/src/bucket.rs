@@ -19,8 +19,8 @@ use corelog_base::io::bucket::{
 };
 use corelog_base::io::disk::OpId;
 
-use crate::ObjectRef;
 use crate::semaphore::{Permit, Semaphore};
+use crate::{ObjectRef, probe};
 
 /// Unwanted bytes between two reads that cost less than a second request.
 const HOLE_BYTES_MAX: u32 = 64 << 10;
@@ -269,6 +269,7 @@ impl Bucket {
         match &result {
             Ok(BucketDone::Read(bytes)) => calls.counts.get_bytes += bytes.len() as u64,
             Ok(_) => {}
+            Err(error) if probe::is_expected(error) => {}
             Err(_) => calls.counts.failures += 1,
         }
 

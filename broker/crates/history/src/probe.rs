@@ -65,3 +65,9 @@ impl Probe {
         self.bucket.delete(names.collect()).await
     }
 }
+
+/// Whether this is a refusal that a probe provokes in a sound bucket.
+pub(crate) fn is_expected(error: &BucketError) -> bool {
+    error.name.starts_with("probes/")
+        && matches!(error.kind, BucketErrorKind::Exists | BucketErrorKind::Missing)
+}
