@@ -18,6 +18,8 @@ pub(super) struct BucketReads {
     loading_count: usize,
     /// The client fetches so rarely that a load was dropped before it came back.
     is_slow: bool,
+    /// This pass has got batches from the bucket.
+    has_batches: bool,
     /// The end of a load may bring the fetch batches.
     is_waiting: bool,
 }
@@ -31,6 +33,10 @@ impl BucketReads {
         }
     }
 
+    pub fn on_batches(&mut self) {
+        self.has_batches = true;
+    }
+
     pub fn is_waiting(&self) -> bool {
         self.is_waiting
     }
@@ -40,7 +46,8 @@ impl FetchHandler<'_> {
     /// Lets the loads of a complete pass wake the fetch. False if the pass is void, and will be made again.
     pub(super) fn await_bucket(&mut self, cx: &mut Cx<'_>, id: JobId) -> bool {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return true };
-        let BucketReads { lanes, loading_count, is_slow, .. } = std::mem::take(&mut job.bucket);
+        let BucketReads { lanes, loading_count, is_slow, has_batches, .. } =
+            std::mem::take(&mut job.bucket);
         let Some(&first_lane) = lanes.first().filter(|_| !self.lifecycle.is_stopping()) else {
             return true;
         };
@@ -48,7 +55,9 @@ impl FetchHandler<'_> {
 
         // A client that does not wait would ask again at once, and again, until the load has ended.
         let is_polling = job.fetch.wait_max_ms == 0 || job.fetch.bytes_min == 0;
-        let blocks = is_slow || is_polling && !has_result && loading_count == job.found.len();
+        // A slow client waits for one of its loads, and not for all: meanwhile it would miss its other ones.
+        let is_starving = is_slow && !has_batches;
+        let blocks = is_starving || is_polling && !has_result && loading_count == job.found.len();
         if !blocks && (has_result || is_polling || job.is_forced) {
             return true;
         }

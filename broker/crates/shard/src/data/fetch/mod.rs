@@ -292,7 +292,10 @@ impl FetchHandler<'_> {
         let mut read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
         if target.log().is_in_bucket(partition, wanted.offset) {
             // A client that reads from the bucket is behind, so it does not wait for new records.
-            job.is_forced |= matches!(read, Read::Ready { .. });
+            if matches!(read, Read::Ready { .. }) {
+                job.is_forced = true;
+                job.bucket.on_batches();
+            }
             if matches!(read, Read::Busy) {
                 job.bucket.on_loading(
                     lane,

@@ -382,3 +382,22 @@ fn slow_consumer_with_a_live_partition_still_gets_its_evicted_one() {
     };
     assert_eq!([has_cold_records(&mut scene), has_cold_records(&mut scene)], [false, true]);
 }
+
+#[test]
+fn consumer_that_has_missed_one_load_gets_its_other_evicted_partition_at_once() {
+    let mut scene = Scene::with_bucket();
+    let missed = scene.partitions[1];
+    let [loaded, live] = ["loaded", "live"].map(|name| scene.create(&topic_create(name, 3))[1]);
+    scene.produce(loaded, "old");
+    scene.evict(missed);
+    scene.produce(live, "live");
+
+    scene.call(live, &fetch_of(&[(missed, 0), (live, 0)], 500, 1)).unwrap();
+    scene.pass(Nanos::from_secs(60));
+    scene.call(live, &fetch_of(&[(loaded, 0)], 500, 1)).unwrap();
+
+    hold_orders(&mut scene, 1);
+    let reply = scene.cluster.call(1, &fetch_of(&[(missed, 0), (loaded, 0)], 500, 1), Nanos(0));
+    let counts: Vec<_> = records(&reply).iter().map(|(_, records)| records.len()).collect();
+    assert_eq!(counts, [0, 1]);
+}
