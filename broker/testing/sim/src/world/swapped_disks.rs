@@ -132,10 +132,18 @@ impl World {
     }
 
     /// Whether every machine that has had two disks is registered with the one that it uses.
+    /// After the operator has removed its broker, only a disk that is still empty may register.
     pub(super) fn are_swapped_disks_registered(&self) -> bool {
-        let swapped = self.machines.iter().filter(|machine| machine.other_disk.is_some());
-        let mut shards =
-            swapped.flat_map(|machine| &machine.process).flat_map(|process| &process.shards);
+        let state = self.checks.commits.expired.state();
+        let must_register = self.machines.iter().enumerate().filter(|(broker, machine)| {
+            machine.other_disk.as_ref().is_some_and(|other| {
+                let is_empty = machine.incarnation == other.successor && !other.has_joined;
+                is_empty || !state.is_removed(number(*broker))
+            })
+        });
+
+        let processes = must_register.flat_map(|(_, machine)| &machine.process);
+        let mut shards = processes.flat_map(|process| &process.shards);
         shards.all(|sim| sim.shard.config().is_view_caught_up(sim.shard.view()))
     }
 }
