@@ -108,8 +108,8 @@ fn slow_upload_of_a_backlog_keeps_its_first_pack_although_all_later_ones_fail() 
         is_refused.then(|| unavailable(order))
     });
     release_orders(&mut scene, 1);
-    scene.pass(Nanos::from_secs(120));
-    assert!(!scene.is_on_a_disk("the first record"));
+    scene.pass(EVICTION);
+    assert_eq!(scene.bucket().names(".catalog").len(), 1);
 }
 
 #[test]
