@@ -164,6 +164,7 @@ impl Cores {
         if config.shards > 0 {
             broker.truncate(config.shards);
         }
+
         let table: toml::Table = toml::from_str(layout)?;
         let mut load = match table.get("host").and_then(|host| host.get("client_cores")) {
             Some(cores) => cores.clone().try_into::<Vec<usize>>().context("`host.client_cores`")?,
@@ -363,6 +364,7 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
             (config, cores)
         }
     };
+
     if !wanted.settings.contains_key("free_bytes_min") {
         config.free_bytes_min = 0;
     }
@@ -373,6 +375,7 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
         0 => cores.broker.len(),
         shards => shards,
     };
+
     let joins = scenario.faults.iter().filter(|fault| fault.what == FaultKind::Join).count();
     let network = Network::loopback(wanted.count + joins)?;
     let mut brokers = Brokers::in_network(program.clone(), folder, wanted.count, &config, network)?;
@@ -388,8 +391,10 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
     if wanted.secure {
         brokers.secure()?;
     }
+
     brokers.start_all()?;
     os::pin_to_any(&cores.load)?;
+
     let (origin, name) = match &program {
         Program::Linked => (Origin::Linked, "the broker that is linked into the bench".to_owned()),
         Program::Binary(path) => {

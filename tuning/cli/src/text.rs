@@ -78,7 +78,7 @@ pub fn cores(cores: &[usize]) -> String {
 
 /// Quotes a word for the shell, if it needs that.
 pub fn shell_word(word: &str) -> String {
-    match word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it)) {
+    match word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }

@@ -151,8 +151,7 @@ pub struct Topic {
     pub configs: TopicConfigs,
     /// Ranges of partition ids, at least one, none empty. Their counts add up to the length of `assignments`.
     pub ranges: Vec<PartitionRange>,
-    /// Lane of each partition, in the order of `ranges`. A partition never changes its lane so far, so it has one
-    /// assignment.
+    /// Lane of each partition, in the order of `ranges`.
     pub assignments: Vec<LaneAssignment>,
     /// A queue of the topic delivers in order by key. The leader of partition 0 keeps this up to date.
     pub has_ordered_queue: bool,

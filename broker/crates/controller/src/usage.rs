@@ -46,9 +46,11 @@ impl Usage {
             // The last report still counts the old files.
             self.disks.remove(&from);
         }
+
         let number = lane.erasure?;
         let all = lane.replicas_in_all_sets().map(|replica| self.erasure(lane, replica.broker));
         let all: Vec<ErasureProgress> = all.collect::<Option<_>>()?;
+
         // A follower that lags may still get batches of a deleted topic. So each log must reach the highest start.
         let start_lsn = all.iter().map(|progress| progress.start_lsn).max()?;
         let is_over =
@@ -141,6 +143,8 @@ impl Usage {
         if broker.directories.len() < 2 || state.lanes().iter().any(is_moving) {
             return None;
         }
+
+        // Without a current report, the free space is only a guess.
         self.reported_disks(state, broker.id)?;
         let mut disks = self.disks(state, broker);
         let is_movable = |id: LaneId| {
@@ -149,6 +153,7 @@ impl Usage {
             state.lane(id).is_some_and(is_free) && self.replica(id, broker.id).is_some()
         };
         disks.0.iter_mut().for_each(|disk| disk.replicas.retain(|(lane, _)| is_movable(*lane)));
+
         let (lane, to) = disks.next_move(Disk::is_full)?;
         Some(Command::LaneMoveDisk { lane, broker: broker.id, to: DirectoryId(to) })
     }
@@ -167,6 +172,7 @@ impl Field for Usage {
         let replicas: Vec<(BrokerId, ReplicaUsage)> = reader.get()?;
         let are_sorted = disks.is_sorted_by(|one, next| one.0 < next.0)
             && replicas.is_sorted_by(|one, next| (one.1.lane, one.0) < (next.1.lane, next.0));
+
         let replicas = replicas.into_iter().map(|(broker, usage)| ((usage.lane, broker), usage));
         are_sorted
             .then(|| Self { disks: disks.into_iter().collect(), replicas: replicas.collect() })

@@ -47,6 +47,7 @@ impl Pace {
         if std::mem::replace(&mut self.log_end, log_end) != log_end {
             self.busy_until = now + BUSY_FOR;
         }
+
         if let Some(began_at) = self.began_at.take().filter(|_| now < self.busy_until) {
             let factor = match priority {
                 Priority::Low => 7,
@@ -56,6 +57,7 @@ impl Pace {
             self.resume_at =
                 now + Nanos(now.since(began_at).saturating_mul(factor).min(PAUSE_MAX.0));
         }
+
         self.began_at = (now >= self.resume_at).then_some(now);
         self.began_at.is_some()
     }

@@ -134,9 +134,11 @@ fn main() {
         say(corelog_broker::config::DOCUMENTED.trim_end());
         return;
     }
+
     // Must run before any thread is started, so that all threads inherit the blocked signals.
     let signal = StopSignal::block();
     let config = read_config(&arguments).unwrap_or_else(|error| refuse(&error));
+
     let (filter, level) = tracing_subscriber::reload::Layer::new(level_of(&config));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
@@ -149,11 +151,13 @@ fn main() {
     };
     // Also shows messages of the `log` crate, which glommio uses.
     tracing_subscriber::registry().with(filter).with(HideLibraryNoise).with(lines).init();
+
     if arguments.check_config {
         check_config(&arguments, &config).unwrap_or_else(|error| refuse(&error));
         say("The configuration is valid.");
         return;
     }
+
     let reload = || match read_config(&arguments) {
         Ok(new) => {
             // Fails only without a subscriber.
@@ -169,11 +173,13 @@ fn main() {
     if let Some(count) = arguments.local_cluster {
         return run_local_cluster(&config, count, arguments.secure, signal, reload);
     }
+
     if config.is_moved {
         tracing::warn!("a copy of the data would start too: leave out --moved at the next start");
     }
     let (broker, signal) = signal.during(|| Broker::start(config.clone()));
     let broker = broker.unwrap_or_else(|error| refuse_start(&config, &error));
+
     let shards = if broker.shards() == 1 { "shard" } else { "shards" };
     let status =
         format!("corelogd listens on {} with {} {shards}.", broker.address(), broker.shards());
@@ -184,6 +190,7 @@ fn main() {
         reload_keys([&broker]);
         reload();
     });
+
     broker.stop();
     tracing::info!("stopped");
 }
@@ -308,6 +315,7 @@ fn run_local_cluster(
     let start = if is_secure { LocalCluster::start_secure } else { LocalCluster::start };
     let (cluster, signal) = signal.during(|| start(&folder, count, config));
     let cluster = cluster.unwrap_or_else(|error| refuse_start(config, &error));
+
     let line = |(number, address)| format!("broker {number} listens on {address}.");
     let mut status: Vec<String> = (1..).zip(cluster.addresses()).map(line).collect();
     let nodes = cluster.brokers().iter().flatten().flat_map(|broker| broker.kafka_addresses());
@@ -320,6 +328,7 @@ fn run_local_cluster(
         reload_keys(cluster.brokers().iter().flatten());
         reload();
     });
+
     cluster.stop();
     tracing::info!("stopped");
 }
@@ -336,6 +345,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     };
     let text = read(&arguments.config, "configuration")?;
     let layout = read(&arguments.layout, "layout")?;
+
     let mut variables = Vec::new();
     for (name, value) in std::env::vars_os() {
         let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else { continue };
@@ -344,10 +354,12 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
             .map_err(|_| ConfigError(format!("The variable `{name}` is not valid UTF-8.")))?;
         variables.push((name.to_owned(), value));
     }
+
     let mut config = Config::load_with_layout(&text, &layout, variables)?;
     if let Some(folder) = arguments.config.as_deref().and_then(Path::parent) {
         config.resolve_key_paths(folder);
     }
+
     config.security.insecure |= arguments.insecure;
     if let Some(listen) = arguments.listen {
         config.listen = listen;
@@ -370,6 +382,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     config.is_moved = arguments.moved;
     config.accepts_lost_files = arguments.accept_lost_files;
     config.lost_disks.clone_from(&arguments.lost_disk);
+
     if arguments.volatile {
         if !config.cluster.brokers.is_empty() {
             return Err(ConfigError(
@@ -381,6 +394,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
         }
         config.make_volatile();
     }
+
     config.check()?;
     Ok(config)
 }

@@ -104,11 +104,12 @@ impl Operation for VerifyBucket {
     fn run(&self, session: &Session) -> Result<Self::Output> {
         if self.accept_loss {
             let request = BucketOperate::of(BucketAction::AcceptLoss);
-            let status =
-                wait_for_claim(session, session.admin.operate_bucket(request)?, self.wait)?;
+            let version = session.admin.operate_bucket(request)?;
+            let status = wait_for_claim(session, version, self.wait)?;
             let is_owner = status.state == BucketState::Owner;
             return if is_owner { Ok(Bucket::of(&status)) } else { Err(given_up(&status)) };
         }
+
         let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Verify))?;
 
         let wait = Wait { work: "the verification", version, time_max: self.wait };

@@ -78,7 +78,7 @@ impl View {
         self.sorted
             .sort(&self.snapshot)
             .iter()
-            .position(|it| Some(it.id()) == self.selected)
+            .position(|shard| Some(shard.id()) == self.selected)
             .unwrap_or(0)
     }
 
@@ -124,14 +124,14 @@ pub fn totals(snapshot: &Snapshot) -> String {
         return "measuring".into();
     }
     let sum = |of: fn(&Rates) -> u64| {
-        snapshot.shards().map(|it| of(&it.per_second)).fold(0, u64::saturating_add)
+        snapshot.shards().map(|shard| of(&shard.per_second)).fold(0, u64::saturating_add)
     };
     let all = snapshot.brokers.len();
     format!(
         "{} of {all} brokers, {} records/s, in {}, out {}",
         all - snapshot.failures().count(),
-        count(sum(|it| it.records_in)),
-        rate(sum(|it| it.bytes_in)),
-        rate(sum(|it| it.bytes_out))
+        count(sum(|rates| rates.records_in)),
+        rate(sum(|rates| rates.bytes_in)),
+        rate(sum(|rates| rates.bytes_out))
     )
 }

@@ -29,7 +29,7 @@ pub fn add(tree: &Tree, data: &[PathBuf]) {
     // Not read through the tree: a recording must not list the processes.
     let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();
     let runs =
-        tree.numbered("proc", "").iter().filter_map(name).any(|it| it.trim() == "irqbalance");
+        tree.numbered("proc", "").iter().filter_map(name).any(|name| name.trim() == "irqbalance");
     tree.insert("observed/irqbalance", &runs.to_string());
 
     let default = [PathBuf::from(".")];

@@ -177,10 +177,10 @@ impl RaftNode {
         let snapshot = Snapshot { index: 1, term: 1, members, image };
         let hard = HardState { term: 1, vote: None, commit: 1 };
         let recovered = Recovered { hard, snapshot: Some(snapshot.clone()), log: VecDeque::new() };
-        let mut group = Self::restart(config, recovered, random);
-        group.record(&Record::Snapshot(snapshot));
-        group.record(&Record::HardState(hard));
-        group
+        let mut node = Self::restart(config, recovered, random);
+        node.record(&Record::Snapshot(snapshot));
+        node.record(&Record::HardState(hard));
+        node
     }
 
     /// First start of a member that joins an existing group. The leader sends it everything.
@@ -207,8 +207,8 @@ impl RaftNode {
             hard.commit = base.0 + recovered.log.len() as u64;
         }
 
-        let crates = convert::hard_to_crate(&hard);
-        let mut store = Store::new(crates, convert::members_to_crate(&members), base);
+        let raw_hard = convert::hard_to_crate(&hard);
+        let mut store = Store::new(raw_hard, convert::members_to_crate(&members), base);
         let entries: Vec<_> = recovered.log.iter().map(convert::entry_to_crate).collect();
         store.append(&entries);
 
@@ -237,7 +237,7 @@ impl RaftNode {
             vote_record: 0,
             recovered_commit: hard.commit,
         };
-        let mut group = Self {
+        let mut node = Self {
             config,
             raw,
             timeout,
@@ -251,8 +251,8 @@ impl RaftNode {
             snapshots: SnapshotTimers::default(),
             read: ReadRound::default(),
         };
-        group.pump();
-        group
+        node.pump();
+        node
     }
 
     pub fn id(&self) -> ReplicaId {
@@ -395,19 +395,19 @@ impl RaftNode {
         }
 
         // The change is tried here first. Once it is committed, every member has to apply it.
-        let crates = convert::changes_to_crate(changes);
+        let conf_change = convert::changes_to_crate(changes);
         let mut changer = raft::Changer::new(raft.prs());
-        let changed = match crates.enter_joint() {
-            Some(auto_leave) => changer.enter_joint(auto_leave, &crates.changes),
-            None => changer.simple(&crates.changes),
+        let changed = match conf_change.enter_joint() {
+            Some(auto_leave) => changer.enter_joint(auto_leave, &conf_change.changes),
+            None => changer.simple(&conf_change.changes),
         };
         let is_too_many = self.members.all().len() + changes.len() > MEMBERS_MAX;
         if changes.is_empty() || changed.is_err() || is_too_many {
             return Err(ProposeError::Invalid);
         }
 
-        let own = convert::changes_to_context(changes);
-        self.raw.propose_conf_change(own, crates).map_err(|_| ProposeError::Busy)?;
+        let encoded = convert::changes_to_context(changes);
+        self.raw.propose_conf_change(encoded, conf_change).map_err(|_| ProposeError::Busy)?;
         self.on_proposed(context);
         Ok(())
     }
@@ -540,11 +540,13 @@ impl RaftNode {
         if self.is_installing() {
             return None;
         }
+
         let snapshot = self.snapshot_of(image)?;
         let applied = snapshot.index;
         let first = self.record(&Record::Snapshot(snapshot));
         let hard = convert::hard_from_crate(&self.raw.raft.hard_state());
         let mut last = self.record(&Record::HardState(hard));
+
         let behind: Vec<LogEntry> =
             self.raw.store().since(applied).map(convert::entry_from_crate).collect();
         for entry in behind {
@@ -553,6 +555,7 @@ impl RaftNode {
             }
             last = self.record(&Record::Entry { commit: hard.commit, entry });
         }
+
         self.raw.mut_store().compact(applied);
         Some((first, last))
     }
@@ -649,7 +652,7 @@ impl RaftNode {
 
 impl std::fmt::Debug for RaftNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Group")
+        f.debug_struct("RaftNode")
             .field("id", &self.config.id)
             .field("status", &self.status)
             .field("members", &self.members)

@@ -18,9 +18,7 @@ use corelog_runtime::{
     spawn_blocking,
 };
 
-use super::commit_ring::{
-    CommitRing, {self},
-};
+use super::commit_ring::{self, CommitRing};
 use super::identity;
 use super::orders::OpenFile;
 use crate::config::FlushMethod;
@@ -149,7 +147,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
 /// until it completes, so the ring never gets a second one.
 async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
     let ring =
-        core.with(|inner| inner.disks.commit_ring_for(1)).filter(|it| it.try_admit_order())?;
+        core.with(|inner| inner.disks.commit_ring_for(1)).filter(|ring| ring.try_admit_order())?;
     // The step that gave this order may have woken other tasks.
     let is_idle = prepare_wait(core, 1).await;
     core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
@@ -213,6 +211,7 @@ async fn close(core: &Core, file: FileId) -> Outcome {
     let open = open.ok_or(DiskError::Missing)?;
     // The table must hold the only reference: otherwise an order for this file is still in flight.
     let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
+
     // The last close of a replaced file frees its blocks, which takes milliseconds: not on the shard's thread.
     let last = open.direct.as_fd().try_clone_to_owned();
     open.direct.close().await.map_err(disk_error)?;
@@ -225,6 +224,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     assert_aligned(position, len);
     let file = file_of(core, file)?;
     file.was_written.set(true);
+
     let first_len = len.min(IO_BYTES_MAX);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
@@ -238,6 +238,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
         None => file.direct.write_at(buffer, position).await.map_err(disk_error)?,
     };
     check_full_length(written, first_len)?;
+
     for done in (first_len..len).step_by(IO_BYTES_MAX) {
         // Only commits above 1 MiB get here. Each further part is copied.
         let part = (len - done).min(IO_BYTES_MAX);

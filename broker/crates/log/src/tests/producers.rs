@@ -37,7 +37,7 @@ fn is_known(rig: &Rig, partition: PartitionId, producer: u64, sequence: u32, byt
     matches!(rig.log.deduplicate(&info, false, &Account::Unknown), DedupResult::Duplicate(_))
 }
 
-fn again(rig: &Rig, config: LogConfig) -> Rig {
+fn after_power_cut(rig: &Rig, config: LogConfig) -> Rig {
     Rig::started(config, rig.disk.after_power_cut(|_, _| false))
 }
 
@@ -50,7 +50,7 @@ fn producer_state_after_a_power_cut_matches_the_log() {
     }
     let (info, bytes) = batch(P, 1, 7, 100);
     rig.append_of(info, &bytes).unwrap();
-    let rig = again(&rig, config());
+    let rig = after_power_cut(&rig, config());
     for partition in [P, Q] {
         assert!((2..7).all(|sequence| is_known(&rig, partition, 1, sequence, 100)));
     }
@@ -88,7 +88,7 @@ fn producer_state_survives_dropped_segments_and_restarts() {
         assert!(is_known(&rig, P, 1, 0, 100), "life {life}");
         assert!((55..60).all(|sequence| is_known(&rig, Q, 2, sequence, 6_000)), "life {life}");
         assert_eq!(rig.log.producer_counts().remembered, 2);
-        rig = again(&rig, config.clone());
+        rig = after_power_cut(&rig, config.clone());
     }
     produce(&mut rig, Q, 2, 60, 10);
 }
@@ -102,7 +102,7 @@ fn producer_state_survives_an_orderly_stop() {
         sequence += 1;
     }
     rig.stop();
-    let rig = again(&rig, config());
+    let rig = after_power_cut(&rig, config());
     assert!((sequence - 5..sequence).all(|sequence| is_known(&rig, P, 1, sequence, 5_000)));
 }
 

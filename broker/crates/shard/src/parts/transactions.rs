@@ -138,6 +138,7 @@ impl Parts {
                 self.send_commit_message(cx, message);
             }
         }
+
         while let Some(lane) = self.coordinators.take_damaged_lane(cx.now.monotonic) {
             self.steps_down_for_damage(cx, lane);
         }
@@ -153,19 +154,16 @@ impl Parts {
             }
         };
         let Some(lane) = lane else { return };
-        match cx.view.lane(lane).and_then(|record| record.leader_id()) {
-            Some(leader) if leader == cx.view.me() => match lane_shard(lane, cx.config.shards) {
+        let Some(leader) = cx.view.lane(lane).and_then(|record| record.leader_id()) else { return };
+
+        if leader == cx.view.me() {
+            match lane_shard(lane, cx.config.shards) {
                 shard if shard == cx.config.shard => self.on_commit_message(cx, message),
                 shard => cx.send_to_shard(shard, ShardMessage::Commit(message)),
-            },
-            Some(leader) => {
-                if let Some(shard) =
-                    cx.view.broker(leader).map(|broker| lane_shard(lane, broker.shards))
-                {
-                    self.connections.send_commit_message(cx, (leader, shard), &message);
-                }
             }
-            None => {}
+        } else if let Some(broker) = cx.view.broker(leader) {
+            let shard = lane_shard(lane, broker.shards);
+            self.connections.send_commit_message(cx, (leader, shard), &message);
         }
     }
 }

@@ -116,6 +116,7 @@ impl ParticipantHandler<'_> {
             Ok(place) => place,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
+
         write.batches.reverse();
         write.acceptances.sort_by_key(|acceptance| acceptance.partition);
         let join_request =
@@ -128,6 +129,7 @@ impl ParticipantHandler<'_> {
             stage: Stage::New,
             inspection: Inspection::Passed(0),
         };
+
         let loan = self.connections.loan_for_write(cx, caller, &join_request.sender);
         let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)), loan);
         self.participants.push(cx, self.connections, self.lanes, lane, write);
@@ -236,6 +238,7 @@ impl ParticipantHandler<'_> {
                 refusal_as_result(self.write_parts(cx, lane, join_request, job))?
             }
         };
+
         let changed = TransactionChanged {
             producer: join_request.producer.id,
             epoch: join_request.producer.epoch,
@@ -302,12 +305,10 @@ impl ParticipantHandler<'_> {
                         Inspection::Failed(refusal) => Stage::Decided(Err(refusal)),
                     }
                 }
-                Stage::Writing => Stage::Decided(refusal_as_result(self.write_parts(
-                    cx,
-                    lane,
-                    join_request,
-                    job,
-                ))?),
+                Stage::Writing => {
+                    let written = self.write_parts(cx, lane, join_request, job);
+                    Stage::Decided(refusal_as_result(written)?)
+                }
                 Stage::Decided(result) => {
                     let outcome = if result.is_ok() {
                         TransactionOutcome::Commit
@@ -332,12 +333,11 @@ impl ParticipantHandler<'_> {
                         return Err(Halt::Blocked);
                     }
                     // A retry would get `ABORTED`. So a retriable refusal is reported as `ABORTED` now.
-                    let is_final = |refusal: &Refusal| !refusal.code.may_retry();
                     return Ok(result.map_err(|refusal| {
-                        if is_final(&refusal) {
-                            refusal
-                        } else {
+                        if refusal.code.may_retry() {
                             Refusal { message: refusal.message, ..ABORTED }
+                        } else {
+                            refusal
                         }
                     }));
                 }

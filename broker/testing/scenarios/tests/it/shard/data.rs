@@ -83,10 +83,10 @@ fn batch_is_acknowledged_exactly_at_its_durability_level() {
 #[test]
 fn ack_contains_stage_times_on_request() {
     let (mut world, client, partitions) = world_with_topic(1);
-    let wish =
+    let request =
         Produce { want_stages: true, ..Produce::new(partitions[0], Durability::LeaderDurable) };
     world.is_disk_held = true;
-    world.send(client, &produce_with(wish, 1, &batch("x", 1)));
+    world.send(client, &produce_with(request, 1, &batch("x", 1)));
     world.pass(Nanos::from_millis(5));
     world.release_disk();
     let stages = world.take_one(client).ack().stages.expect("asked for");
@@ -154,7 +154,7 @@ fn commit_lingers_unless_a_producer_or_consumer_waits() {
     let commits = world.commits(0);
     let in_memory = |n| produce(partitions[0], Durability::LeaderMemory, n, &batch("soon", 1));
     world.send(client, &in_memory(1));
-    assert_eq!(world.commits(0), commits, "it gathers");
+    assert_eq!(world.commits(0), commits, "the commit lingers");
     world.ask(reader, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1));
     assert_eq!(records(&world.take_one(reader))[0].1, [(0, "soon".to_string())]);
     world.ask(reader, 2, &fetch_of(&[(partitions[0], 1)], 30_000, 1));
@@ -170,7 +170,7 @@ fn commit_lingers_unless_a_producer_or_consumer_waits() {
     let durable = produce(partitions[0], Durability::QuorumDurable, 5, &batch("now", 1));
     world.take(client);
     world.send(client, &durable);
-    assert_eq!(world.take(client).len(), 1, "a durable batch waits for nobody's patience");
+    assert_eq!(world.take(client).len(), 1, "a durable batch does not linger");
     assert_eq!(world.commits(0), commits + 2);
 }
 
@@ -213,7 +213,7 @@ fn long_poll_completes_at_bytes_min_or_at_its_deadline() {
     world.pass(Nanos::from_millis(9_900));
     assert!(world.take(reader).is_empty());
     world.pass(Nanos::from_millis(200));
-    assert_eq!(records(&world.take_one(reader))[0].1.len(), 1, "what there is when time is up");
+    assert_eq!(records(&world.take_one(reader))[0].1.len(), 1, "the deadline ends the wait");
 }
 
 #[test]
@@ -405,13 +405,13 @@ fn invalid_topic_settings_are_refused_with_a_specific_error() {
 #[test]
 fn deadline_before_the_flush_is_reported_once_as_unknown_outcome() {
     let (mut world, client, partitions) = world_with_topic(1);
-    let wish = |timeout_ms| Produce {
+    let request = |timeout_ms| Produce {
         timeout_ms,
         ..Produce::new(partitions[0], Durability::QuorumDurable)
     };
     world.is_disk_held = true;
-    world.send(client, &produce_with(wish(500), 1, &batch("x", 1)));
-    world.send(client, &produce_with(wish(5_000), 2, &batch("y", 1)));
+    world.send(client, &produce_with(request(500), 1, &batch("x", 1)));
+    world.send(client, &produce_with(request(5_000), 2, &batch("y", 1)));
     world.pass(Nanos::from_millis(600));
     assert_eq!(codes(&world.take(client)), [(1, ErrorCode::DeadlineExceeded)]);
     world.release_disk();

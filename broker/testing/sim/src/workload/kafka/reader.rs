@@ -132,6 +132,7 @@ impl Reader {
             if partition.request.is_some() || cx.now() < partition.retry_at {
                 continue;
             }
+
             let Some(leader) = client.leader(cx, *place) else { continue };
             let current_leader_epoch = client.metadata.epoch(*place);
             match partition.state {
@@ -169,6 +170,7 @@ impl Reader {
                 }
             }
         }
+
         for (node, parts) in fetches {
             if self.fetching.insert(node) {
                 self.send_fetch(cx, client, node, parts);
@@ -214,6 +216,7 @@ impl Reader {
             rack_id: self.rack.clone(),
             ..Default::default()
         };
+
         let correlation = client.send(cx, Route::Data(node), &request);
         for place in places {
             self.partitions
@@ -247,6 +250,7 @@ impl Reader {
             if partition.request.take_if(|request| *request == reply.correlation).is_none() {
                 continue;
             }
+
             let has_succeeded = match reply.key {
                 FetchRequest::KEY if is_incremental && !fetched.contains_key(place) => {
                     partition.has_fetched = true;
@@ -373,6 +377,7 @@ impl Position {
             );
             return cx.violated(Violation::new("I3", text));
         }
+
         // Compaction and damage change what the disks have.
         if compacted_partition(&cx.checks().commits.expired, place).is_none() && !cx.is_damaged() {
             let checked = cx.checks_mut().on_served_to_kafka(
@@ -382,6 +387,7 @@ impl Position {
             );
             cx.check(checked);
         }
+
         let mut scratch = Vec::new();
         for record in batch.view.records() {
             let record = record.expect("the batch was checked");
@@ -400,6 +406,7 @@ impl Position {
                 self.offset = offset + 1;
             }
         }
+
         self.skip_to(cx, place, end);
         *self = Self { offset: end, epoch: batch.leader_epoch };
     }
