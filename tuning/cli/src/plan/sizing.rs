@@ -215,8 +215,9 @@ impl Planner<'_> {
         if let Some(days) = self.workload.days_on_disk().filter(|days| *days > worst) {
             let needed =
                 bytes((days * 2.0 * daily(RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES)) as u64);
+            let unit = if days.to_string() == "1" { "day" } else { "days" };
             document.warn(&format!(
-                "A {kind} of {days} days may need {needed}, and the disk has room for {}.",
+                "A {kind} of {days} {unit} may need {needed}, and the disk has room for {}.",
                 bytes(room)
             ));
         }

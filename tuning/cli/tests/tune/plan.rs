@@ -89,6 +89,13 @@ fn wishes_are_followed_or_refused() {
 }
 
 #[test]
+fn warning_names_one_day_in_the_singular() {
+    let folder = Folder::of("numa-nvme");
+    plan(&folder, "--rate 3480 --record-bytes 80000 --retention-days 1");
+    assert_contains(&folder.read("layout.toml"), "WARNING: A retention of 1 day may");
+}
+
+#[test]
 fn bucket_takes_the_retention_off_the_disk() {
     let folder = Folder::of("numa-nvme");
     let load = "--rate 116 --record-bytes 80000 --retention-days 30";
