@@ -188,7 +188,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(is_clean)
 }
 
-/// Says whether the machine disturbed too many of all measurements.
+/// Says whether the machine disturbed too many of all measurements. `corelog-tune prove` reads the first word.
 pub(super) fn quiet(disturbed: usize, all: usize) -> String {
     match disturbed * 5 > all {
         true => format!(

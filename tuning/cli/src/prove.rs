@@ -86,6 +86,8 @@ enum Better {
     A,
     B,
     Neither,
+    /// The machine disturbed too many measurements.
+    Unknown,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -160,6 +162,18 @@ fn compare(
     serde_json::from_str(&json).map_err(|error| Error::content(&path, error))
 }
 
+impl Comparison {
+    /// Whether the bench has marked the figures as not comparable.
+    fn is_disturbed(&self) -> bool {
+        self.quiet.starts_with("DISTURBED")
+    }
+
+    /// The sides run at different times, so a disturbance may have hit only one of them.
+    fn better(&self, line: &Line, threshold_percent: f64) -> Better {
+        if self.is_disturbed() { Better::Unknown } else { line.better(threshold_percent) }
+    }
+}
+
 impl Line {
     /// A side is better if the difference reaches the threshold, and the whole interval lies beyond half of it.
     fn better(&self, threshold_percent: f64) -> Better {
@@ -187,7 +201,8 @@ impl Ratio {
 
 fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
     let (a, b) = (arguments.a.display(), arguments.b.display());
-    let (better, figure) = (deciding.better(arguments.threshold), &deciding.figure);
+    let better = comparison.better(deciding, arguments.threshold);
+    let figure = &deciding.figure;
     let (change, interval) =
         if better == Better::A { deciding.ratio.inverse() } else { deciding.ratio }.show();
     let conclusion = match better {
@@ -195,7 +210,8 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
             "No difference in {figure} was found. With 99 % confidence B is within {interval} of \
              A; more --rounds narrow that."
         ),
-        _ => {
+        Better::Unknown => "No verdict: run it again when the machine is quiet.".to_owned(),
+        Better::A | Better::B => {
             let name = if better == Better::A { &a } else { &b };
             format!("{name} is better: {figure} {change} ({interval} with 99 % confidence).")
         }
@@ -212,10 +228,11 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
         return text::say(&json.to_string());
     }
     let row = |line: &Line| {
-        let better = match line.better(arguments.threshold) {
+        let better = match comparison.better(line, arguments.threshold) {
             Better::A => "A",
             Better::B => "B",
             Better::Neither => "neither",
+            Better::Unknown => "unknown",
         };
         let (change, interval) = line.ratio.show();
         vec![line.figure.clone(), line.a.clone(), line.b.clone(), change, interval, better.into()]

@@ -45,6 +45,18 @@ fn better_side_follows_from_figure_interval_and_threshold() {
 }
 
 #[test]
+fn disturbed_comparison_names_no_winner() {
+    let folder = prepare("throughput", [1.6, 2.0, 2.5]);
+    let quiet = folder.read("compare.json");
+    let disturbed = quiet.replace(r#""quiet":"""#, r#""quiet":"DISTURBED by the machine""#);
+    folder.write("compare.json", &disturbed);
+
+    let result = folder.json(PROVE);
+    assert_eq!(result["better"], "unknown", "{result}");
+    assert_contains(result["conclusion"].as_str().unwrap(), "No verdict");
+}
+
+#[test]
 fn host_is_switched_for_each_turn_and_restored_after_success_failure_and_signal() {
     for (end, code) in [("", 0), ("exit 1", 2), ("kill -TERM $PPID", 2)] {
         let folder = prepare("throughput", [1.0; 3]);
