@@ -157,7 +157,10 @@ fn run_scenario(arguments: RunArguments) -> Result<bool> {
             !matches!(scenario.schedule, Plan::Trace { .. }),
             "a scenario with a trace is two files: run it, and take both from the folder of its result"
         );
-        print!("{}", toml::to_string(&scenario)?);
+
+        // TOML allows no `[[faults]]` after an empty list. Serde must still write that list, because the
+        // fingerprints of stored results cover it.
+        print!("{}", toml::to_string(&scenario)?.replace("\nfaults = []\n", "\n"));
         return Ok(true);
     }
 

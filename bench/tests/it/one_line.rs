@@ -41,6 +41,7 @@ fn printed_scenario_has_every_option_and_is_read_back_unchanged() {
     ] {
         assert!(text.contains(expected), "{expected} is not in:\n{text}");
     }
+    assert!(!text.contains("faults"), "{text}");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &text).unwrap();
