@@ -1,25 +1,34 @@
 # A mixed load on a secured cluster, and its check. Needs `common.sh` and kcat. The files lie in the current folder.
 
+# A script may change these before `start_load`. A kind NAME is the function `load_NAME`, which gets the round's number.
+load_kinds=(native kafka compacted group queue)
+load_pause_seconds=0.3
+load_jobs_taken_max=60
+
 # Each kind notes in a file what the brokers have acknowledged, in rounds of 100 numbers.
 load_native() { numbers "$1" | corelog produce orders && numbers "$1" >>orders.txt; }
 load_kafka() { numbers "$1" | kcat -F kcat.properties -P -t clicks -X enable.idempotence=true && numbers "$1" >>clicks.txt; }
 load_compacted() { numbers 0 | sed "s/$/:$1/" | corelog produce prices --key-separator : && echo "$1" >prices.txt; }
-load_group() { corelog consume orders --group shop --count 50 --with partition,offset >round.out && cat round.out >>group.txt; }
+load_group() {
+    corelog consume orders --group shop --count 50 --with partition,offset >round.out &&
+        cat round.out >>group.txt || cat round.out >>group-unsure.txt
+}
 load_queue() {
     numbers "$1" | corelog queue send jobs && numbers "$1" >>jobs.txt
-    corelog queue receive jobs --count 60 --accept --wait 1s >taken.out && cat taken.out >>accepted.txt || cat taken.out >>unsure.txt
+    corelog queue receive jobs --count "$load_jobs_taken_max" --accept --wait 1s >taken.out && cat taken.out >>accepted.txt || cat taken.out >>unsure.txt
 }
 
+# Optional argument: the addresses for Kafka's clients, if the brokers do not have the default ports.
 start_load() {
     for topic in orders clicks; do corelog topic create "$topic" --partitions 4; done
     corelog topic create prices --partitions 2 --policy compact
     corelog queue create jobs --lease 5s --deliveries-max 100
     corelog user add shop --produce clicks --format librdkafka >kcat.properties
     sed -i '/^bootstrap.servers/d' kcat.properties
-    echo "bootstrap.servers=${CORELOG_BROKER//7420/9092}" >>kcat.properties
-    touch loading accepted.txt unsure.txt
-    for kind in native kafka compacted group queue; do
-        (for ((round = 1; ; round++)); do [[ -e loading ]] || break; "load_$kind" "$round" || true; sleep 0.3; done) >>load.log 2>&1 &
+    echo "bootstrap.servers=${1:-${CORELOG_BROKER//7420/9092}}" >>kcat.properties
+    touch loading accepted.txt unsure.txt group-unsure.txt
+    for kind in "${load_kinds[@]}"; do
+        (for ((round = 1; ; round++)); do [[ -e loading ]] || break; "load_$kind" "$round" || true; sleep "$load_pause_seconds"; done) >>load.log 2>&1 &
         echo $! >"load-$kind.pid"
     done
     wait_for 60 test -s group.txt -a -s accepted.txt -a -s clicks.txt
