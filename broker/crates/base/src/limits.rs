@@ -64,8 +64,9 @@ pub const SHARDS_MAX: u16 = 1024;
 
 /// Lanes led per shard.
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
-/// Lanes are added for many partitions until a shard leads so many.
-pub const LANES_PER_SHARD_GROWN_DEFAULT: u16 = 8;
+/// Lanes are added for many partitions until a shard leads so many. Each lane flushes for itself, and eight would cost
+/// up to a third of the highest rate of small records.
+pub const LANES_PER_SHARD_GROWN_DEFAULT: u16 = 4;
 pub const LANES_PER_SHARD_MAX: u16 = 64;
 
 /// Memory budget of a shard, unless the driver has chosen one by the memory of the host.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::LANES_PER_SHARD_GROWN_DEFAULT;
 use corelog_controller::State;
 use corelog_protocol::frame::FrameKind;
 use corelog_sim::cluster::Cluster;
@@ -37,11 +38,11 @@ fn partitions_by_shard(state: &State, shards: u16) -> Vec<u32> {
 #[test]
 fn ten_thousand_topics_of_two_shards_are_spread_over_eight() {
     let mut world = World::with(2, |config| {
-        config.lanes_per_shard_max = 8;
+        config.lanes_per_shard_max = LANES_PER_SHARD_GROWN_DEFAULT;
         config.has_small_metadata = false;
     });
     create_topics(&mut world, 10_000);
-    assert_eq!(world.nodes[0].shard.view().state().lanes().len(), 16);
+    assert_eq!(world.nodes[0].shard.view().state().lanes().len(), 8);
 
     world.crash_and_restart(8);
     let led = partitions_by_shard(world.nodes[0].shard.view().state(), 8);
