@@ -56,6 +56,8 @@ impl Semaphore {
     pub async fn acquire(self: Rc<Self>, amount: usize) -> Permit {
         let ticket = Rc::new(());
         self.waiting.borrow_mut().push_back(Rc::downgrade(&ticket));
+        // A holder may give its permit back once it sees that a job waits.
+        self.has_changed.set(true);
 
         poll_fn(|_| {
             let mut waiting = self.waiting.borrow_mut();
@@ -78,6 +80,11 @@ impl Permit {
     /// Whether other jobs wait for the bound that this is a part of.
     pub fn is_awaited(&self) -> bool {
         self.semaphore.is_awaited()
+    }
+
+    /// The holder would give this permit to a waiting job. If there is one, all jobs and holders are polled again.
+    pub fn on_dispensable(&self) {
+        self.semaphore.has_changed.set(true);
     }
 }
 
@@ -102,6 +109,9 @@ mod tests {
         let (mut large, mut small) = (ask(20), ask(1));
         assert!(large.poll().is_none());
         assert!(small.poll().is_none());
+
+        assert!(semaphore.take_change(), "the holder learns that jobs wait");
+        assert!(!semaphore.take_change());
 
         drop(held);
         assert!(semaphore.take_change());

@@ -135,7 +135,10 @@ pub struct Tier {
 impl Tier {
     /// When [`Log::on_bucket`] has something to do, if only time passes. All else can wait for a tick.
     pub fn deadline(&self) -> Option<Monotonic> {
-        self.uploader.deadline()
+        match (self.uploader.deadline(), self.shelf.deadline()) {
+            (Some(upload), Some(release)) => Some(upload.min(release)),
+            (upload, release) => upload.or(release),
+        }
     }
 }
 
@@ -166,12 +169,17 @@ impl Log {
         self.advance_uploader(io);
     }
 
-    /// Runs after every event of the log, so it leaves the reads to [`Self::on_bucket`] and to the ticks.
+    /// Runs after every event of the log, so it looks at the reads only when their deadline has come.
     pub(crate) fn advance_tier(&mut self, io: &mut Io<'_>) {
+        let now = io.now.monotonic;
+        if self.tier.shelf.deadline().is_some_and(|deadline| deadline <= now) {
+            self.advance_bucket_reads(now);
+        }
+
         self.follow_upload_term();
         if self.is_closing() {
             self.on_bucket(io);
-        } else if self.tier.uploader.may_advance(io.now.monotonic) {
+        } else if self.tier.uploader.may_advance(now) {
             self.advance_uploader(io);
         }
     }

@@ -32,6 +32,8 @@ const LOADS_MAX: usize = 256;
 /// How long a chunk waits for its reader, and how long if other readers wait for its memory.
 const CHUNK_LIFETIME: Nanos = Nanos::from_secs(10);
 const CONTENDED_CHUNK_LIFETIME: Nanos = Nanos::from_secs(1);
+/// The same for a chunk that was read to its end. A queue, or a fetch that also waits for the disk, may read it again.
+const FINISHED_CHUNK_LIFETIME: Nanos = Nanos::from_millis(100);
 /// How long, and for how many chunks, the shelf remembers that their reader came too late.
 const MISSED_LIFETIME: Nanos = Nanos::from_secs(900);
 const MISSED_MAX: usize = 4_096;
@@ -47,6 +49,8 @@ pub struct Shelf {
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
     /// Each chunk that was dropped before its reader came back, with that time.
     missed: BTreeMap<(PartitionId, Offset), Monotonic>,
+    /// When the next chunk gives its memory to a waiting load.
+    next_release: Option<Monotonic>,
 }
 
 /// Verified batches of one partition. It has all that exist from its key up to `end`.
@@ -59,8 +63,16 @@ struct Chunk {
     /// The size that was asked for.
     load_bytes: usize,
     used_at: Monotonic,
-    is_read: bool,
+    progress: Progress,
     memory: Permit,
+}
+
+/// How far the latest read of a chunk has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Progress {
+    Unread,
+    Begun,
+    Finished,
 }
 
 /// The request for a chunk.
@@ -149,12 +161,15 @@ impl Log {
             };
         };
 
+        let was_begun = chunk.progress == Progress::Begun;
         let read = chunk.serve(io.memory, offset, bytes_max as usize, compacted_end, pieces);
         let (end, load_bytes) = (chunk.end, chunk.load_bytes);
         self.common.counters.reads_bucket += 1;
 
         // Only a reader that takes a good part of its chunk is likely to want the next one.
-        let is_reading_on = load_bytes > LOAD_BYTES_MIN || bytes_max as usize >= LOAD_BYTES_MIN;
+        let has_read_through = was_begun && chunk.progress == Progress::Finished;
+        let is_reading_on =
+            has_read_through || load_bytes > LOAD_BYTES_MIN || bytes_max as usize >= LOAD_BYTES_MIN;
         if is_reading_on && !self.tier.shelf.has(id, end) && !self.is_read_memory_awaited() {
             self.begin_load(now, at, end, 2 * load_bytes);
         }
@@ -210,15 +225,17 @@ impl Shelf {
         !self.loads.is_empty()
     }
 
+    pub fn deadline(&self) -> Option<Monotonic> {
+        self.next_release
+    }
+
     /// Continues the loads, and drops old chunks. Returns whether a load has ended.
     pub fn advance(&mut self, now: Monotonic, on_failure: &mut impl FnMut(ReadFailure)) -> bool {
         self.failures.retain(|_, failed_at| now < *failed_at + FAILURE_LIFETIME);
         self.missed.retain(|_, dropped_at| now < *dropped_at + MISSED_LIFETIME);
         self.chunks.retain(|key, chunk| {
-            let lifetime =
-                if chunk.memory.is_awaited() { CONTENDED_CHUNK_LIFETIME } else { CHUNK_LIFETIME };
-            let is_kept = now < chunk.used_at + lifetime;
-            if !is_kept && !chunk.is_read && self.missed.len() < MISSED_MAX {
+            let is_kept = now < chunk.used_at + chunk.lifetime();
+            if !is_kept && chunk.progress == Progress::Unread && self.missed.len() < MISSED_MAX {
                 self.missed.insert(*key, now);
             }
             is_kept
@@ -239,6 +256,9 @@ impl Shelf {
             }
             false
         });
+
+        let awaited = self.chunks.values().filter(|chunk| chunk.memory.is_awaited());
+        self.next_release = awaited.map(|chunk| chunk.used_at + chunk.lifetime()).min();
         self.loads.len() < count_before
     }
 
@@ -266,13 +286,13 @@ impl Shelf {
         partition: PartitionId,
         offset: Offset,
         now: Monotonic,
-    ) -> Option<&Chunk> {
+    ) -> Option<&mut Chunk> {
         let keys = (partition, Offset(0))..=(partition, offset);
         self.chunks.extract_if(keys.clone(), |_, chunk| chunk.end == offset).for_each(drop);
 
         let mut chunks = self.chunks.range_mut(keys).rev().map(|(_, chunk)| chunk);
         let chunk = chunks.find(|chunk| offset < chunk.end)?;
-        (chunk.used_at, chunk.is_read) = (now, true);
+        chunk.used_at = now;
         Some(chunk)
     }
 }
@@ -289,7 +309,7 @@ impl Load {
                 aborted: Vec::new(),
                 load_bytes: 0,
                 used_at,
-                is_read: false,
+                progress: Progress::Unread,
                 memory,
             };
             return if bucket.has_lost_objects() { Ok(lost) } else { Err(index.unlisted()) };
@@ -331,22 +351,33 @@ impl Load {
             aborted,
             load_bytes: self.bytes,
             used_at: Monotonic(0),
-            is_read: false,
+            progress: Progress::Unread,
             memory,
         })
     }
 }
 
 impl Chunk {
+    /// How long the chunk stays after its load, or after its latest read.
+    fn lifetime(&self) -> Nanos {
+        match self.progress {
+            _ if !self.memory.is_awaited() => CHUNK_LIFETIME,
+            Progress::Unread | Progress::Begun => CONTENDED_CHUNK_LIFETIME,
+            Progress::Finished => FINISHED_CHUNK_LIFETIME,
+        }
+    }
+
     /// Copies about `bytes_max` of batches into the pool, from the one with this offset on.
     fn serve(
-        &self,
+        &mut self,
         memory: &mut dyn Memory,
         offset: Offset,
         bytes_max: usize,
         compacted_end: Offset,
         pieces: &mut Vec<Piece>,
     ) -> Read {
+        self.progress = Progress::Begun;
+
         let first = self.extents.partition_point(|(extent, _)| extent.next <= offset);
         let batches = self.extents[first..].iter().flat_map(|(_, bytes)| entries(bytes));
 
@@ -376,6 +407,11 @@ impl Chunk {
 
         if served.is_empty() {
             return Read::MarkedLost { from: offset, to: self.end };
+        }
+
+        if next >= self.end {
+            self.progress = Progress::Finished;
+            self.memory.on_dispensable();
         }
 
         let slot = memory.allocate(bytes);

@@ -6,12 +6,14 @@ use std::rc::Rc;
 use corelog_base::io::bucket::BucketOrder;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply};
+use corelog_protocol::message::{
+    Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply, TopicSettings,
+};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::bucket::unavailable;
 use corelog_sim::scene::{batch, produce, topic_create};
 
-use super::scene::{EVICTION, FAILOVER, MOMENT, SEGMENT_FILLERS, Scene};
+use super::scene::{EVICTION, FAILOVER, MOMENT, SEGMENT_FILLERS, Scene, attachment};
 use crate::shard::data::{fetch_of, records};
 use crate::shard::transactions::reader::{FILLER_BYTES, fetch_committed};
 
@@ -400,4 +402,26 @@ fn consumer_that_has_missed_one_load_gets_its_other_evicted_partition_at_once() 
     let reply = scene.cluster.call(1, &fetch_of(&[(missed, 0), (loaded, 0)], 500, 1), Nanos(0));
     let counts: Vec<_> = records(&reply).iter().map(|(_, records)| records.len()).collect();
     assert_eq!(counts, [0, 1]);
+}
+
+#[test]
+fn reader_of_one_partition_after_another_gets_the_memory_of_finished_ones_within_a_fetch() {
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |shard| shard.memory_bytes = 8 << 20);
+    scene.attach(&attachment()).unwrap();
+
+    let read_bytes_max = scene.cluster.shard(1).config().memory_bytes / 8;
+    let count = read_bytes_max / (4 * FILLER_BYTES) + 4;
+    let create = |number| scene.create(&topic_create(&format!("t{number}"), 3))[1];
+    let partitions: Vec<_> = (0..count).map(create).collect();
+    for partition in &partitions {
+        (0..4).for_each(|_| scene.produce(*partition, &"x".repeat(FILLER_BYTES)));
+    }
+    scene.evict(scene.partitions[1]);
+
+    for partition in partitions {
+        let reply = scene.call(partition, &fetch_of(&[(partition, 0)], 300, 1)).unwrap();
+        assert_eq!(records(&reply)[0].1.len(), 4);
+    }
+    let counters = scene.cluster.shard(1).lane_counters();
+    assert!(counters.map(|(_, log)| log.reads_bucket).sum::<u64>() >= count as u64);
 }
