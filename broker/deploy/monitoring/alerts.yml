@@ -257,7 +257,7 @@ groups:
         expr: max by (job) (corelog_health_findings{condition="queue_lost_jobs"}) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Jobs were deleted before their queue had finished them. Run `corelog cluster status` for the next step."
+          summary: "Jobs were deleted or skipped before their queue had finished them. Run `corelog cluster status` for the next step."
           runbook: operating/findings.md#queue_lost_jobs
       - alert: CorelogScrapeFailed
         expr: up{job=~"corelog.*"} == 0

@@ -441,10 +441,11 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
         Fault::QueueLostJobs { name, topic, index, records } => {
             let summary = format!(
                 "queue {name:?} of topic {topic} has lost {records} unfinished jobs of partition \
-                 {index} to retention or a trim"
+                 {index} to retention or a trim, or because they are unreadable"
             );
             let advice = "raise the topic's retention, add workers, or delete the queue if it is \
-                unused; this ends after 10 minutes without a loss";
+                unused; the status of the queue counts unreadable jobs; this ends after 10 minutes \
+                without a loss";
             round.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
         }
         _ => {}

@@ -201,7 +201,7 @@ pub enum Fault {
         account: Box<str>,
         records: u32,
     },
-    /// Jobs were deleted before a queue had finished them.
+    /// Jobs were deleted or skipped before a queue had finished them.
     QueueLostJobs {
         name: Box<str>,
         topic: Box<str>,

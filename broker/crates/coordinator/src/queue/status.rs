@@ -91,4 +91,9 @@ impl Queue {
     pub fn expired_total(&self) -> u64 {
         self.progress.totals.expired
     }
+
+    /// Number of records that the queue has skipped, because they were damaged or too large.
+    pub fn unreadable_total(&self) -> u64 {
+        self.progress.totals.unreadable
+    }
 }

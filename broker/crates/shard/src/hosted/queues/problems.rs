@@ -7,20 +7,22 @@ use corelog_health::report::Fault;
 
 /// A queue is often out of memory for a moment, until its workers have finished a few jobs.
 const OUT_OF_MEMORY_AFTER: Nanos = Nanos::from_secs(10);
-/// Time for which the health reports expired jobs.
-const EXPIRY_REPORTED_FOR: Nanos = Nanos::from_secs(600);
+/// Time for which the health reports lost jobs.
+const LOSS_REPORTED_FOR: Nanos = Nanos::from_secs(600);
 
 #[derive(Debug)]
 pub struct Problems {
     out_of_memory_since: Option<Monotonic>,
-    /// The queue's total at the last look.
-    expired_total: u64,
-    recent_expiry: Option<Expiry>,
+    expired: Losses,
+    unreadable: Losses,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Expiry {
-    records: u64,
+/// Follows one of the queue's totals of lost jobs.
+#[derive(Debug)]
+struct Losses {
+    /// The total at the last look.
+    total: u64,
+    recent: u64,
     reported_until: Monotonic,
 }
 
@@ -28,8 +30,8 @@ impl Problems {
     pub fn new(queue: &Queue) -> Self {
         Self {
             out_of_memory_since: None,
-            expired_total: queue.expired_total(),
-            recent_expiry: None,
+            expired: Losses::new(queue.expired_total()),
+            unreadable: Losses::new(queue.unreadable_total()),
         }
     }
 
@@ -37,19 +39,13 @@ impl Problems {
         let now = context.now.monotonic;
         self.out_of_memory_since =
             queue.is_out_of_memory(context).then(|| self.out_of_memory_since.unwrap_or(now));
-        self.recent_expiry.take_if(|expiry| expiry.reported_until <= now);
-        let before = std::mem::replace(&mut self.expired_total, queue.expired_total());
-        if before < self.expired_total {
-            let earlier = self.recent_expiry.map_or(0, |expiry| expiry.records);
-            let records = earlier + (self.expired_total - before);
-            self.recent_expiry =
-                Some(Expiry { records, reported_until: now + EXPIRY_REPORTED_FOR });
-        }
+        self.expired.observe(now, queue.expired_total());
+        self.unreadable.observe(now, queue.unreadable_total());
     }
 
     /// Whether dropping the queue from memory would end a finding early.
     pub fn has_any(&self) -> bool {
-        self.out_of_memory_since.is_some() || self.recent_expiry.is_some()
+        self.out_of_memory_since.is_some() || self.expired.recent + self.unreadable.recent > 0
     }
 
     /// `index`: the number of the partition in its topic.
@@ -59,13 +55,32 @@ impl Problems {
             let (name, topic) = (name.into(), topic.name.clone());
             faults.push(Fault::QueueOutOfMemory { name, topic, index });
         }
+
         // Compaction removes only jobs that a later one replaces, which is the purpose of such a topic.
-        if let Some(Expiry { records, .. }) = self.recent_expiry
-            && !topic.settings.cleanup.policy.compacts()
-        {
+        let expired =
+            if topic.settings.cleanup.policy.compacts() { 0 } else { self.expired.recent };
+        let records = expired + self.unreadable.recent;
+        if records > 0 {
             let (name, topic) = (name.into(), topic.name.clone());
             faults.push(Fault::QueueLostJobs { name, topic, index, records });
         }
         faults
+    }
+}
+
+impl Losses {
+    fn new(total: u64) -> Self {
+        Self { total, recent: 0, reported_until: Monotonic(0) }
+    }
+
+    fn observe(&mut self, now: Monotonic, total: u64) {
+        if self.reported_until <= now {
+            self.recent = 0;
+        }
+        if self.total < total {
+            self.recent += total - self.total;
+            self.reported_until = now + LOSS_REPORTED_FOR;
+        }
+        self.total = total;
     }
 }

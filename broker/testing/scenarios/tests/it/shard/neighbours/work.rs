@@ -5,6 +5,8 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
+use corelog_health::observation::Depth;
+use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, FetchRequest, MetadataRequest, MetadataRequestTopic, ProduceRequest, encode_request,
@@ -207,6 +209,12 @@ fn queue_takes_a_long_batch_in_parts_and_skips_an_oversized_record_without_readi
     assert_eq!(world.counter(0, "queue_losses"), 1);
     assert!(world.counter(0, "batches_offloaded") >= 3);
     assert!(world.step_work_max <= STEP_WORK_MAX);
+
+    let node = &mut world.nodes[0];
+    let observed =
+        node.shard.observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 });
+    let faults = observed.inventory.unwrap().consumer_faults;
+    assert!(faults.iter().any(|fault| matches!(fault, Fault::QueueLostJobs { records: 1, .. })));
 }
 
 #[test]
