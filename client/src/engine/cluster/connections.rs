@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::{Index, IndexMut};
 
+use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
 
 use super::addresses::{RESOLVE_NANOS_MIN, Route};
@@ -76,6 +77,11 @@ impl ShardConnection {
             fetches_free_at: Monotonic(0),
             control_requests: VecDeque::new(),
         }
+    }
+
+    /// Whether another cluster has answered at a bootstrap address, as after a restore, and no broker of ours since.
+    pub(crate) fn has_met_other_cluster(&self) -> bool {
+        matches!(&self.rejection, Some(Error::Refused(refusal)) if refusal.code == ErrorCode::WrongCluster)
     }
 
     pub(crate) fn wants_link(&self) -> bool {
@@ -299,7 +305,8 @@ impl Context {
     /// Error when no broker could be asked: the reason for which a broker rejected the connection, if one did, else
     /// `Unreachable`.
     pub(crate) fn unreachable(&self) -> Error {
-        let mut wanted = self.connections.iter().filter(|it| it.wants_link());
+        let mut wanted =
+            self.connections.iter().filter(|it| it.wants_link() || it.has_met_other_cluster());
         let rejection = wanted.find_map(|it| it.rejection.clone());
         rejection.unwrap_or_else(|| Error::Unreachable(self.failed_attempts()))
     }

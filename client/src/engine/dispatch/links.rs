@@ -298,6 +298,11 @@ impl<T> Engine<T> {
         link.watches = Watches::new(hello.has_watches);
         let address = link.address;
         at.rejection = None;
+        for other in
+            self.context.connections.iter_mut().filter(|other| other.has_met_other_cluster())
+        {
+            other.rejection = None;
+        }
         self.context.on_address_answered(connection, address);
         self.context.on_cluster_greeted(hello.cluster);
         self.producer.pool.limit_batches(hello.frame_bytes_max as usize);
@@ -328,7 +333,12 @@ impl<T> Engine<T> {
         if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
             self.fail_connection(connection, Error::Refused(refusal), effects);
         } else {
-            self.context.connections[connection].rejection = Some(Error::Refused(refusal));
+            // A listed broker that has got a new disk, or was removed, is as good as dead: other brokers take over. Its
+            // final code would make the application give up.
+            let at = &mut self.context.connections[connection];
+            let is_replaced = at.incarnation.is_some()
+                && matches!(code, ErrorCode::WrongCluster | ErrorCode::BrokerRemoved);
+            at.rejection = (!is_replaced).then_some(Error::Refused(refusal));
             self.close_link(connection, effects);
         }
         let at = &mut self.context.connections[connection];

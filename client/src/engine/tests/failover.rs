@@ -7,6 +7,7 @@ use corelog_protocol::random::Random;
 
 use super::consuming::{take, values};
 use super::peer::*;
+use super::producing::refused;
 use super::three_brokers::*;
 use crate::Durability::{LeaderMemory, None as Unanswered, QuorumDurable};
 use crate::Error;
@@ -252,6 +253,38 @@ fn refused_hello_for_an_old_incarnation_switches_to_other_brokers() {
     cluster.run(1_100);
     assert_eq!(cluster.scene.reports(), delivered(2..=2));
     assert_eq!(cluster.scene.engine.counters().protocol_errors, 0);
+}
+
+#[test]
+fn leader_with_a_new_disk_causes_an_error_that_may_be_retried() {
+    let mut cluster = started();
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.run(5);
+
+    cluster.broker(1).incarnation = 999;
+    cluster.broker(1).is_joining = true;
+    cluster.broker(1).is_down = false;
+    send(&mut cluster, 2);
+    cluster.run(31_000);
+
+    let reports = cluster.scene.reports();
+    let [Report::Failed { error, .. }] = &reports[..] else { panic!("{reports:?}") };
+    assert!(error.may_retry(), "{error}");
+}
+
+#[test]
+fn other_cluster_at_all_addresses_causes_a_final_error() {
+    let mut cluster = started();
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.run(5);
+
+    for broker in &mut cluster.brokers {
+        broker.is_of_other_cluster = true;
+        broker.is_down = false;
+    }
+    send(&mut cluster, 2);
+    cluster.run(31_000);
+    assert_eq!(cluster.scene.reports(), [Report::failed(refused(ErrorCode::WrongCluster, 0), 2)]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn delivered(base: u64, tokens: &[u64]) -> Report {
     Report::Delivered { partition: 0, base: Some(base), tokens: tokens.to_vec() }
 }
 
-fn refused(code: ErrorCode, retry_after_ms: u32) -> Error {
+pub fn refused(code: ErrorCode, retry_after_ms: u32) -> Error {
     Error::Refused(crate::Refusal { code, retry_after_ms, message: "no".into(), denial: None })
 }
 

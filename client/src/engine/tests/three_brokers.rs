@@ -58,6 +58,7 @@ pub struct ScriptedBroker {
     pub is_silent: bool,
     /// The broker completes the handshake, but has no metadata yet.
     pub is_joining: bool,
+    pub is_of_other_cluster: bool,
     /// Batches received while the broker wrongly believed it leads.
     unanswered: Vec<ClientRequest>,
     /// Rack of the broker. Empty: none.
@@ -223,7 +224,9 @@ impl ThreeBrokers {
             FrameKind::Hello => {
                 let hello = Hello::decode(&request.control).unwrap();
                 let incarnation = Incarnation(self.broker(id).incarnation);
-                if hello.incarnation.is_some_and(|wanted| wanted != incarnation) {
+                if self.broker(id).is_of_other_cluster
+                    || hello.incarnation.is_some_and(|wanted| wanted != incarnation)
+                {
                     self.scene.refuse(&request, ErrorCode::WrongCluster, 0);
                     return;
                 }
