@@ -68,7 +68,7 @@ impl Queues {
                 delay_ms: 30 * u32::from(cx.chance(1, 4)),
                 order_by_key: cx.chance(1, 2),
                 dead_letter_topic: DEAD_LETTERS.into(),
-                window_bytes: 8 << (10 + 2 * cx.below(4)),
+                window_bytes: (8 << (10 + 2 * cx.below(4))).max(cx.plan().window_bytes_min()),
             };
             let topic = topic_name(cx.below(cx.plan().topics.len() as u64) as usize);
             // Without renewals, the leases of a stalled worker expire.

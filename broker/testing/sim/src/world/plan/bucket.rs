@@ -43,6 +43,22 @@ impl Plan {
         // Records leave the disks only with their segment.
         let segment_bytes =
             self.segment_bytes.min(if self.theme == Theme::Flood { 1 << 20 } else { 256 << 10 });
-        Self { bucket: Some(bucket), segment_bytes, ..self }
+
+        // Room for the windows of `window_bytes_min`.
+        let floods_queues = self.theme == Theme::Flood && self.queues > 0;
+        let memory_bytes = if floods_queues { 64 << 20 } else { self.memory_bytes };
+        Self { bucket: Some(bucket), segment_bytes, memory_bytes, ..self }
+    }
+
+    /// Lower bound for the window of a queue.
+    ///
+    /// A queue reads its delayed jobs again whenever it refills its window. With room for one job, a flood of 30 MB so
+    /// takes gigabytes of reads. The disks serve these before the run's deadline, and a bucket cannot.
+    pub fn window_bytes_min(&self) -> u32 {
+        match self.bucket {
+            None => 0,
+            Some(_) if self.theme == Theme::Flood => 4 << 20,
+            Some(_) => 128 << 10,
+        }
     }
 }
