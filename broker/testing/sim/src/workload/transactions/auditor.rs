@@ -29,6 +29,9 @@ use crate::world::Cx;
 const FETCH_VERSION: i16 = 12;
 /// Time after the faults in which everything must have ended: the longest timeout, T5's 5 s, and the full read.
 const RECOVERY: u64 = 20_000 * MILLIS;
+/// Time that the audit itself needs. It may begin late, behind those of other workloads. Its own request may load a queue,
+/// whose leases then begin again.
+const AUDIT: u64 = 2_000 * MILLIS;
 
 type Place = (&'static str, u32);
 
@@ -47,6 +50,8 @@ pub struct Auditor {
     positions: BTreeMap<Place, u64>,
     /// The time that the world had waited at its last question. A lower one begins the next audit.
     waited: u64,
+    /// The value of `waited` at the beginning of the latest audit.
+    begun_after: u64,
 }
 
 #[derive(Debug)]
@@ -111,6 +116,7 @@ impl Auditor {
             fetching: (PLAIN, 0),
             positions,
             waited: u64::MAX,
+            begun_after: 0,
         }
     }
 
@@ -268,6 +274,11 @@ impl Auditor {
         if is_new || waited > self.waited {
             self.waited = waited;
         }
+        if is_new {
+            self.begun_after = waited;
+        }
+        let has_had_time = waited > self.begun_after + AUDIT;
+
         let mut obstacle = busy.unwrap_or_else(|| {
             format!("{:.300} at {:?}", format!("{:?}", self.phase), self.positions)
         });
@@ -289,7 +300,7 @@ impl Auditor {
             }
             // The outcome reaches groups and queues with a commit of their own.
             Phase::Comparing if self.requests.is_empty() => match self.difference(cx, check) {
-                Some(difference) if waited > RECOVERY / 2 => {
+                Some(difference) if has_had_time && waited > RECOVERY / 2 => {
                     cx.violated(Violation::new("T1", difference))
                 }
                 Some(difference) => {
@@ -304,7 +315,7 @@ impl Auditor {
             _ => {}
         }
         let is_satisfied = matches!(self.phase, Phase::Satisfied);
-        if !is_satisfied && waited > RECOVERY {
+        if !is_satisfied && has_had_time && waited > RECOVERY {
             cx.violated(Violation::new(
                 "T5",
                 format!("transactions have not ended: {obstacle:.900}"),
