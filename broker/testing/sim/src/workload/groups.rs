@@ -376,8 +376,10 @@ impl Groups {
         check: impl FnOnce(&mut GroupCheck, PartitionId) -> Checked,
     ) {
         let checks = self.checks.entry(group.into()).or_default();
-        let id = checks.ids[&(topic_name(place.topic), place.partition)];
-        let checked = check(checks, id);
+        let checked = match checks.ids.get(&(topic_name(place.topic), place.partition)) {
+            Some(&id) => check(checks, id),
+            None => Err(Violation::new("groups", format!("{group} was never assigned {place:?}"))),
+        };
         self.check_unless_lost(cx, checked);
     }
 
