@@ -415,8 +415,11 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
 
 fn resolve(names: &[String]) -> Result<Vec<SocketAddr>> {
     let first_address = |name: &String| {
-        let mut found = name.to_socket_addrs().with_context(|| format!("broker {name}"))?;
-        found.next().with_context(|| format!("broker {name} has no address"))
+        let found = name.to_socket_addrs().with_context(|| format!("broker {name}"))?;
+        // A broker that listens on a name prefers its IPv4 address.
+        found
+            .min_by_key(SocketAddr::is_ipv6)
+            .with_context(|| format!("broker {name} has no address"))
     };
     names.iter().map(first_address).collect()
 }
