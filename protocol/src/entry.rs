@@ -359,13 +359,6 @@ impl EntryHeader {
     }
 }
 
-/// Returns the checksum stored in an encoded header, for digests over many headers.
-#[inline]
-#[must_use]
-pub fn stored_header_crc(header: &[u8; ENTRY_HEADER_BYTES]) -> u32 {
-    u32_at(header, 4)
-}
-
 /// Computes the checksum over the whole header except the checksum field.
 #[inline]
 fn header_crc(bytes: &[u8; ENTRY_HEADER_BYTES]) -> u32 {

@@ -193,7 +193,7 @@ fn wait_for_claim(
     version: u64,
     time_max: Option<Span>,
 ) -> Result<BucketStatusReply> {
-    wait_until(session, Wait { work: "the attachment", version, time_max }, |status| {
+    wait_until(session, Wait { work: "the claim of the bucket", version, time_max }, |status| {
         let is_pending = status.state == BucketState::Attaching;
         is_pending.then(|| "each broker tests whether it can write, read and delete there".into())
     })
