@@ -136,7 +136,11 @@ impl Inspection {
     /// The bucket fails, or a point is unreadable.
     pub async fn run(self) -> Result<Report, BucketError> {
         let points = point::list(&self.bucket).await?;
-        let (expired, kept) = points.split_at(self.expired_count(&points));
+        let mut expired_count = self.expired_count(&points);
+        while self.is_first_void(&points[expired_count..]).await? {
+            expired_count += 1;
+        }
+        let (expired, kept) = points.split_at(expired_count);
 
         // After a restore from an older point, the later points of the former owner lack objects that this one needs.
         let is_own = |point: &&ListedPoint| {
@@ -204,6 +208,26 @@ impl Inspection {
                 point.written_at < self.expired_before || point.written_at > next.written_at
             })
             .count()
+    }
+
+    /// Whether the first point has arrived after a successor, and after a sweep of its objects. Its writer had given it
+    /// up, so it goes even if it has few successors. The times alone prove nothing: a copy of the bucket changes them.
+    async fn is_first_void(&self, points: &[ListedPoint]) -> Result<bool, BucketError> {
+        let Some((first, later)) = points.split_first() else { return Ok(false) };
+        let is_late = later.iter().any(|next| next.written_at < first.written_at);
+        if !is_late || first.id.generation != self.generation {
+            return Ok(false);
+        }
+
+        // A pack may be missing because it is lost. Only a missing root shows the sweep.
+        for lane in point::read(&self.bucket, first.id).await?.lanes {
+            match Root::load(&self.bucket, lane.folder, Some(lane.root)).await {
+                Err(error) if error.kind == BucketErrorKind::Missing => return Ok(true),
+                Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(false)
     }
 
     fn is_suspect(&self, object: ObjectRef) -> bool {

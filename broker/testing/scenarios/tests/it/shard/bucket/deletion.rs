@@ -217,3 +217,24 @@ fn lane_goes_on_after_the_loss_of_its_root_or_of_a_catalog_is_accepted() {
         }
     }
 }
+
+#[test]
+fn first_point_that_arrives_after_the_sweep_of_its_objects_is_deleted_and_is_no_damage() {
+    let mut scene = Scene::new();
+    scene.attach(&BucketOperate { points_kept_ms: Some(48 * HOUR_MS), ..attachment() }).unwrap();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+    scene.checkpoint();
+
+    let name = scene.bucket().names("points/").remove(0);
+    let content = scene.bucket().content(&name).unwrap();
+    scene.bucket().tamper(&name, None);
+    scene.verify();
+
+    let late = BucketOrder::Create { name: name.clone(), content };
+    scene.bucket().execute(&late, scene.wall()).unwrap();
+    assert_eq!(scene.verify().inspections.condition, BucketCondition::Intact);
+    assert_eq!(scene.bucket().content(&name), None);
+    assert_eq!(scene.drill().values(partition), ["the first record"]);
+}
