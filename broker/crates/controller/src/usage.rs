@@ -144,7 +144,7 @@ impl Usage {
             return None;
         }
 
-        // Without a current report, the free space is only a guess.
+        // The controller moves no replica until the broker has reported the free space of its disks.
         self.reported_disks(state, broker.id)?;
         let mut disks = self.disks(state, broker);
         let is_movable = |id: LaneId| {

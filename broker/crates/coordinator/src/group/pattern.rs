@@ -4,8 +4,8 @@ use regex_lite::{Regex, RegexBuilder};
 
 use super::budget::WorkBudget;
 
-/// The library does not tell the size of a program, so these limits are tried in turn. The last allows about 7,000
-/// characters and classes, where `x{64}` counts 64 times.
+/// The library does not tell the size of a program, so these limits are tried in turn. The last allows about 8,000
+/// characters or 4,000 classes, where `x{64}` counts 64 times.
 const PROGRAM_BYTES_LIMITS: [usize; 6] =
     [1 << 10, 3 << 10, 12 << 10, 32 << 10, 96 << 10, 256 << 10];
 /// The largest program that a broker of cluster version 2 compiles.
