@@ -5,6 +5,8 @@ use corelog_protocol::compression::{UNPACKED_BYTES_MAX, pack_batch};
 use corelog_protocol::message::QueueRecord;
 use corelog_protocol::message::queue_headers::{DELIVERIES, ORIGIN, REASON, TRUNCATED};
 
+use super::oversized::NO_DELIVERIES;
+
 #[derive(Debug)]
 pub struct DeadLetter<'a> {
     pub queue: &'a str,
@@ -15,7 +17,7 @@ pub struct DeadLetter<'a> {
 
 impl DeadLetter<'_> {
     /// A batch of one record. A copy above `plain_bytes_max` is compressed. If it then exceeds `bytes_max`, it only names
-    /// its origin.
+    /// its origin. So does the letter of a record that was too large for its queue.
     pub fn batch(
         &self,
         topic: &str,
@@ -42,7 +44,9 @@ impl DeadLetter<'_> {
         let value = record.value.as_deref();
         // The record may have no room for more headers.
         let copy = build(key, value, &headers).or_else(|| build(key, value, &added));
-        if let Some(mut batch) = copy {
+        if let Some(mut batch) = copy
+            && self.deliveries != NO_DELIVERIES
+        {
             if batch.len() > plain_bytes_max {
                 batch = pack_batch(Compression::Zstd, batch);
             }

@@ -17,7 +17,7 @@
 //! | word | 64 consecutive offsets, as an index and a bit mask. |
 //! | barrier | A journal record without effect. Its commit proves that this broker still leads. |
 //! | finished | A record that the queue never delivers again: accepted, rejected, canceled, expired or unreadable. |
-//! | attempt | Delivery count and stage of a record that was leased at least once, and is not finished. |
+//! | attempt | Delivery count and stage of a record that was leased at least once or is oversized, and is not finished. |
 //! | failed | A record whose last delivery ended without acceptance. It waits for a retry or for its dead letter. |
 //! | isolated | A failed record that may have killed its workers. It is delivered alone. |
 //! | revoked | A lease that has ended without an answer of its worker. |
@@ -28,7 +28,7 @@
 //! | --- | --- |
 //! | the durable state | `progress`, `record`, `attempts`, `revocations`, `deleted` |
 //! | records before their first delivery | `window`, `spilled`, `keys`, `due` |
-//! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter` |
+//! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter`, `oversized` |
 //! | workers that fail every record | `roster` |
 //! | the space of finished records | `removal` |
 //! | the operator's view | `status`, `census` |
@@ -42,6 +42,7 @@ mod due;
 mod failed;
 mod keys;
 mod leases;
+mod oversized;
 mod progress;
 mod record;
 mod removal;
@@ -73,6 +74,8 @@ pub use delivery::{Fetcher, Grant, Refused};
 use due::{Clock, Rank};
 use failed::Failed;
 use leases::Leases;
+use oversized::NO_DELIVERIES;
+pub use oversized::Oversized;
 pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{Attempt, Outcome, RANGES_MAX, Stage, push_range};
@@ -122,7 +125,7 @@ pub struct Budget {
     pub window_bytes: usize,
     /// A queue with more state reads no new records, and leases few.
     pub state_bytes: usize,
-    /// Larger records count as unreadable.
+    /// Larger records are never delivered, and get a dead letter without their contents.
     pub record_bytes: usize,
 }
 
@@ -358,8 +361,8 @@ impl Queue {
                 header.name == ONLY_QUEUE && header.value != Some(self.name.as_bytes())
             }) {
                 push_range(&mut foreign, offset..next);
-            } else if QueueRecord::heap_bytes_of(&record) > cx.budget.record_bytes {
-                push_range(&mut oversized, offset..next);
+            } else if let Some(record) = Oversized::of(base, &record, cx.budget.record_bytes) {
+                oversized.push(record);
             } else {
                 let due = self.clock.first_due(&record, appended, self.settings().delay_ms);
                 self.on_record(cx.now.wall, Rank { due, offset }, &record, is_uncounted);
@@ -374,10 +377,9 @@ impl Queue {
 
         self.finish(cx, Outcome::Expired, &compacted);
         self.finish(cx, Outcome::Uncounted, &foreign);
-        if !oversized.is_empty() {
-            tracing::error!(queue = &*self.name, offsets = ?oversized, "a queue skips oversized records");
+        for record in oversized {
+            self.reject_oversized(cx, record);
         }
-        self.finish(cx, Outcome::Unreadable, &oversized);
     }
 
     /// As [`Self::on_batch`], for a marker or an aborted batch at `base`. Its offsets are no jobs.
@@ -389,11 +391,16 @@ impl Queue {
         appended: Wall,
     ) {
         let base = base.max(covered.start);
-        self.window.begin_batch(covered.clone());
-        self.window.pass(covered.clone(), self.clock.after(appended, 0));
-        self.census.pass(covered.clone());
+        self.pass_batch(covered.clone(), appended);
         self.drop_records(cx, Outcome::Expired, covered.start..base);
         self.drop_records(cx, Outcome::Uncounted, base..covered.end);
+    }
+
+    /// Moves the window and the census past a batch that has no record to deliver.
+    fn pass_batch(&mut self, covered: Range<Offset>, appended: Wall) {
+        self.window.begin_batch(covered.clone());
+        self.window.pass(covered.clone(), self.clock.after(appended, 0));
+        self.census.pass(covered);
     }
 
     fn on_record(&mut self, now: Wall, rank: Rank, record: &batch::Record<'_>, is_uncounted: bool) {
@@ -451,6 +458,7 @@ impl Queue {
         let needs_copy =
             !self.settings().dead_letter_topic.is_empty() && !is_planted(Bug::DeadLetterDropped);
         let mut rejected = Vec::new();
+        let mut oversized = Vec::new();
         while let Some(offset) = self.failed.next_rejecting()
             && let Some(&Attempt { deliveries, stage: Stage::Rejecting { ref reason } }) =
                 self.progress.attempts.get(offset)
@@ -465,9 +473,11 @@ impl Queue {
                 break;
             }
             self.failed.pop(offset);
-            push_range(&mut rejected, offset..offset.next());
+            let ranges = if deliveries == NO_DELIVERIES { &mut oversized } else { &mut rejected };
+            push_range(ranges, offset..offset.next());
         }
         self.finish(cx, Outcome::Rejected, &rejected);
+        self.finish(cx, Outcome::Unreadable, &oversized);
     }
 
     /// Finishes offsets in any state, unless all are finished.

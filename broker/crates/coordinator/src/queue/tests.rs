@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use corelog_api::Subject;
 use corelog_base::io::random::Random;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
-use corelog_protocol::message::queue_headers::DELAY_MS;
+use corelog_protocol::message::queue_headers::{DELAY_MS, ORIGIN, REASON, TRUNCATED};
 use corelog_protocol::message::{AckAction, LeaseEnd, QueueAck, QueueStatus};
 
 use super::*;
@@ -31,6 +31,7 @@ struct Surroundings {
     journal: Journal,
     /// `None`: more than any test needs.
     state_bytes: Option<usize>,
+    record_bytes: Option<usize>,
 }
 
 const WORKERS: Interest =
@@ -41,7 +42,7 @@ impl Surroundings {
         let budget = Budget {
             window_bytes: 1 << 30,
             state_bytes: self.state_bytes.unwrap_or(1 << 30),
-            record_bytes: 1 << 20,
+            record_bytes: self.record_bytes.unwrap_or(1 << 20),
         };
         Context {
             now: self.now,
@@ -640,6 +641,47 @@ fn canceled_record_frees_its_key_and_tells_its_worker() {
     rig.fail_over();
     assert_eq!(rig.ack(0, held.id, AckAction::Accept), Some(LeaseEnd::Withdrawn));
     assert_eq!(rig.status().canceled, 2);
+}
+
+#[test]
+fn oversized_record_gets_a_dead_letter_with_its_origin_across_a_failover() {
+    let mut rig =
+        Rig::new(QueueSettings { dead_letter_topic: "t.dead".into(), ..Default::default() });
+    rig.world.record_bytes = Some(1);
+    rig.send(&[(None, 0)]);
+    assert!(rig.step());
+    rig.fail_over();
+    assert!(rig.step());
+    assert_eq!((rig.status().rejecting, rig.status().unreadable), (1, 0));
+
+    let mut bytes = Vec::new();
+    rig.queue.finish_rejections(&mut rig.world.cx(), |letter| {
+        bytes = letter.batch("t", 3, 5_000, 5_000);
+        true
+    });
+    let record = BatchView::parse(&bytes).unwrap().records().next().unwrap().unwrap();
+    let letter = copy(Offset(0), &record);
+    assert_eq!(letter.header(ORIGIN), Some("t/q/3/0"));
+    assert_eq!(letter.header(TRUNCATED), Some("true"));
+    assert!(letter.header(REASON).unwrap().starts_with("too large for a queue"));
+    assert_eq!((rig.status().rejecting, rig.status().unreadable), (0, 1));
+}
+
+#[test]
+fn leader_with_less_memory_rejects_an_oversized_retry_and_keeps_a_lease() {
+    let mut rig =
+        Rig::new(QueueSettings { dead_letter_topic: "t.dead".into(), ..Default::default() });
+    rig.send(&[(None, 0); 2]);
+    let held = rig.fetch(Fetcher::default(), 2);
+    rig.ack(0, held.id, AckAction::Return);
+
+    rig.world.record_bytes = Some(1);
+    rig.fail_over();
+    assert!(rig.step());
+    assert_eq!((rig.status().retrying, rig.status().rejecting), (0, 1));
+    assert_eq!(rig.lease(), None);
+    assert_eq!(rig.dead_letters, BTreeSet::from([0]));
+    assert_eq!(rig.ack(1, held.id, AckAction::Accept), None);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::ops::Range;
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_coordinator::queue::{Context, Queue};
+use corelog_coordinator::queue::{Context, Oversized, Queue};
 use corelog_log::Log;
 use corelog_protocol::batch::{BatchFlags, BatchView};
 use corelog_protocol::compression::{Codec, Excerpt};
@@ -19,7 +19,7 @@ use crate::Cx;
 
 /// Why a queue has not got the next batch.
 pub enum NotFed {
-    /// These offsets cannot be decoded, or their record is too large for a queue.
+    /// These offsets cannot be decoded.
     Unreadable(Range<Offset>),
     Costly(CostlyBatch),
 }
@@ -36,8 +36,8 @@ pub struct CostlyBatch {
 pub struct BatchPart {
     covered: Range<Offset>,
     entry: EntryHeader,
-    /// `None` if the part is unreadable.
-    batch: Option<Vec<u8>>,
+    /// An error if the part's only record is oversized. An unreadable part has no bytes.
+    batch: Result<Vec<u8>, Oversized>,
     /// The work of copying its records: their size in memory.
     work: u64,
 }
@@ -111,7 +111,7 @@ impl CostlyBatch {
         self.body.len()
     }
 
-    /// The queue would skip a record above `record_bytes_max`, but only after it has read all its headers.
+    /// The queue would reject a record above `record_bytes_max`, but only after it has read all its headers.
     pub fn into_task(self, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
         let Self { from, entry, body } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
@@ -123,17 +123,16 @@ impl CostlyBatch {
 
             let records =
                 BatchView::check_header(&batch).into_iter().flat_map(|view| view.records());
-            let sizes: Vec<usize> =
-                records.flatten().map(|record| QueueRecord::heap_bytes_of(&record)).collect();
-            if matches!(sizes[..], [only] if only > record_bytes_max) {
-                return BatchPart { covered, entry, batch: None, work: 0 };
+            let records: Vec<_> = records.flatten().collect();
+            if let [only] = &records[..]
+                && let Some(oversized) = Oversized::of(entry.base_offset, only, record_bytes_max)
+            {
+                return BatchPart { covered, entry, batch: Err(oversized), work: 0 };
             }
-            BatchPart {
-                covered,
-                entry,
-                batch: Some(batch),
-                work: sizes.iter().sum::<usize>() as u64,
-            }
+
+            let bytes: usize =
+                records.into_iter().map(|record| QueueRecord::heap_bytes_of(&record)).sum();
+            BatchPart { covered, entry, batch: Ok(batch), work: bytes as u64 }
         })
     }
 }
@@ -146,6 +145,12 @@ impl BatchPart {
         queue: &mut Queue,
     ) -> Result<(), NotFed> {
         cx.work.add(self.work);
-        feed_batch(context, queue, self.covered, &self.entry, self.batch.as_deref())
+        match self.batch {
+            Ok(batch) => feed_batch(context, queue, self.covered, &self.entry, Some(&batch[..])),
+            Err(record) => {
+                queue.on_oversized(context, self.covered, Wall(self.entry.append_time), record);
+                Ok(())
+            }
+        }
     }
 }

@@ -187,13 +187,17 @@ fn lease(world: &mut World, client: Client, partition: PartitionId) -> Vec<u64> 
 }
 
 #[test]
-fn queue_takes_a_long_batch_in_parts_and_skips_an_oversized_record_without_reading_it() {
+fn queue_takes_a_long_batch_in_parts_and_gives_an_oversized_record_a_dead_letter() {
     let mut world = World::with(1, |config| config.memory_bytes = 64 << 20);
     let (client, partitions) = world.orders(1);
     let partition = partitions[0];
     world.commit(client, partition, &costly_batch());
     world.commit(client, partition, &long_batch(17_000));
-    let settings = Some(QueueSettings { leases_max: 20_000, ..QueueSettings::default() });
+    let settings = Some(QueueSettings {
+        leases_max: 20_000,
+        dead_letter_topic: "orders.dead".into(),
+        ..QueueSettings::default()
+    });
     world.call(
         client,
         1,
@@ -206,7 +210,10 @@ fn queue_takes_a_long_batch_in_parts_and_skips_an_oversized_record_without_readi
     }
     assert_eq!(offsets.len(), 17_000);
     assert!(offsets.into_iter().eq(1..=17_000));
-    assert_eq!(world.counter(0, "queue_losses"), 1);
+
+    // The controller has to create the dead-letter topic first.
+    world.pass(Nanos::from_secs(2));
+    assert_eq!(world.counter(0, "queue_dead_letters"), 1);
     assert!(world.counter(0, "batches_offloaded") >= 3);
     assert!(world.step_work_max <= STEP_WORK_MAX);
 

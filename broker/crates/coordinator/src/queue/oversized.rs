@@ -1,0 +1,91 @@
+//! Records above [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects them itself.
+//!
+//! Such a record is rejecting with [`NO_DELIVERIES`]. Its dead letter has only the origin and the reason.
+//! It therefore finishes as unreadable, which keeps the original in a topic with the policy `queue`.
+
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_protocol::batch::Record;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::QueueRecord;
+
+use super::record::{Attempt, Outcome, Stage};
+use super::{Context, Queue};
+
+/// Marks the rejection of an oversized record. Every other rejection follows a delivery that counts.
+pub const NO_DELIVERIES: u32 = 0;
+
+/// An oversized record without its contents.
+#[derive(Clone, Copy, Debug)]
+pub struct Oversized {
+    offset: Offset,
+    timestamp_ms: i64,
+    heap_bytes: usize,
+}
+
+impl Oversized {
+    /// Returns `None` if the record fits. `base` is the first offset of its batch.
+    pub fn of(base: Offset, record: &Record<'_>, bytes_max: usize) -> Option<Self> {
+        let offset = base.advance(record.offset_delta.into());
+        let heap_bytes = QueueRecord::heap_bytes_of(record);
+        (heap_bytes > bytes_max).then_some(Self {
+            offset,
+            timestamp_ms: record.timestamp,
+            heap_bytes,
+        })
+    }
+}
+
+impl Queue {
+    /// As [`Self::on_batch`], if the only record in `covered` is oversized.
+    pub fn on_oversized(
+        &mut self,
+        cx: &mut Context<'_>,
+        covered: Range<Offset>,
+        appended: Wall,
+        record: Oversized,
+    ) {
+        self.pass_batch(covered.clone(), appended);
+        self.drop_records(cx, Outcome::Expired, covered.start..record.offset);
+        self.drop_records(cx, Outcome::Expired, record.offset.next()..covered.end);
+        self.reject_oversized(cx, record);
+    }
+
+    /// A repetition does no harm: it only loads the record for its dead letter again.
+    pub(super) fn reject_oversized(&mut self, cx: &mut Context<'_>, record: Oversized) {
+        let Oversized { offset, timestamp_ms, heap_bytes } = record;
+        if self.progress.finished.contains(offset) {
+            return;
+        }
+
+        // An earlier leader with more memory may have delivered the record.
+        match self.progress.attempts.get(offset) {
+            Some(Attempt { stage: Stage::Held(_) | Stage::Staged(_), .. }) => return,
+            Some(Attempt { stage: Stage::Rejecting { .. }, deliveries: NO_DELIVERIES }) => {}
+            earlier => {
+                let was_scheduled = earlier.is_some();
+                let bytes_max = cx.budget.record_bytes;
+                let reason = format!(
+                    "too large for a queue: needs {heap_bytes} bytes of memory, the limit is {bytes_max}"
+                );
+                tracing::error!(
+                    partition_id = cx.partition.0,
+                    queue = &*self.name,
+                    offset = offset.0,
+                    "a job is {reason}"
+                );
+
+                let attempt =
+                    Attempt { deliveries: NO_DELIVERIES, stage: Stage::Rejecting { reason } };
+                self.write_attempts(cx.journal, &[(offset, attempt)], None);
+                // A retry that stayed scheduled would deliver the record without its contents.
+                if was_scheduled {
+                    self.reschedule_failed();
+                }
+            }
+        }
+
+        self.keep_failed(offset, || QueueRecord { offset, timestamp_ms, ..QueueRecord::default() });
+    }
+}
