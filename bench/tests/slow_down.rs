@@ -10,8 +10,18 @@ use std::path::Path;
 use serde_json::Value;
 use support::{bench, succeeds};
 
+/// A disturbed comparison has no verdict. This test judges the verdicts, so no machine reaches its bounds.
+const SCENARIO: &str = concat!(
+    include_str!("../scenarios/single-durable.toml"),
+    "[bounds]\nsteal_percent = 1e6\nothers_percent = 1e6\njitter_us = 1_000_000_000\n"
+);
+
 fn compare(folder: &Path, arguments: &[&str]) -> Value {
+    let scenario = folder.join("unbounded.toml");
+    std::fs::write(&scenario, SCENARIO).unwrap();
+
     let mut compare = bench(&["compare", "own", "own", "--rounds", "20", "--seconds", "0.3"]);
+    compare.arg("--scenario").arg(scenario);
     succeeds(compare.arg("--out").arg(folder).args(arguments));
     let text = std::fs::read_to_string(folder.join("compare.json")).unwrap();
     serde_json::from_str(&text).unwrap()

@@ -94,6 +94,8 @@ struct Report<'a> {
     steal_percent: f64,
     /// How many of the measurements the machine disturbed.
     quiet: &'a str,
+    /// Whether those were too many for a verdict. `corelog-tune prove` reads this field.
+    is_disturbed: bool,
     lines: &'a [Line],
     conclusion: &'a str,
 }
@@ -155,17 +157,23 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             pairs.iter_mut().zip(values).for_each(|(pairs, pair)| pairs.push(pair));
         }
     }
-    let lines: Vec<Line> =
-        figures.iter().zip(&pairs).filter_map(|(figure, pairs)| line(figure, pairs)).collect();
+
+    let measurements = 2 * (rounds + 1);
+    let is_disturbed = are_too_many(disturbed, measurements);
+    let lines: Vec<Line> = figures
+        .iter()
+        .zip(&pairs)
+        .filter_map(|(figure, pairs)| line(figure, pairs, is_disturbed))
+        .collect();
     let conditions = watch.stop();
-    let conclusion = conclusion(&lines);
+    let conclusion = conclusion(&lines, is_disturbed);
     let mut table = Table::new("| A | B | B to A, and 99 % interval | verdict");
     for Line { figure, a, b, ratio, verdict, .. } in &lines {
         table.row([(*figure).into(), a.clone(), b.clone(), ratio.show(), verdict.clone()]);
     }
     println!("\n{table}");
     println!("{rounds} pairs of {seconds} s in turns; {conditions}");
-    let quiet = quiet(disturbed, 2 * (rounds + 1));
+    let quiet = quiet(disturbed, measurements);
     println!("{quiet}\n{conclusion}");
     let report = Report {
         a: &a.name,
@@ -177,6 +185,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         host: &Host::look(sessions[0].folder()),
         steal_percent: conditions.steal_percent,
         quiet: &quiet,
+        is_disturbed,
         lines: &lines,
         conclusion: &conclusion,
     };
@@ -188,9 +197,14 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(is_clean)
 }
 
-/// Says whether the machine disturbed too many of all measurements. `corelog-tune prove` reads the first word.
+/// A comparison tolerates disturbances in a fifth of its measurements.
+fn are_too_many(disturbed: usize, all: usize) -> bool {
+    disturbed * 5 > all
+}
+
+/// Says whether the machine disturbed too many of all measurements.
 pub(super) fn quiet(disturbed: usize, all: usize) -> String {
-    match disturbed * 5 > all {
+    match are_too_many(disturbed, all) {
         true => format!(
             "DISTURBED by the machine in {disturbed} of {all} measurements: the sides run at \
              different times, so disturbed figures cannot be compared."
@@ -242,10 +256,11 @@ fn figures(is_open: bool) -> Vec<Figure> {
     }
 }
 
-fn line(figure: &Figure, pairs: &[(f64, f64)]) -> Option<Line> {
+fn line(figure: &Figure, pairs: &[(f64, f64)], is_disturbed: bool) -> Option<Line> {
     let ratio = Ratio::of_pairs(pairs, pairs.len() as u64)?;
     let percent = (ratio.middle - 1.0).abs() * 100.0;
     let verdict = match (ratio.is_different(), (ratio.middle > 1.0) == figure.more_is_better) {
+        _ if is_disturbed => "unknown".to_owned(),
         (false, _) => "no difference".to_owned(),
         (true, true) => format!("B is better by {percent:.1} %"),
         (true, false) => format!("B is worse by {percent:.1} %"),
@@ -257,9 +272,10 @@ fn line(figure: &Figure, pairs: &[(f64, f64)]) -> Option<Line> {
 }
 
 /// Depends on the first figure only.
-fn conclusion(lines: &[Line]) -> String {
+fn conclusion(lines: &[Line], is_disturbed: bool) -> String {
     match lines.first() {
         None => "Too little was measured for a conclusion.".into(),
+        Some(_) if is_disturbed => "No verdict: run it again when the machine is quiet.".into(),
         Some(first) if first.ratio.is_different() => {
             format!("A difference: {} of {}.", first.verdict, first.figure)
         }
@@ -271,7 +287,7 @@ fn render(report: &Report<'_>, table: &Table) -> String {
     let body = format!(
         "{}<h1>A and B</h1>\n{}<p>A: {}, I/O by {}<br>B: {}, I/O by {}</p><p>{} pairs of {} s in \
          turns, steal {:.1} %. {}, commit {}.</p>{}",
-        page::banner(report.quiet, report.quiet.starts_with("DISTURBED")),
+        page::banner(report.quiet, report.is_disturbed),
         page::banner(report.conclusion, false),
         page::escape(report.a),
         report.io_backends[0],
@@ -285,4 +301,23 @@ fn render(report: &Report<'_>, table: &Table) -> String {
         page::table(table)
     );
     page::document("A and B", &body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_verdict_if_more_than_a_fifth_of_the_measurements_is_disturbed() {
+        let throughput = &figures(false)[0];
+        for (disturbed, verdict, start) in
+            [(4, "B is better by 100.0 %", "A difference"), (5, "unknown", "No verdict")]
+        {
+            let is_disturbed = are_too_many(disturbed, 20);
+            let doubled = line(throughput, &[(100.0, 200.0); 9], is_disturbed).unwrap();
+
+            assert_eq!(doubled.verdict, verdict);
+            assert!(conclusion(&[doubled], is_disturbed).starts_with(start));
+        }
+    }
 }

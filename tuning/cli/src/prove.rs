@@ -59,6 +59,8 @@ pub struct Arguments {
 struct Comparison {
     /// A sentence about disturbances by the machine.
     quiet: String,
+    /// Whether the machine disturbed too many measurements for a verdict.
+    is_disturbed: bool,
     /// Names of A's backend and of B's.
     io_backends: [String; 2],
     lines: Vec<Line>,
@@ -163,14 +165,9 @@ fn compare(
 }
 
 impl Comparison {
-    /// Whether the bench has marked the figures as not comparable.
-    fn is_disturbed(&self) -> bool {
-        self.quiet.starts_with("DISTURBED")
-    }
-
     /// The sides run at different times, so a disturbance may have hit only one of them.
     fn better(&self, line: &Line, threshold_percent: f64) -> Better {
-        if self.is_disturbed() { Better::Unknown } else { line.better(threshold_percent) }
+        if self.is_disturbed { Better::Unknown } else { line.better(threshold_percent) }
     }
 }
 
@@ -216,7 +213,7 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
             format!("{name} is better: {figure} {change} ({interval} with 99 % confidence).")
         }
     };
-    let Comparison { quiet, io_backends, lines } = comparison;
+    let Comparison { quiet, io_backends, lines, .. } = comparison;
     if arguments.json {
         let json = serde_json::json!({
             "better": better,

@@ -13,7 +13,7 @@ fn prepare(figure: &str, [low, middle, high]: [f64; 3]) -> Folder {
     let line = json!({ "figure": figure, "a": "", "b": "", "ratio": { "low": low, "middle": middle, "high": high } });
     folder.write(
         "compare.json",
-        &json!({ "quiet": "", "io_backends": ["io_uring", "threads"], "lines": [line] })
+        &json!({ "quiet": "", "is_disturbed": false, "io_backends": ["io_uring", "threads"], "lines": [line] })
             .to_string(),
     );
     folder.write("compare", TURNS);
@@ -48,7 +48,7 @@ fn better_side_follows_from_figure_interval_and_threshold() {
 fn disturbed_comparison_names_no_winner() {
     let folder = prepare("throughput", [1.6, 2.0, 2.5]);
     let quiet = folder.read("compare.json");
-    let disturbed = quiet.replace(r#""quiet":"""#, r#""quiet":"DISTURBED by the machine""#);
+    let disturbed = quiet.replace(r#""is_disturbed":false"#, r#""is_disturbed":true"#);
     folder.write("compare.json", &disturbed);
 
     let result = folder.json(PROVE);
