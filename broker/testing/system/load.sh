@@ -1,7 +1,8 @@
-# A mixed load on a secured cluster, and its check. Needs `common.sh` and kcat. The files lie in the current folder.
+# A mixed load on a cluster, and its check. Needs `common.sh` and kcat. The files lie in the current folder.
 
 # A script may change these before `start_load`. A kind NAME is the function `load_NAME`, which gets the round's number.
 load_kinds=(native kafka compacted group queue)
+load_partitions=4
 load_pause_seconds=0.3
 load_jobs_taken_max=60
 
@@ -18,15 +19,18 @@ load_queue() {
     corelog queue receive jobs --count "$load_jobs_taken_max" --accept --wait 1s >taken.out && cat taken.out >>accepted.txt || cat taken.out >>unsure.txt
 }
 
+# Lets kcat into a secured cluster. A script for a cluster without a key replaces this function.
+print_kafka_login() { corelog user add shop --produce clicks --format librdkafka; }
+
 # Optional argument: the addresses for Kafka's clients, if the brokers do not have the default ports.
 start_load() {
-    for topic in orders clicks; do corelog topic create "$topic" --partitions 4; done
+    for topic in orders clicks; do corelog topic create "$topic" --partitions "$load_partitions"; done
     corelog topic create prices --partitions 2 --policy compact
     corelog queue create jobs --lease 5s --deliveries-max 100
-    corelog user add shop --produce clicks --format librdkafka >kcat.properties
+    print_kafka_login >kcat.properties
     sed -i '/^bootstrap.servers/d' kcat.properties
     echo "bootstrap.servers=${1:-${CORELOG_BROKER//7420/9092}}" >>kcat.properties
-    touch loading accepted.txt unsure.txt group-unsure.txt
+    touch loading orders.txt accepted.txt unsure.txt group-unsure.txt
     for kind in "${load_kinds[@]}"; do
         (for ((round = 1; ; round++)); do [[ -e loading ]] || break; "load_$kind" "$round" || true; sleep "$load_pause_seconds"; done) >>load.log 2>&1 &
         echo $! >"load-$kind.pid"
@@ -54,4 +58,10 @@ verify() {
     [[ -z $(sort accepted.txt | uniq --repeated) ]] || fail "an accepted job was delivered again"
     [[ -z $(sort jobs.txt | comm -23 - <(sort accepted.txt unsure.txt)) ]] || fail "a job is lost"
     echo "verified: $(wc -l <orders.txt) native records, $(wc -l <clicks.txt) of Kafka, $(wc -l <group.txt) commits, $(wc -l <accepted.txt) jobs"
+}
+
+# Call it after `verify`, which lets the group read to the end.
+verify_group_has_read_all() {
+    corelog consume orders --with partition,offset | sort >read.out
+    [[ -z $(sort group.txt group-unsure.txt | comm -13 - read.out) ]] || fail "the group has skipped records"
 }
