@@ -17,6 +17,8 @@ use corelog_base::io::task::Task;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
+use corelog_health::observation::Depth;
+use corelog_health::report::Fault;
 use corelog_history::PendingOrder;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
 use corelog_shard::audit::AuditEvent;
@@ -366,6 +368,17 @@ impl World {
         self.carry_out_all(shard, effects);
         self.run();
         is_sent
+    }
+
+    /// Returns the faults of groups, queues and transactions that the shards report for the broker's health.
+    pub fn consumer_faults(&mut self) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for node in &mut self.nodes {
+            let depth = Depth::Inventory { groups_max: 0 };
+            let observation = node.shard.observe(self.now, &mut node.memory, depth);
+            faults.extend(observation.inventory.expect("a complete inventory").consumer_faults);
+        }
+        faults
     }
 
     pub fn counter(&self, shard: usize, name: &str) -> u64 {

@@ -3,7 +3,6 @@
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
-use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -345,11 +344,6 @@ fn partition_that_the_leader_leaves_out_is_shown_and_becomes_a_fault() {
 
     for expected in [Vec::new(), vec![Fault::GroupUnowned { name: "g".into(), partitions: 1 }]] {
         world.pass(Nanos::from_secs(25));
-        let faults = world.nodes.iter_mut().flat_map(|node| {
-            let observed =
-                node.shard.observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 });
-            observed.inventory.unwrap().consumer_faults
-        });
-        assert_eq!(faults.collect::<Vec<_>>(), expected);
+        assert_eq!(world.consumer_faults(), expected);
     }
 }

@@ -7,7 +7,6 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{self, Bug};
 use corelog_controller::{Command, LaneReplica, State};
-use corelog_health::observation::Depth;
 use corelog_health::report::{CrowdingCause, Fault};
 use corelog_protocol::access::{self, Pattern, Principal, Quota, QuotaKind, ResourceKind, Rule};
 use corelog_protocol::frame::FrameKind;
@@ -143,10 +142,7 @@ fn atomic(id: u64, atomic_number: u64, partition: PartitionId) -> TransactionWri
 
 /// The account, the topic and the cause that the health is told.
 fn crowding(world: &mut World) -> Option<(String, String, CrowdingCause)> {
-    let node = &mut world.nodes[0];
-    let observation =
-        node.shard.observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 });
-    observation.inventory?.consumer_faults.into_iter().find_map(|fault| match fault {
+    world.consumer_faults().into_iter().find_map(|fault| match fault {
         Fault::TransactionsCrowd { account, topic, cause, .. } => {
             Some((account.into(), topic.into(), cause))
         }

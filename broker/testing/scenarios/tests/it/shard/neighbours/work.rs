@@ -5,7 +5,6 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
-use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -217,10 +216,7 @@ fn queue_takes_a_long_batch_in_parts_and_gives_an_oversized_record_a_dead_letter
     assert!(world.counter(0, "batches_offloaded") >= 3);
     assert!(world.step_work_max <= STEP_WORK_MAX);
 
-    let node = &mut world.nodes[0];
-    let observed =
-        node.shard.observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 });
-    let faults = observed.inventory.unwrap().consumer_faults;
+    let faults = world.consumer_faults();
     assert!(faults.iter().any(|fault| matches!(fault, Fault::QueueLostJobs { records: 1, .. })));
 }
 

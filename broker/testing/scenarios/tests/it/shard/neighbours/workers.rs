@@ -1,7 +1,6 @@
 //! The workers of a queue share the deliveries of its jobs. A broken worker must not use them up.
 
 use corelog_base::io::time::Nanos;
-use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
@@ -110,17 +109,11 @@ impl Scene {
     }
 
     fn named_workers(&mut self) -> Vec<u64> {
-        let node = &mut self.world.nodes[0];
-        let observed = node.shard.observe(
-            self.world.now,
-            &mut node.memory,
-            Depth::Inventory { groups_max: 0 },
-        );
         let named = |fault| match fault {
             Fault::WorkerFailing { worker, .. } => Some(worker),
             _ => None,
         };
-        observed.inventory.unwrap().consumer_faults.into_iter().filter_map(named).collect()
+        self.world.consumer_faults().into_iter().filter_map(named).collect()
     }
 }
 

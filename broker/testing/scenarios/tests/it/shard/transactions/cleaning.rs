@@ -2,7 +2,6 @@
 
 use corelog_base::account::share;
 use corelog_base::io::time::Nanos;
-use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{LaneId, PartitionId};
@@ -45,13 +44,7 @@ impl Scene {
 
     fn is_lane_reported_as_full(&mut self) -> bool {
         let world = self.cluster.world(self.leader(self.partitions[1]));
-        let node = &mut world.nodes[0];
-        let faults = node
-            .shard
-            .observe(world.now, &mut node.memory, Depth::Inventory { groups_max: 0 })
-            .inventory
-            .unwrap()
-            .consumer_faults;
+        let faults = world.consumer_faults();
         faults.iter().any(|fault| matches!(fault, Fault::TransactionsCrowd { lane: LaneId(2), .. }))
     }
 }
