@@ -12,7 +12,15 @@ use serde_json::Value;
 use crate::support::{bench, succeeds};
 
 /// The loads of the chart, in its order.
-const LOADS: [&str; 3] = ["latency", "throughput", "partitions"];
+const LOADS: [&str; 7] = [
+    "latency",
+    "replicated",
+    "throughput",
+    "partitions",
+    "fan-out",
+    "wide-following",
+    "cold-backlog",
+];
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
@@ -107,16 +115,6 @@ fn stored(load: &str) -> Value {
     serde_json::from_str(&read(stored_folder(load).join("beside-kafka.json"))).unwrap()
 }
 
-fn median(load: &str, side: &str, figure: &str) -> f64 {
-    let result = stored(load);
-    let side = result["sides"].as_array().unwrap().iter().find(|found| found["name"] == side);
-    let rounds = side.unwrap()["rounds"].as_array().unwrap();
-    let mut values: Vec<f64> = rounds.iter().map(|round| round[figure].as_f64().unwrap()).collect();
-    assert!(values.len() >= 3 && values.len() % 2 == 1, "store 3, 5 or more rounds");
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
 #[test]
 fn chart_is_drawn_from_the_stored_results() {
     let folder = tempfile::tempdir().unwrap();
@@ -131,10 +129,19 @@ fn chart_is_drawn_from_the_stored_results() {
 #[test]
 fn stored_results_are_those_of_the_loads_that_the_command_runs() {
     for load in LOADS {
-        let scenario = read(format!("bench/scenarios/beside-kafka/{load}.toml"));
-        let scenario: Value = toml::from_str(&scenario).unwrap();
-        let measured = &stored(load)["scenario"];
-        for table in ["schedule", "messages", "topics"] {
+        let files = ["bench/scenarios/beside-kafka", "bench/scenarios"]
+            .map(|folder| repository().join(folder).join(format!("{load}.toml")));
+        let file = files.iter().find(|file| file.exists()).unwrap();
+        let scenario: Value = toml::from_str(&read(file)).unwrap();
+
+        let result = stored(load);
+        for side in result["sides"].as_array().unwrap() {
+            let rounds = side["rounds"].as_array().unwrap().len();
+            assert!(rounds >= 3 && rounds % 2 == 1, "{load}: store 3, 5 or more rounds");
+        }
+
+        let measured = &result["scenario"];
+        for table in ["schedule", "messages", "topics", "readers", "broker"] {
             for (key, value) in scenario[table].as_object().into_iter().flatten() {
                 let used = &measured[table][key];
                 assert!(used.as_f64() == value.as_f64(), "{load}: {key} is {value}, was {used}");
@@ -145,36 +152,28 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
     }
 }
 
-/// The sides with the same client.
-const CORELOG: &str = "Corelog, Kafka port";
-const FLUSHING: &str = "Kafka, flushing";
-const NOT_FLUSHING: &str = "Kafka, as configured";
-
-/// The rows of the README's table. The best figure of each row is bold.
-fn rows_from_results() -> Vec<String> {
-    let row =
-        |name: String, figures: [f64; 3], best: fn(f64, f64) -> f64, show: fn(f64) -> String| {
-            let best = figures.into_iter().reduce(best).unwrap();
-            let cells = figures.map(|figure| match figure == best {
-                true => format!("**{}**", show(figure)),
-                false => show(figure),
-            });
-            format!("| {name} | {} |", cells.join(" | "))
-        };
-    let figures = |load, figure, factor: f64| {
-        [CORELOG, FLUSHING, NOT_FLUSHING].map(|side| median(load, side, figure) * factor)
+/// The README's table of the victim's p99, from the stored outputs of `check neighbours`.
+fn neighbours_table() -> String {
+    let phase = Regex::new(r"(?m)^== (.+)$").unwrap();
+    let p99 = Regex::new(r"(?m)^ *kafka produce +\S+ +\S+ \S+ +(\S+ \S+)").unwrap();
+    let cells = |pattern: &Regex, output: &str| -> Vec<String> {
+        pattern.captures_iter(output).map(|found| found[1].to_owned()).collect()
     };
-    let micros = figures("latency", "p50_ns", 1e-3);
-    let name = "a single record, median".to_owned();
-    let mut rows = vec![row(name, micros, f64::min, |micros| format!("{micros:.0} µs"))];
-    for load in ["throughput", "partitions"] {
-        let scenario = &stored(load)["scenario"];
-        let name = format!("highest rate, {} partitions", scenario["topics"]["partitions"]);
-        let bytes = scenario["messages"]["bytes"].as_f64().unwrap();
-        let rates = figures(load, "per_second", bytes / 1e6);
-        rows.push(row(name, rates, f64::max, |rate| format!("{rate:.0} MB/s")));
+
+    let corelog = read("bench/results/beside-kafka/neighbours-corelog.txt");
+    let kafka = read("bench/results/beside-kafka/neighbours-kafka.txt");
+    let phases = cells(&phase, &corelog);
+    assert_eq!(phases, cells(&phase, &kafka));
+
+    let rule = " --- |".repeat(phases.len() + 1);
+    let mut lines =
+        vec![format!("| a producer's p99 | {} |", phases.join(" | ")), format!("|{rule}")];
+    for (name, output) in [("Corelog", &corelog), ("Kafka", &kafka)] {
+        let times = cells(&p99, output);
+        assert_eq!(times.len(), phases.len(), "{name} lacks a measurement");
+        lines.push(format!("| {name} | {} |", times.join(" | ")));
     }
-    rows
+    lines.join("\n")
 }
 
 const FIRST_PAGES: [&str; 4] = [
@@ -214,8 +213,8 @@ fn every_figure_of_the_first_pages_has_a_source() {
     let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
     let markup = Regex::new(r"\]\([^)]*\)|<img [^>]*>").unwrap();
     let mut text = markup.replace_all(&text, "]").into_owned();
-    for expected in rows_from_results().into_iter().chain(facts()) {
-        assert!(text.contains(&expected), "the first pages lack: {expected}");
+    for expected in std::iter::once(neighbours_table()).chain(facts()) {
+        assert!(text.contains(&expected), "the first pages lack:\n{expected}");
         text = text.replace(&expected, "");
     }
     let has_figure = |line: &&str| line.contains(|letter: char| letter.is_ascii_digit());

@@ -1,6 +1,6 @@
-//! Draws stored results of `beside-kafka` as one SVG file: a group of bars for each figure, and the machine below.
+//! Draws stored results of `beside-kafka` as one SVG file: a panel for each load, and the machine below.
 //!
-//! The picture is narrow, so that it stays legible on a phone. It paints its own background, light or dark, so that it
+//! The panels of a row share the names of the sides. The picture paints its own background, light or dark, so that it
 //! is legible on a page of either kind.
 
 use std::fmt::Write;
@@ -11,7 +11,6 @@ use clap::Args;
 
 use super::{ONE_ROUND, RESULT_FILE, Report, Round};
 use crate::harness::page::escape;
-use crate::harness::text::DISK_READ;
 use crate::latency::{median, show};
 use crate::report::thousands;
 
@@ -25,29 +24,37 @@ pub struct Arguments {
     out: PathBuf,
 }
 
+const PANELS_PER_ROW: usize = 2;
+
 /// All lengths are in pixels.
-const WIDTH: u32 = 500;
+const WIDTH: u32 = 800;
 const MARGIN: u32 = 14;
-const BAR_LEFT: f64 = 164.0;
-/// Leaves room for the figure behind the longest bar.
-const BAR_LENGTH_MAX: f64 = 234.0;
-const ROW_HEIGHT: u32 = 20;
+/// Leaves room for the names of the sides.
+const PANELS_LEFT: f64 = 156.0;
+const PANEL_WIDTH: f64 = 320.0;
+/// Room for the value behind the longest bar.
+const VALUE_WIDTH: f64 = 76.0;
+const LINE_HEIGHT: u32 = 17;
+const ROW_GAP: u32 = 10;
+
 /// Characters of a line of the notes.
-const NOTE_LENGTH_MAX: usize = 72;
-/// Characters of a bold line.
-const HEADING_LENGTH_MAX: usize = 52;
+const NOTE_LENGTH_MAX: usize = 120;
+/// Characters of a line of the warnings, which are bold.
+const WARNING_LENGTH_MAX: usize = 100;
+/// Characters of a line of a panel's title.
+const TITLE_LENGTH_MAX: usize = 39;
 
 const STYLE: &str = "\
 svg { --back: #ffffff; --edge: #d1d9e0; --ink: #1f2328; --soft: #59636e; --own: #0969da; --other: #d4760a; --bad: #cf222e; }
 @media (prefers-color-scheme: dark) {
   svg { --back: #0d1117; --edge: #3d444d; --ink: #f0f6fc; --soft: #a6adb7; --own: #4493f8; --other: #e3963e; --bad: #ff7b72; }
 }
-text { font: 14px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: var(--ink); }
+text { font: 12px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: var(--ink); }
 .back { fill: var(--back); stroke: var(--edge); }
-.load { font-size: 15px; font-weight: 700; }
+.load { font-size: 13px; font-weight: 700; }
 .best { font-weight: 700; }
 .warning { font-weight: 700; fill: var(--bad); }
-.soft { font-size: 13px; fill: var(--soft); }
+.soft { fill: var(--soft); }
 .own { fill: var(--own); stroke: var(--own); }
 .other { fill: var(--other); stroke: var(--other); }
 .unflushed { fill-opacity: 0.2; }
@@ -63,14 +70,18 @@ struct Figure {
     show: fn(f64) -> String,
 }
 
-const LATENCIES: [Figure; 3] = [
-    latency("until the acknowledgment, median", |round, _| Some(round.p50_ns as f64)),
-    latency("until the acknowledgment, p99", |round, _| Some(round.p99_ns as f64)),
-    latency("until a consumer has it, median", |round, _| Some(round.end_to_end_p50_ns? as f64)),
+const WRITERS: [Figure; 2] = [
+    latency("acknowledged, median", |round, _| Some(round.p50_ns as f64)),
+    latency("acknowledged, p99", |round, _| Some(round.p99_ns as f64)),
+];
+
+const READERS: [Figure; 2] = [
+    latency("at a consumer, median", |round, _| Some(round.end_to_end_p50_ns? as f64)),
+    latency("at a consumer, p99", |round, _| Some(round.end_to_end_p99_ns? as f64)),
 ];
 
 const RATE: [Figure; 1] = [Figure {
-    name: "acknowledged",
+    name: "acknowledged (longer is better)",
     is_lower_better: false,
     of: |round, bytes| Some(round.per_second * bytes as f64 / 1e6),
     show: |megabytes| format!("{} MB/s", thousands(megabytes)),
@@ -78,13 +89,13 @@ const RATE: [Figure; 1] = [Figure {
 
 const BACKLOG: [Figure; 2] = [
     Figure {
-        name: "records read per second",
+        name: "records per second",
         is_lower_better: false,
         of: |round, _| round.backlog_per_second,
         show: thousands,
     },
     Figure {
-        name: DISK_READ,
+        name: "disk bytes per byte read",
         is_lower_better: true,
         of: |round, _| round.disk_read_per_byte,
         show: |ratio| format!("{ratio:.2}"),
@@ -93,6 +104,28 @@ const BACKLOG: [Figure; 2] = [
 
 const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Figure {
     Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
+}
+
+/// An open loop sets the rate, and a closed loop has no response time. So each has its own figures.
+fn figures_of(report: &Report) -> &'static [Figure] {
+    let scenario = &report.scenario;
+    if scenario.readers.backlog {
+        &BACKLOG
+    } else if !scenario.schedule.is_open() {
+        &RATE
+    } else if scenario.readers.fan_out > 0 {
+        &READERS
+    } else {
+        &WRITERS
+    }
+}
+
+/// The place of one group of bars in its row.
+struct Column<'a> {
+    left: f64,
+    width: f64,
+    /// The names of the row's sides, one for each line.
+    sides: &'a [&'a str],
 }
 
 /// Counts the measurements that the machine disturbed.
@@ -164,80 +197,120 @@ impl Picture {
         let mut picture = Self::default();
         let overall = Disturbances::of(reports);
         if let Some(warning) = overall.warning() {
-            picture.y += 6;
-            picture.add_heading(19, "warning", &warning);
-            picture.warnings.push(warning);
+            picture.add_warning(warning);
         }
+
+        // Quiet measurements of the other loads must not hide that one load was disturbed.
         for report in reports {
-            picture.add_load(report, !overall.prevent_comparison());
+            let own = Disturbances::of(std::slice::from_ref(report));
+            let is_hidden = own.prevent_comparison() && !overall.prevent_comparison();
+            if is_hidden && let Some(warning) = own.warning() {
+                picture.add_warning(format!("{}: {warning}", report.scenario.title));
+            }
+        }
+
+        for row in reports.chunks(PANELS_PER_ROW) {
+            picture.add_titles(row);
+            picture.add_panels(row, !overall.prevent_comparison());
         }
         picture.add_notes(reports);
         picture
     }
 
-    fn add_heading(&mut self, height: u32, class: &str, text: &str) {
-        for line in textwrap::wrap(text, HEADING_LENGTH_MAX) {
-            self.add_line(height, class, &line);
+    fn add_warning(&mut self, warning: String) {
+        self.y += ROW_GAP;
+        for line in textwrap::wrap(&warning, WARNING_LENGTH_MAX) {
+            self.add_line("warning", &line);
         }
+        self.warnings.push(warning);
     }
 
-    fn add_line(&mut self, height: u32, class: &str, text: &str) {
-        self.y += height;
-        self.add_text(f64::from(MARGIN), class, text);
+    fn add_line(&mut self, class: &str, text: &str) {
+        self.y += LINE_HEIGHT;
+        self.add_text(f64::from(MARGIN), self.y, class, text);
     }
 
-    fn add_text(&mut self, x: f64, class: &str, text: &str) {
-        let (y, text) = (self.y, escape(text));
+    fn add_text(&mut self, x: f64, y: u32, class: &str, text: &str) {
+        let text = escape(text);
         _ = writeln!(self.body, r#"<text x="{x:.0}" y="{y}" class="{class}">{text}</text>"#);
     }
 
-    /// An open loop sets the rate, and a closed loop has no response time. So each has its own figures.
-    fn add_load(&mut self, report: &Report, mut marks_best: bool) {
-        self.y += 8;
-        self.add_heading(22, "load", &report.scenario.title);
-        // Quiet measurements of the other loads must not hide that this load was disturbed.
-        let own = Disturbances::of(std::slice::from_ref(report));
-        if let Some(warning) = own.warning().filter(|_| marks_best && own.prevent_comparison()) {
-            self.add_heading(19, "warning", &warning);
-            self.warnings.push(format!("{}: {warning}", report.scenario.title));
-            marks_best = false;
+    fn add_titles(&mut self, row: &[Report]) {
+        let top = self.y + ROW_GAP;
+        for (index, report) in row.iter().enumerate() {
+            let mut y = top;
+            for line in textwrap::wrap(&report.scenario.title, TITLE_LENGTH_MAX) {
+                y += LINE_HEIGHT;
+                self.add_text(PANELS_LEFT + index as f64 * PANEL_WIDTH, y, "load", &line);
+            }
+            self.y = self.y.max(y);
         }
-
-        let figures: &[Figure] = if report.scenario.readers.backlog {
-            &BACKLOG
-        } else if report.scenario.schedule.is_open() {
-            &LATENCIES
-        } else {
-            &RATE
-        };
-        figures.iter().for_each(|figure| self.add_bars(report, figure, marks_best));
     }
 
-    fn add_bars(&mut self, report: &Report, figure: &Figure, marks_best: bool) {
-        let better = if figure.is_lower_better { "shorter" } else { "longer" };
-        self.add_line(23, "soft", &format!("{} ({better} is better)", figure.name));
+    fn add_panels(&mut self, row: &[Report], marks_best: bool) {
+        // Only a durable load has a flushing Kafka, so the loads of a row may differ in their sides.
+        let mut sides: Vec<&str> = Vec::new();
+        for side in row.iter().flat_map(|report| &report.sides) {
+            if !sides.contains(&side.name.as_str()) {
+                sides.push(&side.name);
+            }
+        }
+
+        self.y += LINE_HEIGHT;
+        let mut left = PANELS_LEFT;
+        for report in row {
+            let is_quiet = !Disturbances::of(std::slice::from_ref(report)).prevent_comparison();
+            let figures = figures_of(report);
+            let width = PANEL_WIDTH / figures.len() as f64;
+            for figure in figures {
+                let column = Column { left, width, sides: &sides };
+                self.add_bars(&column, report, figure, marks_best && is_quiet);
+                left += width;
+            }
+        }
+
+        for side in sides {
+            self.add_line("side", side);
+        }
+    }
+
+    /// Draws the figure's name on the last line, and its bars on the lines that follow.
+    fn add_bars(
+        &mut self,
+        column: &Column<'_>,
+        report: &Report,
+        figure: &Figure,
+        marks_best: bool,
+    ) {
+        let left = column.left;
+        self.add_text(left, self.y, "soft", figure.name);
+
         let of = |round: &Round| (figure.of)(round, report.scenario.messages.bytes);
         let rounds: Vec<_> = report.sides.iter().map(|side| side.sorted(of)).collect();
         let medians: Vec<_> = rounds.iter().cloned().map(median).collect();
         let better = if figure.is_lower_better { f64::min } else { f64::max };
         let best = medians.iter().copied().reduce(better);
+
         // One wild round must not shrink all bars, so its range is cut at the edge.
         let highest = rounds.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
         let edge = highest.min(1.3 * medians.iter().copied().fold(f64::MIN_POSITIVE, f64::max));
-        let length = |value: f64| value.min(edge) / edge * BAR_LENGTH_MAX;
+        let length = |value: f64| value.min(edge) / edge * (column.width - VALUE_WIDTH);
+
         for ((side, rounds), median) in report.sides.iter().zip(&rounds).zip(medians) {
             let (Some(&low), Some(&high)) = (rounds.first(), rounds.last()) else { continue };
-            self.add_line(ROW_HEIGHT, "side", &side.name);
+            let lines_above = column.sides.iter().take_while(|name| **name != side.name).count();
+            let y = self.y + (lines_above as u32 + 1) * LINE_HEIGHT;
+
             let color = if side.name.starts_with("Corelog") { "own" } else { "other" };
             let fill = if side.name == super::AS_CONFIGURED { " unflushed" } else { "" };
-            let (top, middle) = (self.y - 12, self.y - 5);
-            let (bar, from, to) = (length(median), BAR_LEFT + length(low), BAR_LEFT + length(high));
+            let (top, middle) = (y - 10, y - 4);
+            let (bar, from, to) = (length(median), left + length(low), left + length(high));
             _ = writeln!(
                 self.body,
-                r#"<rect x="{BAR_LEFT}" y="{top}" width="{bar:.1}" height="14" class="{color}{fill}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
+                r#"<rect x="{left}" y="{top}" width="{bar:.1}" height="12" class="{color}{fill}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
             );
             let weight = if marks_best && Some(median) == best { "best" } else { "value" };
-            self.add_text(to + 6.0, weight, &(figure.show)(median));
+            self.add_text(to + 4.0, y, weight, &(figure.show)(median));
         }
     }
 
@@ -250,7 +323,9 @@ impl Picture {
         let count = if fewest == most { most.to_string() } else { format!("{fewest} to {most}") };
         let mut notes = vec![match most {
             1 => ONE_ROUND.to_owned(),
-            _ => format!("Medians of {count} rounds in turns. Thin lines show their range."),
+            _ => format!(
+                "Medians of {count} rounds in turns. Thin lines show their range, cut at the edge of the group."
+            ),
         }];
         if let Some(kafka) = sides().find(|side| side.name == super::AS_CONFIGURED) {
             notes.insert(
@@ -259,6 +334,10 @@ impl Picture {
             );
             notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
         }
+        notes.insert(
+            0,
+            "Shorter is better, except for rates. Each group of bars has its own scale.".into(),
+        );
         notes.extend(reports.iter().flat_map(Report::cache_warnings));
         let host = &reports[0].host;
         let kernel = host.kernel.split('-').next().unwrap_or_default();
@@ -270,9 +349,9 @@ impl Picture {
             "{kind}: {} x {}, {:.0} GiB, Linux {}, {}.",
             host.cores, host.processor, host.memory_gib, kernel, host.file_system
         ));
-        self.y += 12;
+        self.y += ROW_GAP;
         for line in notes.iter().flat_map(|note| textwrap::wrap(note, NOTE_LENGTH_MAX)) {
-            self.add_line(17, "soft", &line);
+            self.add_line("soft", &line);
         }
     }
 
@@ -356,6 +435,21 @@ mod tests {
             assert_eq!(shown.matches(">7.25<").count(), 3);
             assert_eq!(shown.matches(": Reads from the disk are unknown").count(), 1);
         }
+    }
+
+    #[test]
+    fn bar_is_on_the_line_of_its_side_although_its_load_lacks_another_side() {
+        let mut partial = report(0);
+        partial.sides.remove(2);
+        partial.scenario.messages.bytes = 1;
+        partial.sides[2].rounds.iter_mut().for_each(|round| round.per_second = 7e6);
+        let picture = Picture::of(&[report(0), partial]);
+
+        let baseline = |text: &str| {
+            let line = picture.body.lines().find(|line| line.contains(text)).unwrap();
+            line.split(' ').find(|word| word.starts_with("y=")).unwrap().to_owned()
+        };
+        assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka, as configured<"));
     }
 
     #[test]

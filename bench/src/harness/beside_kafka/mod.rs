@@ -100,6 +100,7 @@ struct Round {
     p99_ns: u64,
     /// `None` in a closed loop.
     end_to_end_p50_ns: Option<u64>,
+    end_to_end_p99_ns: Option<u64>,
     /// `None` for brokers whose processes are unknown.
     cpu_seconds_per_million: Option<f64>,
     /// Records per second. `None` without a backlog.
@@ -230,6 +231,7 @@ impl Round {
             p50_ns: times.at(0.5),
             p99_ns: times.at(0.99),
             end_to_end_p50_ns: is_open.then(|| totals.end_to_end.at(0.5)),
+            end_to_end_p99_ns: is_open.then(|| totals.end_to_end.at(0.99)),
             cpu_seconds_per_million: measured.broker_cpu_seconds.map(|seconds| seconds / millions),
             backlog_per_second: measured.backlog.map(|reader| reader.records_per_second()),
             disk_read_per_byte: measured.disk_read_per_byte,
@@ -290,6 +292,7 @@ impl Report {
         add(&format!("{} p50", self.time_name()), |round| Some(round.p50_ns as f64), nanos);
         add(&format!("{} p99", self.time_name()), |round| Some(round.p99_ns as f64), nanos);
         add("producer to reader p50", |round| Some(round.end_to_end_p50_ns? as f64), nanos);
+        add("producer to reader p99", |round| Some(round.end_to_end_p99_ns? as f64), nanos);
         add(
             "broker's processor time per million",
             |round| round.cpu_seconds_per_million,
