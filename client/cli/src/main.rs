@@ -73,10 +73,20 @@ fn run(arguments: Arguments) -> Result<()> {
         timeout: timeout.unwrap_or(Duration::from_secs(10)),
         delivery_timeout: timeout,
     };
-    // A warning would garble the screen of `top`.
-    if !matches!(command, Command::Top(_)) {
+
+    let is_diagnosed = match command {
+        // A warning would garble the screen.
+        Command::Top(_) => false,
+        // An application's user may not see the cluster, so the audit log would note a denial for each of its commands.
+        Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
+            context.profile.is_none()
+        }
+        _ => true,
+    };
+    if is_diagnosed {
         diagnosis::start(context.clone(), json);
     }
+
     dispatch(&context, &mut Output::new(json), command).map_err(|failure| {
         if failure.lacks_address { failure.about(&context.broker) } else { failure }
     })
