@@ -20,6 +20,10 @@ use crate::load::{Pace, Shape};
 use crate::os;
 use crate::schedule::Plan;
 
+/// The bare loop writes all its requests before it reads an answer. If the answers filled the socket's buffers, both of
+/// its ends would wait for ever.
+const IN_FLIGHT_MAX: usize = 16_384;
+
 /// Times in nanoseconds, rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Floor {
@@ -92,7 +96,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
 /// The scenario's load for the bare loop. A schedule that changes is replaced by its base rate, a trace by its mean.
 fn shape(scenario: &Scenario) -> Shape {
     let pace = match &scenario.schedule {
-        Plan::Closed { in_flight } => Pace::InFlight((*in_flight).max(1) as usize),
+        Plan::Closed { in_flight } => Pace::InFlight((*in_flight as usize).clamp(1, IN_FLIGHT_MAX)),
         Plan::Constant { per_second }
         | Plan::Poisson { per_second }
         | Plan::Spike { per_second, .. }
@@ -205,4 +209,16 @@ fn rate_of(window: Duration, work: impl Fn(&[u8], &mut [u8]) -> u64) -> f64 {
         }
     }
     sum as f64 / begin.elapsed().as_secs_f64()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_loop_follows_a_closed_load_only_up_to_its_limit() {
+        let pace = |in_flight| shape(&Scenario::new(Plan::Closed { in_flight }, 1.0)).pace;
+        assert_eq!(pace(8_000), Pace::InFlight(8_000));
+        assert_eq!(pace(1_000_000), Pace::InFlight(IN_FLIGHT_MAX));
+    }
 }
