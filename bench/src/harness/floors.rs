@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use corelog_broker::IoBackend;
 use corelog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,11 @@ pub struct BareLoop {
 
 /// `seconds`: length of each measurement.
 pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<Floor> {
+    ensure!(
+        (0.001..=3_600.0).contains(&seconds),
+        "--floor-seconds is {seconds}: choose a value from 0.001 to 3600"
+    );
+
     let folder = session.folder();
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;

@@ -56,6 +56,12 @@ fn option_replaces_only_its_key_of_a_named_scenario_and_is_checked() {
 }
 
 #[test]
+fn negative_length_of_the_floor_is_refused() {
+    let Some((_machine, _folder)) = machine::shared() else { return };
+    fails(bench(&words("run --floor-seconds=-1")), "--floor-seconds is -1");
+}
+
+#[test]
 fn native_run_needs_only_a_profile_and_deletes_only_its_own_topics() {
     run_with_profile("corelog");
 }
