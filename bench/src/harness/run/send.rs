@@ -87,7 +87,13 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                next.into_iter().chain(schedule).for_each(|due| self.run.unsent.push((due, now)));
+                // Far above the broker's rate, so many messages are left that Ctrl-C cannot wait for them.
+                for due in next.into_iter().chain(schedule) {
+                    if self.run.interrupt.is_raised() {
+                        break;
+                    }
+                    self.run.unsent.push((due, now));
+                }
                 break;
             }
             let due = next.unwrap_or(first);
