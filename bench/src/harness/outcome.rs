@@ -403,6 +403,11 @@ fn shards(measured: &Measured) -> Vec<Shard> {
 }
 
 fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
+    // A refusal needs no flush, so a broker that refuses every message would beat the floor.
+    if figures.acknowledged == 0 {
+        return Vec::new();
+    }
+
     let ratio =
         |what: &str, value: f64, bound: f64, of: &str, show: &dyn Fn(f64) -> String| Ratio {
             what: what.into(),
@@ -474,7 +479,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
 mod tests {
     use super::*;
     use crate::harness::scenario::FaultKind;
-    use crate::harness::text;
+    use crate::harness::{page, text};
 
     /// A run of 12 s at a fixed rate, as if it had three brokers and a kill.
     fn run_with_a_kill() -> Outcome {
@@ -498,6 +503,24 @@ mod tests {
         outcome.figures.response.as_mut().unwrap().max = 900_000_000;
         assert_eq!(outcome.pause(&outcome.scenario.faults[0]), Some(700_000_000));
         assert!(text::render(&outcome).contains("Fault at 5.1 s (leader killed)"));
+    }
+
+    #[test]
+    fn run_without_acknowledgments_warns_and_has_no_service_time_or_ratio() {
+        let mut outcome = run_with_a_kill();
+        assert_eq!(text::unmeasured(&outcome), None);
+
+        outcome.figures.acknowledged = 0;
+        outcome.figures.service = Spread::default();
+        let floor = outcome.floor.as_ref().unwrap();
+        assert!(ratios(&outcome.scenario, &outcome.figures, floor).is_empty());
+        assert!(!text::times(&outcome).to_string().contains("service"));
+
+        let html = page::render(&outcome);
+        assert!(html.contains("<b>–</b>response time, median"), "{html}");
+        for report in [text::render(&outcome), html] {
+            assert!(report.contains("No message after the warm-up"), "{report}");
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub fn render(outcome: &Outcome) -> String {
     pauses(outcome)
         .iter()
         .chain(&unsent(outcome))
+        .chain(&unmeasured(outcome))
         .for_each(|sentence| text += &format!("{sentence}\n"));
     if !outcome.is_open_loop {
         text += &format!("\n{CLOSED}\n");
@@ -52,7 +53,7 @@ pub fn times(outcome: &Outcome) -> Table {
     let figures = &outcome.figures;
     let rows = [
         ("response, from the intended time", figures.response.as_ref()),
-        ("service, from the send", Some(&figures.service)),
+        ("service, from the send", (figures.service.count > 0).then_some(&figures.service)),
         ("producer to reader, from the intended time", figures.end_to_end.as_ref()),
         ("part of the response: the sender was late", figures.lag.as_ref()),
     ];
@@ -125,6 +126,13 @@ pub fn unsent(outcome: &Outcome) -> Option<String> {
             thousands(due)
         )
     })
+}
+
+/// A warning, if the figures contain no acknowledged message.
+pub fn unmeasured(outcome: &Outcome) -> Option<String> {
+    let warning = "No message after the warm-up was acknowledged, so this run has measured no \
+        latency of the broker's writes.";
+    (outcome.figures.acknowledged == 0).then(|| warning.to_owned())
 }
 
 /// The stages of all cores together. Percentiles cannot be added, so each is that of the core where it is highest.

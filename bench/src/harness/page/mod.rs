@@ -100,7 +100,8 @@ fn head(outcome: &Outcome) -> String {
     html += &format!("<p class=\"soft\">{}</p>\n", escape(&broker));
     html += &banner(&text::verification(outcome), !outcome.is_clean());
     let closed = (!outcome.is_open_loop).then(|| text::CLOSED.to_owned());
-    for warning in closed.into_iter().chain(text::unsent(outcome)) {
+    for warning in closed.into_iter().chain(text::unsent(outcome)).chain(text::unmeasured(outcome))
+    {
         html += &banner(&warning, true);
     }
     html
@@ -113,10 +114,11 @@ fn headline(outcome: &Outcome) -> String {
         Some(response) => ("response", response),
         None => ("service", &figures.service),
     };
+    let time = |nanos: u64| if figures.acknowledged > 0 { show(nanos) } else { "–".to_owned() };
     let tiles = [
         (thousands(figures.per_second), "acknowledged per second".to_owned()),
-        (show(times.p50), format!("{kind} time, median")),
-        (show(times.p99), format!("{kind} time, p99")),
+        (time(times.p50), format!("{kind} time, median")),
+        (time(times.p99), format!("{kind} time, p99")),
     ];
     let pause = outcome.scenario.faults.iter().filter_map(|fault| outcome.pause(fault)).max();
     let tiles = tiles
