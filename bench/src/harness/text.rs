@@ -93,7 +93,7 @@ pub fn rates(outcome: &Outcome) -> String {
     let figures = &outcome.figures;
     let mut text = format!(
         "{} acknowledged per second, {} MB/s",
-        thousands(figures.per_second),
+        with_two_digits(figures.per_second),
         with_two_digits(figures.megabytes_per_second)
     );
     if let Some(cpu) = figures.cpu_seconds_per_million {

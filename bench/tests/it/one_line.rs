@@ -49,6 +49,12 @@ fn printed_scenario_has_every_option_and_is_read_back_unchanged() {
 }
 
 #[test]
+fn title_keeps_a_rate_below_one_per_second() {
+    let text = printed("run --rate 0.2");
+    assert!(text.contains("bytes, 0.20 per second"), "{text}");
+}
+
+#[test]
 fn option_replaces_only_its_key_of_a_named_scenario_and_is_checked() {
     let text = printed("run three-brokers --in-flight 8");
     assert!(text.contains("in_flight = 8") && text.contains("[broker]\ncount = 3"), "{text}");

@@ -116,7 +116,7 @@ fn headline(outcome: &Outcome) -> String {
     };
     let time = |nanos: u64| if figures.acknowledged > 0 { show(nanos) } else { "–".to_owned() };
     let tiles = [
-        (thousands(figures.per_second), "acknowledged per second".to_owned()),
+        (with_two_digits(figures.per_second), "acknowledged per second".to_owned()),
         (time(times.p50), format!("{kind} time, median")),
         (time(times.p99), format!("{kind} time, p99")),
     ];

@@ -8,7 +8,7 @@ use clap::Args;
 use corelog_protocol::Durability;
 
 use super::{Scenario, read};
-use crate::report::thousands;
+use crate::report::{thousands, with_two_digits};
 use crate::schedule::Plan;
 
 const PER_SECOND_DEFAULT: f64 = 1_000.0;
@@ -118,7 +118,9 @@ fn default_scenario(seconds: f64) -> Scenario {
 fn title(scenario: &Scenario) -> String {
     let pace = match scenario.schedule {
         Plan::Constant { per_second } | Plan::Poisson { per_second } => {
-            format!("{} per second", thousands(per_second))
+            let is_whole = per_second.fract() == 0.0;
+            let rate = if is_whole { thousands(per_second) } else { with_two_digits(per_second) };
+            format!("{rate} per second")
         }
         Plan::Closed { in_flight } => format!("{} in flight", thousands(in_flight.into())),
         Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. } => "at a changing rate".into(),
