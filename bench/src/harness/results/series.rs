@@ -38,6 +38,13 @@ impl Series {
         self.intervals.iter()
     }
 
+    /// Acknowledgments per second in the last interval that is complete at `now`.
+    pub fn rate_before(&self, now: u64) -> f64 {
+        let index = (now / self.length).checked_sub(1);
+        let interval = index.and_then(|index| self.intervals.get(index as usize));
+        interval.map_or(0.0, |interval| interval.acknowledged as f64 * 1e9 / self.length as f64)
+    }
+
     pub fn at(&mut self, time: u64) -> &mut Interval {
         if !self.last.1.contains(&time) {
             let number = time / self.length;
@@ -65,5 +72,19 @@ impl Interval {
             service: histogram.clone(),
             end_to_end: histogram,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_falls_to_zero_when_acknowledgments_stop() {
+        let mut series = Series::new(250_000_000);
+        series.at(0).acknowledged = 4;
+
+        assert_eq!(series.rate_before(300_000_000), 16.0);
+        assert_eq!(series.rate_before(600_000_000), 0.0);
     }
 }

@@ -48,7 +48,7 @@ impl<'a> Meter<'a> {
         let complete = results.series.intervals().take((now / length) as usize);
         // The last complete interval with answers: they may be late.
         let Some(interval) = complete.filter(|it| !it.service.is_empty()).last() else { return };
-        let mut line = thousands(interval.acknowledged as f64 * 1e9 / length as f64) + "/s";
+        let mut line = thousands(results.series.rate_before(now)) + "/s";
         if self.scenario.schedule.is_open() {
             let [p50, p99, p999, _] = Quantiles::of(&interval.response).cells();
             line += &format!("  p50 {p50}  p99 {p99}  p99.9 {p999}");
