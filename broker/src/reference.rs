@@ -62,7 +62,7 @@ fn reference_of_topic_configs_is_current() {
 
 /// Says how a cluster with a bucket treats a value other than the default. `None`: it obeys the value.
 fn treatment(key: ConfigKey) -> Option<String> {
-    // `NoEffect` parses no value, and none of its configs has this default.
+    // "true" stands for any other value: `NoEffect` parses none, and none of its configs has this default.
     Some(match NoEffect::of(key.name(), "true", true)? {
         NoEffect::Harmless(reason) => format!("Accepted: {reason}."),
         NoEffect::Costly(reason) => format!("Accepted with a warning: {reason}."),

@@ -110,6 +110,7 @@ fn type_of(schema: &Value) -> String {
         words if words.contains(" or ") => format!("({words})"),
         words => words,
     };
+    // A schema's `type` is a list of names, or a single name.
     let names = items(&schema["type"]).chain([&schema["type"]]).filter_map(Value::as_str);
     choices.extend(names.map(|name| match name {
         "array" => format!("list of {}", inner("items")),

@@ -77,7 +77,8 @@ fn run(arguments: Arguments) -> Result<()> {
     let is_diagnosed = match command {
         // A warning would garble the screen.
         Command::Top(_) => false,
-        // An application's user may not see the cluster, so the audit log would note a denial for each of its commands.
+        // The diagnosis asks for the cluster's status. An application's user usually lacks that right,
+        // so the audit log would note a denial for each command that takes a while.
         Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
             context.profile.is_none()
         }
