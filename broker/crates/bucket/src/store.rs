@@ -197,6 +197,12 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
 
+            // S3 closes an idle connection after about 20 s. The library would keep it, and its buffers, for 90 s.
+            let idle_timeout = AmazonS3ConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
+            if builder.get_config_value(&idle_timeout).is_none() {
+                builder = builder.with_config(idle_timeout, "15s");
+            }
+
             // An `http://` endpoint allows requests without TLS, as in Amazon's own tools.
             let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
             let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
