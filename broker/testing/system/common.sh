@@ -40,3 +40,6 @@ add_host() {
     ip -n "host$1" address add "10.0.0.$1/24" dev eth0
     for link in lo eth0; do ip -n "host$1" link set "$link" up; done
 }
+
+# Argument: a process id. The first thread may be a zombie while others still hold the process's locks and ports.
+is_alive() { [[ $(ps -L -o state= -p "$1") == *[A-Yt]* ]]; }

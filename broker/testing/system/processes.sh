@@ -6,8 +6,7 @@ start() {
     echo $! >"$1.pid"
     disown
 }
-# The first thread may be a zombie while others still hold the process's locks and ports.
-is_running() { [[ $(ps -L -o state= -p "$(cat "$1.pid")") == *[A-Yt]* ]]; }
+is_running() { is_alive "$(cat "$1.pid")"; }
 stop() {
     kill -KILL "$(cat "$1.pid")" 2>/dev/null || true
     while is_running "$1"; do sleep 0.02; done
