@@ -1,7 +1,7 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
-//! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`.
+//! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`, or until it has long been unused.
 //!
 //! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
@@ -14,6 +14,8 @@ use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 const IDLE_BYTES_MAX: usize = 32 << 20;
 /// Idle bytes of all classes beside which the pool allocates. So its size stays within this much of its highest use.
 const ALL_IDLE_BYTES_MAX: usize = 48 << 20;
+/// Bytes of each class that one call of [`DmaMemory::free_unused`] frees, or one larger block. This keeps the call short.
+const FREED_BYTES_MAX: usize = 1 << 20;
 
 /// The memory of a slot.
 enum Contents {
@@ -57,14 +59,41 @@ pub struct DmaMemory {
 
 /// Blocks that no slot uses, by size class.
 #[derive(Default)]
-struct IdleBlocks(Vec<Vec<Buffer>>);
+struct IdleBlocks(Vec<FreeList>);
+
+/// The idle blocks of one size, as a stack.
+#[derive(Default)]
+struct FreeList {
+    blocks: Vec<Buffer>,
+    /// Number of blocks at the bottom that were not taken since the last `free_unused`.
+    unused: usize,
+}
+
+impl FreeList {
+    fn pop(&mut self) -> Option<Buffer> {
+        let block = self.blocks.pop();
+        self.unused = self.unused.min(self.blocks.len());
+        block
+    }
+
+    fn bytes(&self) -> usize {
+        self.blocks.first().map_or(0, |block| block.len() * self.blocks.len())
+    }
+
+    fn free_unused(&mut self) {
+        let Some(block) = self.blocks.first() else { return };
+        let count = self.unused.min(FREED_BYTES_MAX.div_ceil(block.len()));
+        self.blocks.drain(..count);
+        self.unused = self.blocks.len();
+    }
+}
 
 impl IdleBlocks {
     /// Returns an idle block of this size, or a new one.
     fn take(&mut self, bytes: usize) -> Buffer {
         let class = class_of(bytes);
         if self.0.len() <= class {
-            self.0.resize_with(class + 1, Vec::new);
+            self.0.resize_with(class + 1, FreeList::default);
         }
         self.0[class].pop().unwrap_or_else(|| {
             self.trim();
@@ -75,9 +104,7 @@ impl IdleBlocks {
     /// Frees the largest idle blocks while there are too many. An earlier load may have left them in other classes.
     #[cold]
     fn trim(&mut self) {
-        let sizes = self.0.iter().enumerate();
-        let mut idle_bytes: usize =
-            sizes.map(|(class, blocks)| blocks.len() * (SLOT_BYTES_MIN << class)).sum();
+        let mut idle_bytes: usize = self.0.iter().map(FreeList::bytes).sum();
 
         for blocks in self.0.iter_mut().rev() {
             while idle_bytes > ALL_IDLE_BYTES_MAX
@@ -92,8 +119,8 @@ impl IdleBlocks {
     fn put(&mut self, contents: Contents) {
         if let Contents::Block(block) = contents {
             let class = &mut self.0[class_of(block.len())];
-            if class.len() * block.len() < IDLE_BYTES_MAX {
-                class.push(block);
+            if class.bytes() < IDLE_BYTES_MAX {
+                class.blocks.push(block);
             }
         }
     }
@@ -129,6 +156,12 @@ impl DmaMemory {
             idle: IdleBlocks::default(),
             used_bytes: 0,
         }
+    }
+
+    /// Frees some of the blocks that were idle ever since the last call. Otherwise each class would keep the blocks of
+    /// its largest burst, and disk reads would find no registered memory.
+    pub fn free_unused(&mut self) {
+        self.idle.0.iter_mut().for_each(FreeList::free_unused);
     }
 
     /// Gives `contents` a free slot, with one reference.
@@ -353,6 +386,21 @@ mod tests {
             assert_eq!(memory.bytes(piece.slot).len(), 16 << 10);
             memory.release(piece.slot);
             assert_eq!(memory.used_bytes(), 0);
+        });
+    }
+
+    #[test]
+    fn pool_shrinks_after_a_burst_to_the_blocks_of_the_steady_load() {
+        on_both_executors(async || {
+            let bytes = FREED_BYTES_MAX / 4;
+            let mut memory = DmaMemory::new();
+            let idle_counts = [12, 2, 2, 2, 2, 0].map(|count| {
+                let slots: Vec<Slot> = (0..count).map(|_| memory.allocate(bytes)).collect();
+                slots.into_iter().for_each(|slot| memory.release(slot));
+                memory.free_unused();
+                memory.idle.0[class_of(bytes)].blocks.len()
+            });
+            assert_eq!(idle_counts, [12, 8, 4, 2, 2, 0]);
         });
     }
 

@@ -46,6 +46,9 @@ const LONG_TURN: Duration = Duration::from_micros(200);
 /// Interval of a shard's heartbeats to the watchdog.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A buffer that was idle for this long may be freed.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Turns in a row, after which the executor processes I/O completions.
 const TURNS_IN_A_ROW: u32 = 4;
 
@@ -131,6 +134,7 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         spawn(timer_loop(Rc::clone(&core))),
         spawn(mail_loop(Rc::clone(&core))),
         spawn(dial_loop(Rc::clone(&core))),
+        spawn(shrink_pool_loop(Rc::clone(&core))),
         spawn(heartbeat_loop(setup.heartbeats)),
         spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
     ];
@@ -268,6 +272,14 @@ async fn turn_loop(core: Rc<Core>) {
         } else {
             yield_now().await;
         }
+    }
+}
+
+/// Lets the pool of buffers give back the memory of past bursts.
+async fn shrink_pool_loop(core: Rc<Core>) {
+    loop {
+        sleep(SHRINK_INTERVAL).await;
+        core.with(|inner| inner.memory.free_unused());
     }
 }
 
