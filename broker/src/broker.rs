@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corelog_driver::audit::{AuditEvent, ChangeDescription};
 use corelog_driver::config::Config;
 use corelog_driver::monitor::Monitor;
-use corelog_driver::{Driver, StartError};
+use corelog_driver::{Driver, HousekeepingPin, StartError};
 
 use crate::admin::AdminPort;
 use crate::audit::AuditWriter;
@@ -36,9 +36,14 @@ impl Broker {
         }
 
         let monitor = Monitor::new(&config);
+
         // The port opens first, so that probes get answers during the recovery.
+        let pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let admin_port =
             AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
+        // The driver must see all cores of the process.
+        drop(pin);
+
         let audit = Arc::clone(monitor.audit());
         if let Some(version) = prepared.recovered_version().filter(|_| config.has_key()) {
             let recovery =
@@ -46,6 +51,8 @@ impl Broker {
             audit.record(AuditEvent::on_host(recovery));
         }
         let driver = Driver::start(&config, prepared, monitor)?;
+
+        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
         let audit_writer = driver.keyring().map(|keyring| {
             AuditWriter::start(config.cluster.broker_id(), driver.address(), keyring, audit)
         });

@@ -256,6 +256,7 @@ fn layout_places_the_threads_opens_segments_with_dsync_and_is_logged() {
     std::fs::write(&layout, text).expect("written");
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
     command.arg("--config").arg(write_config(directory.path(), "")).arg("--layout").arg(layout);
+    command.env("CORELOG_ADMIN_LISTEN", "127.0.0.1:0");
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().expect("piped")).read_line(&mut line).expect("a line");
@@ -280,8 +281,9 @@ fn layout_places_the_threads_opens_segments_with_dsync_and_is_logged() {
 
     assert!(log.contains(&format!("shard_cores=[{last}] housekeeping_cores=[{first}]")), "{log}");
     assert!(threads.contains(&("corelog-0".into(), last.to_string())), "{threads:?}");
-    assert!(threads.contains(&("pool-0".into(), first.to_string())), "{threads:?}");
-    assert!(threads.contains(&("reclaim".into(), first.to_string())), "{threads:?}");
+    for name in ["pool-0", "reclaim", "corelog-admin"] {
+        assert!(threads.contains(&(name.into(), first.to_string())), "{threads:?}");
+    }
     assert!(!direct_flags.is_empty());
     assert!(direct_flags.iter().all(|flags| flags & libc::O_DSYNC != 0), "{direct_flags:?}");
 }

@@ -6,12 +6,16 @@ use super::fatal::FatalReason;
 use super::start_error::StartError;
 
 /// Pins the calling thread to the housekeeping cores until it is dropped. Threads that start meanwhile stay there.
+#[derive(Debug)]
 pub struct HousekeepingPin {
     previous: Vec<usize>,
 }
 
 impl HousekeepingPin {
-    /// Returns `None` for an empty list. Fails if the process may not use one of the cores.
+    /// Returns `None` for an empty list.
+    ///
+    /// # Errors
+    /// If the process may not use one of the cores.
     pub fn enter(cores: &[usize]) -> Result<Option<Self>, StartError> {
         if cores.is_empty() {
             return Ok(None);
