@@ -178,8 +178,10 @@ fn compare_figure(figure: &Figure, before: &Outcome, now: &Outcome) -> Finding {
     let differs = ratio.is_beyond(figure.noise);
     let noise = figure.noise * 100.0;
     let found = if differs { "DIFFERS by more than" } else { "is the same within" };
-    let mut sentence =
-        format!("{name} {found} the noise of {noise:.0} %: {values}, ratio {}", ratio.show());
+    let ratio = ratio.show();
+    let mut sentence = format!(
+        "{name} {found} the noise of {noise:.0} %: {values}; interval by interval, the ratio is {ratio}"
+    );
     sentence += &match (disturbed(before, now), differs) {
         (None, _) => ".".to_owned(),
         (Some(which), false) => format!(", though {which} DISTURBED."),
