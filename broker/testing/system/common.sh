@@ -43,3 +43,14 @@ add_host() {
 
 # Argument: a process id. The first thread may be a zombie while others still hold the process's locks and ports.
 is_alive() { [[ $(ps -L -o state= -p "$1") == *[A-Yt]* ]]; }
+
+# Signals a running broker, and waits for its end. Arguments: the N of the file brokerN.pid, and a signal (default TERM).
+stop_broker() {
+    local pid
+    pid=$(cat "broker$1.pid")
+    is_alive "$pid" || fail "broker $1 has ended by itself"
+
+    kill "-${2:-TERM}" "$pid"
+    while is_alive "$pid"; do sleep 0.05; done
+    rm "broker$1.pid"
+}
