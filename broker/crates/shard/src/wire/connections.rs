@@ -375,6 +375,7 @@ impl Connections {
         let is_partial = session.incoming.held_bytes() > 0
             || session.incoming.skip > 0
             || session.is_within_kafka_request();
+        // The broker causes each wait, so the client's time for a frame pauses meanwhile.
         if is_partial && session.wait == Wait::No {
             let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
             session.timeouts.ticks_frame += u32::from(!has_moved);

@@ -154,6 +154,9 @@ impl Unparsed {
             let skipped = session.incoming.skip.min((len - self.used) as u64);
             session.incoming.skip -= skipped;
             self.used += skipped as usize;
+            if session.incoming.skip == 0 {
+                session.timeouts.ticks_frame = 0;
+            }
         }
         if self.used == len {
             return Err(ParseEnd::Empty);
@@ -370,8 +373,6 @@ impl Connections {
             }
             ParseEnd::Waiting(wait) => {
                 session.wait = wait;
-                // The broker causes this wait, so it does not count towards the client's time for a frame.
-                session.timeouts.ticks_frame = 0;
                 if session.reading == Reading::Shared {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });

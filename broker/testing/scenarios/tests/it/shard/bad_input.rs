@@ -165,6 +165,21 @@ fn skipped_frame_below_the_minimum_rate_is_cut_off() {
 }
 
 #[test]
+fn frame_behind_a_slow_skipped_frame_gets_its_whole_time() {
+    let mut world = World::unstarted(1, |_| {});
+    let client = world.client(0);
+    let unknown =
+        forged(frame(FrameKind::Status, 5, &[0; 24], &[1; 4_000]), |bytes| bytes[5] = 200);
+
+    for _ in 0..2 {
+        world.send(client, &unknown[..100]);
+        world.pass(Nanos::from_millis(u64::from(FRAME_TICKS_MAX - 1) * TICK_MS));
+        assert!(!world.is_closed(client));
+        world.send(client, &unknown[100..]);
+    }
+}
+
+#[test]
 fn unknown_version_or_flag_is_skipped_and_answered_with_the_supported_versions() {
     let good = || frame(FrameKind::Status, 5, &[0; 24], &[1; 100]);
     let changes: [fn(&mut [u8]); 3] =

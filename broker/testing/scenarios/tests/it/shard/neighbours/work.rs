@@ -3,7 +3,7 @@
 use corelog_base::io::connection::Transport;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
+use corelog_base::limits::{FRAME_TICKS_MAX, SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
 use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
@@ -176,6 +176,32 @@ fn queued_batches_of_one_address_keep_no_other_from_the_helper_thread_when_memor
     world.send(shop, &produce(table, Durability::QuorumDurable, 2, &long_batch(10)));
     (0..4).for_each(|_| run_held_tasks(&mut world));
     assert_eq!(world.take_one(shop).ack().base_offset, Offset(0));
+}
+
+#[test]
+fn trickling_frame_times_out_although_its_connection_waits_for_turns() {
+    let mut world = World::new(1);
+    let (rival, partitions) = world.orders(1);
+    let frame = produce(partitions[0], Durability::None, 2, &batch("x", 1));
+    let floods = [(); 8].map(|()| native(&mut world, 0, "careless"));
+    let slow = native(&mut world, 0, "careless");
+
+    for byte in frame.chunks(1).take(FRAME_TICKS_MAX as usize + 2) {
+        if world.is_closed(slow) {
+            break;
+        }
+        // Beside a rival, the floods use up their account's slice before the slow connection's byte is read.
+        world.queue(rival, &frame);
+        for flood in floods {
+            world.queue(flood, &frame.repeat(100));
+        }
+        world.queue(slow, byte);
+        world.run();
+        world.pass(Nanos::from_secs(1));
+    }
+
+    assert!(world.is_closed(slow));
+    assert_eq!(world.counter(0, "connections_timed_out"), 1);
 }
 
 fn lease(world: &mut World, client: Client, partition: PartitionId) -> Vec<u64> {
