@@ -13,8 +13,8 @@ use corelog_base::io::bucket::{
 };
 use futures_util::{StreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::{
@@ -36,6 +36,9 @@ const RETRIES: RetryConfig = RetryConfig {
     max_retries: 5,
     retry_timeout: Duration::from_secs(READ_SECONDS_MAX / 3),
 };
+
+/// The library would keep an idle connection, and its buffers, for 90 s. S3 closes it after about 20 s anyway.
+const IDLE_TIMEOUT: &str = "15s";
 
 /// The bucket at one URL.
 #[derive(Debug)]
@@ -197,10 +200,9 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
 
-            // S3 closes an idle connection after about 20 s. The library would keep it, and its buffers, for 90 s.
             let idle_timeout = AmazonS3ConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
             if builder.get_config_value(&idle_timeout).is_none() {
-                builder = builder.with_config(idle_timeout, "15s");
+                builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
             }
 
             // An `http://` endpoint allows requests without TLS, as in Amazon's own tools.
@@ -212,18 +214,22 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
             }
             Box::new(builder.build()?)
         }
-        Service::Google(name) => Box::new(
-            GoogleCloudStorageBuilder::from_env()
-                .with_bucket_name(name)
-                .with_retry(RETRIES)
-                .build()?,
-        ),
-        Service::Azure(name) => Box::new(
-            MicrosoftAzureBuilder::from_env()
-                .with_container_name(name)
-                .with_retry(RETRIES)
-                .build()?,
-        ),
+        Service::Google(name) => {
+            let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+            let idle_timeout = GoogleConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
+            if builder.get_config_value(&idle_timeout).is_none() {
+                builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
+            }
+            Box::new(builder.with_retry(RETRIES).build()?)
+        }
+        Service::Azure(name) => {
+            let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
+            let idle_timeout = AzureConfigKey::Client(ClientConfigKey::PoolIdleTimeout);
+            if builder.get_config_value(&idle_timeout).is_none() {
+                builder = builder.with_config(idle_timeout, IDLE_TIMEOUT);
+            }
+            Box::new(builder.with_retry(RETRIES).build()?)
+        }
         Service::Directory(_) => Box::new(LocalFileSystem::new().with_fsync(true)),
     })
 }
