@@ -5,14 +5,14 @@ use corelog_protocol::compression::{UNPACKED_BYTES_MAX, pack_batch};
 use corelog_protocol::message::QueueRecord;
 use corelog_protocol::message::queue_headers::{DELIVERIES, ORIGIN, REASON, TRUNCATED};
 
-use super::oversized::NO_DELIVERIES;
+use super::record::Rejection;
 
 #[derive(Debug)]
 pub struct DeadLetter<'a> {
     pub queue: &'a str,
     pub record: &'a QueueRecord,
     pub reason: &'a str,
-    pub deliveries: u32,
+    pub rejection: Rejection,
 }
 
 impl DeadLetter<'_> {
@@ -25,9 +25,9 @@ impl DeadLetter<'_> {
         plain_bytes_max: usize,
         bytes_max: usize,
     ) -> Vec<u8> {
-        let Self { queue, record, reason, .. } = *self;
+        let Self { queue, record, reason, rejection } = *self;
         let origin = format!("{topic}/{queue}/{partition}/{}", record.offset);
-        let deliveries = self.deliveries.to_string();
+        let deliveries = rejection.deliveries().to_string();
         let added =
             [(ORIGIN, &*origin), (REASON, reason), (DELIVERIES, &*deliveries), (TRUNCATED, "true")]
                 .map(|(name, text)| Header { name, value: Some(text.as_bytes()) });
@@ -45,7 +45,7 @@ impl DeadLetter<'_> {
         // The record may have no room for more headers.
         let copy = build(key, value, &headers).or_else(|| build(key, value, &added));
         if let Some(mut batch) = copy
-            && self.deliveries != NO_DELIVERIES
+            && rejection != Rejection::Oversized
         {
             if batch.len() > plain_bytes_max {
                 batch = pack_batch(Compression::Zstd, batch);
@@ -75,7 +75,8 @@ mod tests {
             [(vec![7; 5_000], 5_000, true), (noise.clone(), 6_000, true), (noise, 5_000, false)];
         for (value, bytes_max, fits) in cases {
             let record = QueueRecord { value: Some(value), ..QueueRecord::default() };
-            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", deliveries: 2 }
+            let rejection = Rejection::Delivered { deliveries: 2 };
+            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", rejection }
                 .batch("t", 3, 5_000, bytes_max);
             assert!(batch.len() <= bytes_max);
             let plain = unpack_batch(&batch).unwrap();

@@ -74,11 +74,10 @@ pub use delivery::{Fetcher, Grant, Refused};
 use due::{Clock, Rank};
 use failed::Failed;
 use leases::Leases;
-use oversized::NO_DELIVERIES;
 pub use oversized::Oversized;
 pub use progress::{Progress, Replay};
 pub use record::Record;
-use record::{Attempt, Outcome, RANGES_MAX, Stage, push_range};
+use record::{Attempt, Outcome, RANGES_MAX, Rejection, Stage, push_range};
 pub use removal::Removal;
 pub use roster::{FailingWorker, Roster};
 use window::Window;
@@ -463,17 +462,21 @@ impl Queue {
             && let Some(&Attempt { deliveries, stage: Stage::Rejecting { ref reason } }) =
                 self.progress.attempts.get(offset)
         {
+            let rejection = Rejection::from_deliveries(deliveries);
             let letter = self.failed.get(offset).map(|record| DeadLetter {
                 queue: &self.name,
                 record,
                 reason,
-                deliveries,
+                rejection,
             });
             if needs_copy && !letter.is_some_and(&mut append) {
                 break;
             }
             self.failed.pop(offset);
-            let ranges = if deliveries == NO_DELIVERIES { &mut oversized } else { &mut rejected };
+            let ranges = match rejection {
+                Rejection::Delivered { .. } => &mut rejected,
+                Rejection::Oversized => &mut oversized,
+            };
             push_range(ranges, offset..offset.next());
         }
         self.finish(cx, Outcome::Rejected, &rejected);

@@ -1,6 +1,6 @@
 //! Records above [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects them itself.
 //!
-//! Such a record is rejecting with [`NO_DELIVERIES`]. Its dead letter has only the origin and the reason.
+//! Such a record is rejecting with [`Rejection::Oversized`]. Its dead letter has only the origin and the reason.
 //! It therefore finishes as unreadable, which keeps the original in a topic with the policy `queue`.
 
 use std::ops::Range;
@@ -10,11 +10,8 @@ use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
-use super::record::{Attempt, Outcome, Stage};
+use super::record::{Attempt, Outcome, Rejection, Stage};
 use super::{Context, Queue};
-
-/// Marks the rejection of an oversized record. Every other rejection follows a delivery that counts.
-pub const NO_DELIVERIES: u32 = 0;
 
 /// An oversized record without its contents.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +59,8 @@ impl Queue {
         // An earlier leader with more memory may have delivered the record.
         match self.progress.attempts.get(offset) {
             Some(Attempt { stage: Stage::Held(_) | Stage::Staged(_), .. }) => return,
-            Some(Attempt { stage: Stage::Rejecting { .. }, deliveries: NO_DELIVERIES }) => {}
+            Some(Attempt { stage: Stage::Rejecting { .. }, deliveries })
+                if Rejection::from_deliveries(*deliveries) == Rejection::Oversized => {}
             earlier => {
                 let was_scheduled = earlier.is_some();
                 let bytes_max = cx.budget.record_bytes;
@@ -76,8 +74,8 @@ impl Queue {
                     "a job is {reason}"
                 );
 
-                let attempt =
-                    Attempt { deliveries: NO_DELIVERIES, stage: Stage::Rejecting { reason } };
+                let deliveries = Rejection::Oversized.deliveries();
+                let attempt = Attempt { deliveries, stage: Stage::Rejecting { reason } };
                 self.write_attempts(cx.journal, &[(offset, attempt)], None);
                 // A retry that stayed scheduled would deliver the record without its contents.
                 if was_scheduled {

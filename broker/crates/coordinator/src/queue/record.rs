@@ -103,6 +103,15 @@ pub enum Stage {
     Staged(ProducerId),
 }
 
+/// The kind of a record in [`Stage::Rejecting`]. The journal stores it in [`Attempt::deliveries`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rejection {
+    /// A worker has rejected the record, or its last delivery has failed. At least that delivery counts.
+    Delivered { deliveries: u32 },
+    /// The queue cannot hold the record's contents.
+    Oversized,
+}
+
 /// The durable part of a lease. Its deadline is not stored, since the next leader has another clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Lease {
@@ -149,6 +158,23 @@ impl Attempt {
     /// The lease, if a worker holds the record.
     pub fn lease(&self) -> Option<Lease> {
         if let Stage::Held(lease) = self.stage { Some(lease) } else { None }
+    }
+}
+
+impl Rejection {
+    pub fn from_deliveries(deliveries: u32) -> Self {
+        match deliveries {
+            0 => Self::Oversized,
+            _ => Self::Delivered { deliveries },
+        }
+    }
+
+    /// The count for the journal and the dead letter.
+    pub fn deliveries(self) -> u32 {
+        match self {
+            Self::Delivered { deliveries } => deliveries,
+            Self::Oversized => 0,
+        }
     }
 }
 

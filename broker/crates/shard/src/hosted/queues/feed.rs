@@ -36,10 +36,19 @@ pub struct CostlyBatch {
 pub struct BatchPart {
     covered: Range<Offset>,
     entry: EntryHeader,
-    /// An error if the part's only record is oversized. An unreadable part has no bytes.
-    batch: Result<Vec<u8>, Oversized>,
-    /// The work of copying its records: their size in memory.
-    work: u64,
+    contents: Contents,
+}
+
+#[derive(Debug)]
+enum Contents {
+    Records {
+        batch: Vec<u8>,
+        /// The work of copying the records: their size in memory.
+        work: u64,
+    },
+    /// The part's only record is too large for a queue.
+    Oversized(Oversized),
+    Unreadable,
 }
 
 pub fn feed(
@@ -117,8 +126,10 @@ impl CostlyBatch {
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
         Task::new(move |effort| {
             let excerpt = Codec::default().excerpt(&body, first_delta, effort);
-            let Excerpt { batch, end_delta } =
-                excerpt.unwrap_or(Excerpt { batch: Vec::new(), end_delta: entry.offsets });
+            let Ok(Excerpt { batch, end_delta }) = excerpt else {
+                let covered = from..entry.next_offset();
+                return BatchPart { covered, entry, contents: Contents::Unreadable };
+            };
             let covered = from..entry.base_offset.advance(end_delta.into());
 
             let records =
@@ -127,12 +138,12 @@ impl CostlyBatch {
             if let [only] = &records[..]
                 && let Some(oversized) = Oversized::of(entry.base_offset, only, record_bytes_max)
             {
-                return BatchPart { covered, entry, batch: Err(oversized), work: 0 };
+                return BatchPart { covered, entry, contents: Contents::Oversized(oversized) };
             }
 
             let bytes: usize =
                 records.into_iter().map(|record| QueueRecord::heap_bytes_of(&record)).sum();
-            BatchPart { covered, entry, batch: Ok(batch), work: bytes as u64 }
+            BatchPart { covered, entry, contents: Contents::Records { batch, work: bytes as u64 } }
         })
     }
 }
@@ -144,13 +155,16 @@ impl BatchPart {
         context: &mut Context<'_>,
         queue: &mut Queue,
     ) -> Result<(), NotFed> {
-        cx.work.add(self.work);
-        match self.batch {
-            Ok(batch) => feed_batch(context, queue, self.covered, &self.entry, Some(&batch[..])),
-            Err(record) => {
+        match self.contents {
+            Contents::Records { batch, work } => {
+                cx.work.add(work);
+                feed_batch(context, queue, self.covered, &self.entry, Some(&batch[..]))
+            }
+            Contents::Oversized(record) => {
                 queue.on_oversized(context, self.covered, Wall(self.entry.append_time), record);
                 Ok(())
             }
+            Contents::Unreadable => Err(NotFed::Unreadable(self.covered)),
         }
     }
 }
