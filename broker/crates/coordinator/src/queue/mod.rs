@@ -356,12 +356,10 @@ impl Queue {
             next = offset.next();
             unfinished = self.progress.finished.next_missing(next);
 
-            if record.headers().any(|header| {
-                header.name == ONLY_QUEUE && header.value != Some(self.name.as_bytes())
-            }) {
-                push_range(&mut foreign, offset..next);
-            } else if let Some(record) = Oversized::of(base, &record, cx.budget.record_bytes) {
+            if let Some(record) = Oversized::of(&self.name, base, &record, cx.budget.record_bytes) {
                 oversized.push(record);
+            } else if is_foreign(&self.name, &record) {
+                push_range(&mut foreign, offset..next);
             } else {
                 let due = self.clock.first_due(&record, appended, self.settings().delay_ms);
                 self.on_record(cx.now.wall, Rank { due, offset }, &record, is_uncounted);
@@ -589,6 +587,13 @@ impl Queue {
     pub fn cached_bytes(&self) -> usize {
         self.window.bytes() + self.failed.cached_bytes()
     }
+}
+
+/// Whether the record is meant only for another queue than this one.
+fn is_foreign(queue: &str, record: &batch::Record<'_>) -> bool {
+    record
+        .headers()
+        .any(|header| header.name == ONLY_QUEUE && header.value != Some(queue.as_bytes()))
 }
 
 fn copy(offset: Offset, record: &batch::Record<'_>) -> QueueRecord {

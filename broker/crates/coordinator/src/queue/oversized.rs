@@ -11,7 +11,7 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
 use super::record::{Attempt, Outcome, Rejection, Stage};
-use super::{Context, Queue};
+use super::{Context, Queue, is_foreign};
 
 /// An oversized record without its contents.
 #[derive(Clone, Copy, Debug)]
@@ -19,17 +19,20 @@ pub struct Oversized {
     offset: Offset,
     timestamp_ms: i64,
     heap_bytes: usize,
+    /// The record is meant only for another queue.
+    is_foreign: bool,
 }
 
 impl Oversized {
     /// Returns `None` if the record fits. `base` is the first offset of its batch.
-    pub fn of(base: Offset, record: &Record<'_>, bytes_max: usize) -> Option<Self> {
+    pub fn of(queue: &str, base: Offset, record: &Record<'_>, bytes_max: usize) -> Option<Self> {
         let offset = base.advance(record.offset_delta.into());
         let heap_bytes = QueueRecord::heap_bytes_of(record);
-        (heap_bytes > bytes_max).then_some(Self {
+        (heap_bytes > bytes_max).then(|| Self {
             offset,
             timestamp_ms: record.timestamp,
             heap_bytes,
+            is_foreign: is_foreign(queue, record),
         })
     }
 }
@@ -51,9 +54,12 @@ impl Queue {
 
     /// A repetition does no harm: it only loads the record for its dead letter again.
     pub(super) fn reject_oversized(&mut self, cx: &mut Context<'_>, record: Oversized) {
-        let Oversized { offset, timestamp_ms, heap_bytes } = record;
+        let Oversized { offset, timestamp_ms, heap_bytes, .. } = record;
         if self.progress.finished.contains(offset) {
             return;
+        }
+        if record.is_foreign {
+            return self.drop_records(cx, Outcome::Uncounted, offset..offset.next());
         }
 
         // An earlier leader with more memory may have delivered the record.

@@ -121,7 +121,7 @@ impl CostlyBatch {
     }
 
     /// The queue would reject a record above `record_bytes_max`, but only after it has read all its headers.
-    pub fn into_task(self, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
+    pub fn into_task(self, queue: String, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
         let Self { from, entry, body } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
         Task::new(move |effort| {
@@ -136,7 +136,8 @@ impl CostlyBatch {
                 BatchView::check_header(&batch).into_iter().flat_map(|view| view.records());
             let records: Vec<_> = records.flatten().collect();
             if let [only] = &records[..]
-                && let Some(oversized) = Oversized::of(entry.base_offset, only, record_bytes_max)
+                && let Some(oversized) =
+                    Oversized::of(&queue, entry.base_offset, only, record_bytes_max)
             {
                 return BatchPart { covered, entry, contents: Contents::Oversized(oversized) };
             }

@@ -436,7 +436,8 @@ impl PartitionQueuesHandler<'_> {
             // The copy takes the room of the read, which is dropped here.
             Err(NotFed::Costly(batch)) => {
                 let bytes = batch.bytes();
-                let (task, opening) = batch.into_task(context.budget.record_bytes);
+                let (task, opening) =
+                    batch.into_task(queue.name().into(), context.budget.record_bytes);
                 self.state.opening = Some(opening);
                 return cx.offload(
                     &self.state.payer,

@@ -17,6 +17,7 @@ use corelog_protocol::batch::{
 use corelog_protocol::compression::pack_batch;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{
     Encoder, Hello, OffsetSearch, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure, QueueFetch,
     QueueFetchReply, QueueSettings, TopicConfig, TopicCreate,
@@ -50,9 +51,18 @@ fn take_offset(world: &mut World, client: Client) -> Option<i64> {
 
 /// About 100 bytes, with one record of 250,000 empty headers.
 fn costly_batch() -> Vec<u8> {
+    costly_batch_with(&[])
+}
+
+/// As [`costly_batch`], with the names and values of further headers.
+fn costly_batch_with(headers: &[[&str; 2]]) -> Vec<u8> {
     let mut record = vec![0, 0, 0, 1, 1];
-    put_varint(&mut record, 2 * 250_000);
+    put_varint(&mut record, 2 * (250_000 + headers.len() as u64));
     record.extend([0, 1].repeat(250_000));
+    for text in headers.iter().flatten() {
+        put_varint(&mut record, 2 * text.len() as u64);
+        record.extend_from_slice(text.as_bytes());
+    }
 
     let mut plain = vec![0; BATCH_HEADER_BYTES];
     put_varint(&mut plain, 2 * record.len() as u64);
@@ -244,6 +254,28 @@ fn queue_takes_a_long_batch_in_parts_and_gives_an_oversized_record_a_dead_letter
 
     let faults = world.consumer_faults();
     assert!(faults.iter().any(|fault| matches!(fault, Fault::QueueLostJobs { records: 1, .. })));
+}
+
+#[test]
+fn oversized_record_for_one_queue_gets_no_dead_letter_in_another() {
+    for (only_queue, dead_letters) in [("q", 1), ("other", 0)] {
+        let mut world = World::with(1, |config| config.memory_bytes = 64 << 20);
+        let (client, partitions) = world.orders(1);
+        let partition = partitions[0];
+        world.commit(client, partition, &costly_batch_with(&[[ONLY_QUEUE, only_queue]]));
+        world.commit(client, partition, &batch("plain", 1));
+
+        let dead_letter_topic = "orders.dead".into();
+        let settings = Some(QueueSettings { dead_letter_topic, ..QueueSettings::default() });
+        let configure =
+            QueueConfigure { partition, queue: "q".into(), settings, ..QueueConfigure::default() };
+        world.call(client, 1, &configure);
+
+        let offsets: Vec<_> = (0..5).flat_map(|_| lease(&mut world, client, partition)).collect();
+        assert_eq!(offsets, [1]);
+        world.pass(Nanos::from_secs(2));
+        assert_eq!(world.counter(0, "queue_dead_letters"), dead_letters);
+    }
 }
 
 #[test]
