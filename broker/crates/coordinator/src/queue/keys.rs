@@ -29,7 +29,13 @@ const KEY_BYTES: usize = 200;
 const BUSY_KEY_RECORDS: usize = 16;
 
 /// Keys are compared by a hash of 64 bits. A collision only makes one key wait for the other.
-type Hash = u64;
+pub type Hash = u64;
+
+pub fn hash_of(key: &[u8]) -> Hash {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
+}
 
 #[derive(Debug, Default)]
 pub struct Keys {
@@ -111,14 +117,10 @@ impl Keys {
     pub fn admit(
         &mut self,
         offset: Offset,
-        key: &[u8],
+        hash: Hash,
         bytes: usize,
         copy: impl FnOnce() -> WaitingRecord,
     ) -> bool {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(key);
-        let hash = hasher.finish();
-
         let key = match self.keys.entry(hash) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {

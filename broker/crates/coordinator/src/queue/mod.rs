@@ -357,6 +357,7 @@ impl Queue {
             unfinished = self.progress.finished.next_missing(next);
 
             if let Some(record) = Oversized::of(&self.name, base, &record, cx.budget.record_bytes) {
+                self.hold_key_if_leased(cx.now.wall, record);
                 oversized.push(record);
             } else if is_foreign(&self.name, &record) {
                 push_range(&mut foreign, offset..next);

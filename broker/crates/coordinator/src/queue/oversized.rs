@@ -10,6 +10,7 @@ use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
+use super::keys::{Hash, hash_of};
 use super::record::{Attempt, Outcome, Rejection, Stage};
 use super::{Context, Queue, is_foreign};
 
@@ -18,6 +19,7 @@ use super::{Context, Queue, is_foreign};
 pub struct Oversized {
     offset: Offset,
     timestamp_ms: i64,
+    key: Option<Hash>,
     heap_bytes: usize,
     /// The record is meant only for another queue.
     is_foreign: bool,
@@ -31,9 +33,15 @@ impl Oversized {
         (heap_bytes > bytes_max).then(|| Self {
             offset,
             timestamp_ms: record.timestamp,
+            key: record.key.map(hash_of),
             heap_bytes,
             is_foreign: is_foreign(queue, record),
         })
+    }
+
+    fn empty_copy(self) -> QueueRecord {
+        let Self { offset, timestamp_ms, .. } = self;
+        QueueRecord { offset, timestamp_ms, ..QueueRecord::default() }
     }
 }
 
@@ -49,12 +57,23 @@ impl Queue {
         self.pass_batch(covered.clone(), appended);
         self.drop_records(cx, Outcome::Expired, covered.start..record.offset);
         self.drop_records(cx, Outcome::Expired, record.offset.next()..covered.end);
+        self.hold_key_if_leased(cx.now.wall, record);
         self.reject_oversized(cx, record);
+    }
+
+    /// A record that a leader with more memory has leased still blocks its key. Call this before the window sees later records.
+    pub(super) fn hold_key_if_leased(&mut self, now: Wall, record: Oversized) {
+        if let Some(key) = record.key
+            && let Some(attempt) = self.progress.attempts.get(record.offset)
+            && matches!(attempt.stage, Stage::Held(_) | Stage::Staged(_))
+        {
+            self.window.hold_key(key, record.empty_copy(), now);
+        }
     }
 
     /// A repetition does no harm: it only loads the record for its dead letter again.
     pub(super) fn reject_oversized(&mut self, cx: &mut Context<'_>, record: Oversized) {
-        let Oversized { offset, timestamp_ms, heap_bytes, .. } = record;
+        let Oversized { offset, heap_bytes, .. } = record;
         if self.progress.finished.contains(offset) {
             return;
         }
@@ -90,6 +109,6 @@ impl Queue {
             }
         }
 
-        self.keep_failed(offset, || QueueRecord { offset, timestamp_ms, ..QueueRecord::default() });
+        self.keep_failed(offset, || record.empty_copy());
     }
 }

@@ -15,7 +15,7 @@ use corelog_protocol::message::QueueRecord;
 
 use super::copy;
 use super::due::Rank;
-use super::keys::Keys;
+use super::keys::{Hash, Keys, hash_of};
 use super::progress::Progress;
 use super::spilled::Spilled;
 
@@ -120,9 +120,20 @@ impl Window {
             _ if offset >= self.head => false,
             (Some(keys), Some(key)) if !is_planted(Bug::KeyOrderIgnored) => {
                 let waiting = || WaitingRecord { due, record: copy(offset, record) };
-                keys.admit(offset, key, QueueRecord::heap_bytes_of(record), waiting)
+                keys.admit(offset, hash_of(key), QueueRecord::heap_bytes_of(record), waiting)
             }
             _ => true,
+        }
+    }
+
+    /// As [`Self::admit`], for a record without its contents. It must have an attempt, so that the window never offers it.
+    pub fn hold_key(&mut self, key: Hash, record: QueueRecord, now: Wall) {
+        if let Some(keys) = &mut self.keys
+            && record.offset < self.head
+        {
+            let offset = record.offset;
+            let bytes = record.heap_bytes();
+            keys.admit(offset, key, bytes, || WaitingRecord { due: now, record });
         }
     }
 

@@ -46,6 +46,26 @@ fn leader_with_less_memory_rejects_an_oversized_retry_and_keeps_a_lease() {
 }
 
 #[test]
+fn leased_record_holds_its_key_under_a_leader_for_which_it_is_oversized() {
+    for (action, unreadable) in [(AckAction::Accept, 0), (AckAction::Return, 1)] {
+        let mut rig = Rig::new(QueueSettings { order_by_key: true, ..QueueSettings::default() });
+        // The header with the delay makes the first record one byte larger than the second.
+        rig.send(&[(Some(1), 10), (Some(1), 0)]);
+        rig.pass(1_000);
+        let held = rig.fetch(Fetcher::default(), 2);
+        assert_eq!(ids(&held), [(0, 1)]);
+
+        rig.world.record_bytes = Some(held.records[0].heap_bytes() - 1);
+        rig.fail_over();
+        assert_eq!(rig.lease(), None);
+
+        assert_eq!(rig.ack(0, held.id, action), None);
+        assert_eq!(rig.lease(), Some((1, 1)));
+        assert_eq!(rig.status().unreadable, unreadable);
+    }
+}
+
+#[test]
 fn record_that_was_skipped_as_unreadable_is_not_removed() {
     let mut rig = Rig::new(QueueSettings::default());
     rig.send(&[(None, 0); 4]);
