@@ -198,7 +198,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 /// A comparison tolerates disturbances in a fifth of its measurements.
-fn are_too_many(disturbed: usize, all: usize) -> bool {
+pub(super) fn are_too_many(disturbed: usize, all: usize) -> bool {
     disturbed * 5 > all
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::{ONE_ROUND, RESULT_FILE, Report, Round};
+use super::{Disturbances, ONE_ROUND, RESULT_FILE, Report, Round};
 use crate::harness::page::escape;
 use crate::latency::{median, show};
 use crate::report::thousands;
@@ -128,35 +128,6 @@ struct Column<'a> {
     sides: &'a [&'a str],
 }
 
-/// Counts the measurements that the machine disturbed.
-struct Disturbances {
-    disturbed: usize,
-    all: usize,
-}
-
-impl Disturbances {
-    fn of(reports: &[Report]) -> Self {
-        let sides = reports.iter().flat_map(|report| &report.sides);
-        let rounds = sides.flat_map(|side| &side.rounds);
-        let disturbed = rounds.clone().filter(|round| round.is_disturbed).count();
-        Self { disturbed, all: rounds.count() }
-    }
-
-    fn prevent_comparison(&self) -> bool {
-        self.disturbed * 2 > self.all
-    }
-
-    fn warning(&self) -> Option<String> {
-        let count = format!("{} of {} measurements were disturbed.", self.disturbed, self.all);
-        if self.prevent_comparison() {
-            return Some(format!(
-                "{count} The figures cannot be compared: a quiet machine is needed."
-            ));
-        }
-        (self.disturbed > 0).then_some(count)
-    }
-}
-
 pub fn run(arguments: &Arguments) -> Result<()> {
     let reports = arguments.results.iter().map(|folder| read(folder));
     let reports = reports.collect::<Result<Vec<_>>>()?;
@@ -195,23 +166,26 @@ struct Picture {
 impl Picture {
     fn of(reports: &[Report]) -> Self {
         let mut picture = Self::default();
-        let overall = Disturbances::of(reports);
-        if let Some(warning) = overall.warning() {
-            picture.add_warning(warning);
+        let sides = reports.iter().flat_map(|report| &report.sides);
+        let Disturbances { disturbed, all } = Disturbances::of(sides);
+        if disturbed > 0 {
+            picture.add_warning(format!("{disturbed} of {all} measurements were disturbed."));
         }
 
-        // Quiet measurements of the other loads must not hide that one load was disturbed.
+        // Sides are compared only within a load, so each load is judged alone, as in its report.
         for report in reports {
-            let own = Disturbances::of(std::slice::from_ref(report));
-            let is_hidden = own.prevent_comparison() && !overall.prevent_comparison();
-            if is_hidden && let Some(warning) = own.warning() {
-                picture.add_warning(format!("{}: {warning}", report.scenario.title));
+            let own = report.disturbances();
+            if own.prevent_comparison() {
+                picture.add_warning(format!(
+                    "{}: {} of {} disturbed, so the figures cannot be compared.",
+                    report.scenario.title, own.disturbed, own.all
+                ));
             }
         }
 
         for row in reports.chunks(PANELS_PER_ROW) {
             picture.add_titles(row);
-            picture.add_panels(row, !overall.prevent_comparison());
+            picture.add_panels(row);
         }
         picture.add_notes(reports);
         picture
@@ -247,7 +221,7 @@ impl Picture {
         }
     }
 
-    fn add_panels(&mut self, row: &[Report], marks_best: bool) {
+    fn add_panels(&mut self, row: &[Report]) {
         // Only a durable load has a flushing Kafka, so the loads of a row may differ in their sides.
         let mut sides: Vec<&str> = Vec::new();
         for side in row.iter().flat_map(|report| &report.sides) {
@@ -259,12 +233,12 @@ impl Picture {
         self.y += LINE_HEIGHT;
         let mut left = PANELS_LEFT;
         for report in row {
-            let is_quiet = !Disturbances::of(std::slice::from_ref(report)).prevent_comparison();
+            let is_quiet = !report.disturbances().prevent_comparison();
             let figures = figures_of(report);
             let width = PANEL_WIDTH / figures.len() as f64;
             for figure in figures {
                 let column = Column { left, width, sides: &sides };
-                self.add_bars(&column, report, figure, marks_best && is_quiet);
+                self.add_bars(&column, report, figure, is_quiet);
                 left += width;
             }
         }
@@ -397,26 +371,25 @@ mod tests {
     }
 
     #[test]
-    fn half_disturbed_run_has_a_winner_and_the_count() {
-        let picture = Picture::of(&[report(6)]);
-        assert!(picture.body.contains(BEST));
-        assert!(picture.body.contains(">6 of 12 measurements were disturbed.<"));
+    fn chart_and_report_both_tolerate_disturbances_in_a_fifth_of_the_measurements() {
+        for (disturbed, is_tolerated) in [(2, true), (3, false)] {
+            let report = report(disturbed);
+            assert_eq!(report.page().contains(r#"class="banner bad""#), !is_tolerated);
+
+            let chart = Picture::of(&[report]).body;
+            assert_eq!(chart.contains(BEST), is_tolerated);
+            assert_eq!(chart.contains("cannot be compared"), !is_tolerated);
+            assert!(chart.contains(&format!(">{disturbed} of 12 measurements were disturbed.<")));
+        }
     }
 
     #[test]
-    fn mostly_disturbed_run_begins_with_a_warning_and_has_no_winner() {
-        let picture = Picture::of(&[report(12), report(1)]);
-        assert!(!picture.body.contains(BEST));
-        assert!(picture.body.lines().next().unwrap().contains("13 of 24 measurements"));
-        assert!(picture.body.contains("cannot be compared"));
-        assert_eq!(picture.warnings.len(), 1);
-    }
-
-    #[test]
-    fn mostly_disturbed_load_has_no_winner_beside_a_quiet_load() {
-        let picture = Picture::of(&[report(7), report(0)]);
+    fn disturbed_load_has_no_winner_beside_a_quiet_load() {
+        let picture = Picture::of(&[report(7), report(1)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
-        assert!(picture.warnings[1].contains("7 of 12 measurements"));
+        assert!(picture.body.lines().next().unwrap().contains("8 of 24 measurements"));
+        assert_eq!(picture.warnings.len(), 2);
+        assert!(picture.warnings[1].contains("7 of 12 disturbed"));
     }
 
     #[test]

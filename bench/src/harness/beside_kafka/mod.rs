@@ -121,6 +121,24 @@ struct Report {
     sides: Vec<SideResult>,
 }
 
+/// Counts the measurements that the machine disturbed.
+struct Disturbances {
+    disturbed: usize,
+    all: usize,
+}
+
+impl Disturbances {
+    fn of<'a>(sides: impl IntoIterator<Item = &'a SideResult>) -> Self {
+        let rounds: Vec<_> = sides.into_iter().flat_map(|side| &side.rounds).collect();
+        let disturbed = rounds.iter().filter(|round| round.is_disturbed).count();
+        Self { disturbed, all: rounds.len() }
+    }
+
+    fn prevent_comparison(&self) -> bool {
+        compare::are_too_many(self.disturbed, self.all)
+    }
+}
+
 /// Returns whether all messages were verified on all sides.
 pub fn run(arguments: &Arguments) -> Result<bool> {
     Kind::Kafka.check()?;
@@ -157,9 +175,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     }
     let host = Host::look(sides[0].session.folder());
     let sides: Vec<_> = sides.into_iter().map(|side| side.result).collect();
-    let rounds = || sides.iter().flat_map(|side| &side.rounds);
-    let quiet =
-        compare::quiet(rounds().filter(|round| round.is_disturbed).count(), rounds().count());
+    let Disturbances { disturbed, all } = Disturbances::of(&sides);
+    let quiet = compare::quiet(disturbed, all);
     let report = Report { scenario, began_unix_seconds, host, quiet, sides };
     let out = arguments.out.clone().unwrap_or_else(|| results_folder("beside-kafka"));
     folder::write_report(&out, RESULT_FILE, &report, &report.page())?;
@@ -270,6 +287,10 @@ impl Report {
         self.sides.iter().all(|side| side.is_verified)
     }
 
+    fn disturbances(&self) -> Disturbances {
+        Disturbances::of(&self.sides)
+    }
+
     fn time_name(&self) -> &'static str {
         if self.scenario.schedule.is_open() { "response time" } else { "service time" }
     }
@@ -353,7 +374,7 @@ impl Report {
 
     fn page(&self) -> String {
         let title = format!("{}, beside Kafka", self.scenario.title);
-        let mut body = page::banner(&self.quiet, self.quiet.starts_with("DISTURBED"));
+        let mut body = page::banner(&self.quiet, self.disturbances().prevent_comparison());
         body += &format!(
             "<h1>{}</h1>\n<p>{}</p>\n",
             page::escape(&title),
