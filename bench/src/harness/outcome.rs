@@ -16,7 +16,7 @@ use super::run::{CatchUp, Measured, Resources};
 use super::scenario::{Fault, Scenario};
 use super::target::{Origin, Session};
 use crate::latency::{Latencies, Quantiles, show};
-use crate::report::with_two_digits;
+use crate::report::{thousands, with_two_digits};
 use crate::schedule::Plan;
 
 /// Version of the file. Other versions are refused.
@@ -235,7 +235,7 @@ impl Outcome {
         })
     }
 
-    /// Whether every message was verified, and every reader was complete.
+    /// Whether every message was verified, at least half were acknowledged, and every reader was complete.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean
     }
@@ -346,9 +346,9 @@ fn checked(measured: &Measured) -> Checked {
             ));
         }
     }
-    if counts.acknowledged == 0 {
+    if let Some(anomaly) = too_few_acknowledged(counts.acknowledged, counts.sent) {
         found += 1;
-        anomalies.push("nothing was acknowledged, so nothing was verified".into());
+        anomalies.push(anomaly);
     }
     Checked {
         is_clean: found == 0,
@@ -360,6 +360,23 @@ fn checked(measured: &Measured) -> Checked {
         anomalies_found: found,
         anomalies,
     }
+}
+
+/// Describes a run in which most sent messages failed. Messages that an overloaded run never sent do not count.
+///
+/// This counts acknowledgments, because the drivers of other protocols report a refusal as an unknown outcome.
+fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
+    if acknowledged == 0 {
+        return Some("nothing was acknowledged, so nothing was verified".into());
+    }
+
+    (acknowledged * 2 < sent).then(|| {
+        format!(
+            "most messages were refused or got no answer: only {} of {} sent were acknowledged",
+            thousands(acknowledged as f64),
+            thousands(sent as f64)
+        )
+    })
 }
 
 fn intervals(measured: &Measured, is_open: bool) -> Vec<Interval> {
@@ -521,6 +538,13 @@ mod tests {
         for report in [text::render(&outcome), html] {
             assert!(report.contains("No message after the warm-up"), "{report}");
         }
+    }
+
+    #[test]
+    fn run_needs_acknowledgments_for_half_of_its_messages() {
+        assert_eq!(too_few_acknowledged(500, 1_000), None);
+        assert!(too_few_acknowledged(499, 1_000).unwrap().contains("only 499 of 1,000 sent"));
+        assert!(too_few_acknowledged(0, 0).unwrap().contains("nothing was acknowledged"));
     }
 
     #[test]
