@@ -7,6 +7,16 @@ use crate::host::{Device, Host};
 use crate::layout::Layout;
 use crate::{files, text};
 
+/// A drop-in can only replace the whole command of a service. The operator may have changed that command, and its
+/// program's path depends on the installation, so `layout.conf` leaves it alone.
+const BROKER_STEP: &str = "\
+These files do not pass the layout to the broker. Run `systemctl edit corelogd`, and enter:
+  [Service]
+  ExecStart=
+  ExecStart=/usr/bin/corelogd --config /etc/corelog/corelogd.toml --layout /etc/corelog/layout.toml
+If `systemctl cat corelogd` shows another path or other options, keep those and add --layout.
+Then run `systemctl restart corelogd`.";
+
 pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) -> Result<()> {
     let program =
         std::env::current_exe().map_err(Error::file("find", Path::new("corelog-tune")))?;
@@ -32,7 +42,7 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
         "\nThe service runs {} as root: make sure that only root can replace that file.\nThe \
          limits in layout.conf replace those of corelogd.service.\nTo install:\n  cp -r {}/. \
          /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart \
-         corelog-tune\nThen start corelogd with --layout /etc/corelog/layout.toml.",
+         corelog-tune\n\n{BROKER_STEP}",
         program.display(),
         text::shell_word(&folder.to_string_lossy())
     ));

@@ -131,6 +131,17 @@ fn layout_cannot_reach_other_settings() {
 }
 
 #[test]
+fn persist_prints_the_command_of_the_packaged_service_with_the_layout() {
+    let unit = include_str!("../../../../broker/deploy/corelogd.service");
+    let command = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
+    let packaged = command.replace("/usr/local/", "/usr/");
+
+    let printed = Folder::unpacked("laptop").run("apply latency.toml --root root --persist etc");
+    let expected = format!("ExecStart=\n  {packaged} --layout /etc/corelog/layout.toml\n");
+    assert_contains(&printed, &expected);
+}
+
+#[test]
 fn persist_writes_files_for_systemd_sysctl_and_udev() {
     let folder = Folder::unpacked("laptop");
     folder.run("apply latency.toml --root root --persist etc");
