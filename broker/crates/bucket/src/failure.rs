@@ -70,8 +70,8 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    use object_store::ObjectStoreExt;
     use object_store::aws::AmazonS3Builder;
+    use object_store::{ClientOptions, ObjectStoreExt};
 
     use super::*;
 
@@ -86,9 +86,11 @@ mod tests {
                 .unwrap();
         });
 
+        // By default the client demands the host's certificate authorities, even without TLS.
+        let options = ClientOptions::new().with_allow_http(true).with_no_system_certificates(true);
         let store = AmazonS3Builder::new()
             .with_endpoint(endpoint)
-            .with_allow_http(true)
+            .with_client_options(options)
             .with_bucket_name("company")
             .with_skip_signature(true)
             .build()
