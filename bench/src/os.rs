@@ -64,7 +64,7 @@ pub fn demand_open_files(wanted: u64) -> Result<()> {
     ensure!(
         process::setrlimit(Resource::Nofile, raised).is_ok(),
         "{wanted} descriptors are needed, and the host allows {}: raise the limit (ulimit -Hn), or ask for \
-         fewer connections (--idle, --slow)",
+         fewer connections",
         maximum.unwrap_or(u64::MAX)
     );
     Ok(())

@@ -65,6 +65,11 @@ pub enum Load {
 }
 
 impl Load {
+    /// Limit of open files for this load. It is generous, since the broker inherits it and gives the load only a share.
+    pub fn open_files(self) -> u64 {
+        20 * self.clients() as u64
+    }
+
     fn clients(self) -> i32 {
         match self {
             Self::Bulk | Self::Patterns => 8,

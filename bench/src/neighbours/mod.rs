@@ -69,10 +69,12 @@ const STEP_NANOS_MAX: u64 = 5_000_000;
 /// Time after the victim's last record during which the broker still holds bulk producers back.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
+/// Limit of open files for a run with only small loads.
+const OPEN_FILES_MIN: u64 = 1_000;
+
 /// Returns whether every bound is met.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     println!("{}", conditions::machine());
-    os::demand_open_files(4_000)?;
     let watch = Watch::start();
     let length = Duration::from_secs(arguments.seconds.into());
     let mut chosen = arguments.loads.clone();
@@ -80,6 +82,10 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         chosen.extend(Load::value_variants());
         chosen.retain(|load| *load != Load::BucketReaders || arguments.kafka.is_none());
     }
+
+    // The loads run one after another, so the largest one decides.
+    let open_files = chosen.iter().map(|load| load.open_files()).fold(OPEN_FILES_MIN, u64::max);
+    os::demand_open_files(open_files)?;
 
     let mut target = Target::start(arguments, folder)?;
     let loads = Loads::prepare(&mut target, arguments, &chosen)?;
