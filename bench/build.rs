@@ -1,5 +1,6 @@
 //! Tells the bench which commit it was built from: a figure travels with it.
 
+use std::path::Path;
 use std::process::Command;
 
 fn main() {
@@ -11,7 +12,10 @@ fn main() {
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
     println!("cargo::rustc-env=CORELOG_COMMIT={}", commit.unwrap_or_else(|| "unknown".into()));
     for name in ["HEAD", "logs/HEAD"] {
-        if let Some(path) = git(&["rev-parse", "--git-path", name]) {
+        // A repository may have no log. For a missing file, cargo would compile the bench again in every build.
+        if let Some(path) = git(&["rev-parse", "--git-path", name])
+            && Path::new(&path).exists()
+        {
             println!("cargo::rerun-if-changed={path}");
         }
     }
