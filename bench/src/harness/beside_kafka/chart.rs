@@ -39,8 +39,6 @@ const ROW_GAP: u32 = 10;
 
 /// Characters of a line of the notes.
 const NOTE_LENGTH_MAX: usize = 120;
-/// Characters of a line of the warnings, which are bold.
-const WARNING_LENGTH_MAX: usize = 100;
 /// Characters of a line of a panel's title.
 const TITLE_LENGTH_MAX: usize = 39;
 
@@ -136,12 +134,18 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         reports.iter().all(|report| report.host.describe() == machine),
         "the results are from different machines: draw a chart for each"
     );
-    let picture = Picture::of(&reports);
-    let warnings = picture.warnings.clone();
-    std::fs::write(&arguments.out, picture.finish())
+    std::fs::write(&arguments.out, Picture::of(&reports).finish())
         .with_context(|| arguments.out.display().to_string())?;
+
     println!("{}", arguments.out.display());
-    warnings.iter().for_each(|warning| println!("{warning}"));
+    if let Some(warning) = overall_warning(&reports) {
+        println!("{warning}");
+    }
+    for report in &reports {
+        if let Some(warning) = panel_warning(report) {
+            println!("{}: {warning}", report.scenario.title);
+        }
+    }
     Ok(())
 }
 
@@ -154,49 +158,45 @@ fn read(folder: &Path) -> Result<Report> {
     Ok(report)
 }
 
+/// The red note of a load whose figures cannot be compared.
+///
+/// Sides are compared only within a load, so each load is judged alone, as in its report.
+fn panel_warning(report: &Report) -> Option<String> {
+    let counts = report.disturbances();
+    counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.disturbed, counts.all))
+}
+
+/// The red line that counts the disturbed measurements of all loads, and explains the panels' notes.
+fn overall_warning(reports: &[Report]) -> Option<String> {
+    let sides = reports.iter().flat_map(|report| &report.sides);
+    let Disturbances { disturbed, all } = Disturbances::of(sides);
+    if disturbed == 0 {
+        return None;
+    }
+
+    let mut warning = format!("{disturbed} of {all} measurements were disturbed.");
+    if reports.iter().any(|report| report.disturbances().prevent_comparison()) {
+        warning.push_str(" The figures of a load marked as disturbed cannot be compared.");
+    }
+    Some(warning)
+}
+
 #[derive(Default)]
 struct Picture {
     body: String,
     /// Baseline of the last line.
     y: u32,
-    /// The warnings in the picture, which the command prints too.
-    warnings: Vec<String>,
 }
 
 impl Picture {
     fn of(reports: &[Report]) -> Self {
         let mut picture = Self::default();
-        let sides = reports.iter().flat_map(|report| &report.sides);
-        let Disturbances { disturbed, all } = Disturbances::of(sides);
-        if disturbed > 0 {
-            picture.add_warning(format!("{disturbed} of {all} measurements were disturbed."));
-        }
-
-        // Sides are compared only within a load, so each load is judged alone, as in its report.
-        for report in reports {
-            let own = report.disturbances();
-            if own.prevent_comparison() {
-                picture.add_warning(format!(
-                    "{}: {} of {} disturbed, so the figures cannot be compared.",
-                    report.scenario.title, own.disturbed, own.all
-                ));
-            }
-        }
-
         for row in reports.chunks(PANELS_PER_ROW) {
             picture.add_titles(row);
             picture.add_panels(row);
         }
         picture.add_notes(reports);
         picture
-    }
-
-    fn add_warning(&mut self, warning: String) {
-        self.y += ROW_GAP;
-        for line in textwrap::wrap(&warning, WARNING_LENGTH_MAX) {
-            self.add_line("warning", &line);
-        }
-        self.warnings.push(warning);
     }
 
     fn add_line(&mut self, class: &str, text: &str) {
@@ -209,13 +209,20 @@ impl Picture {
         _ = writeln!(self.body, r#"<text x="{x:.0}" y="{y}" class="{class}">{text}</text>"#);
     }
 
+    /// A warning has its own line below the title, since a title may fill the panel's width.
     fn add_titles(&mut self, row: &[Report]) {
         let top = self.y + ROW_GAP;
         for (index, report) in row.iter().enumerate() {
+            let left = PANELS_LEFT + index as f64 * PANEL_WIDTH;
             let mut y = top;
             for line in textwrap::wrap(&report.scenario.title, TITLE_LENGTH_MAX) {
                 y += LINE_HEIGHT;
-                self.add_text(PANELS_LEFT + index as f64 * PANEL_WIDTH, y, "load", &line);
+                self.add_text(left, y, "load", &line);
+            }
+
+            if let Some(warning) = panel_warning(report) {
+                y += LINE_HEIGHT;
+                self.add_text(left, y, "warning", &warning);
             }
             self.y = self.y.max(y);
         }
@@ -323,7 +330,11 @@ impl Picture {
             "{kind}: {} x {}, {:.0} GiB, Linux {}, {}.",
             host.cores, host.processor, host.memory_gib, kernel, host.file_system
         ));
+
         self.y += ROW_GAP;
+        if let Some(warning) = overall_warning(reports) {
+            self.add_line("warning", &warning);
+        }
         for line in notes.iter().flat_map(|note| textwrap::wrap(note, NOTE_LENGTH_MAX)) {
             self.add_line("soft", &line);
         }
@@ -363,6 +374,13 @@ mod tests {
         report
     }
 
+    /// The coordinate `axis` of the first element with this text.
+    fn coordinate(picture: &Picture, axis: char, text: &str) -> u32 {
+        let line = picture.body.lines().find(|line| line.contains(text)).unwrap();
+        let (_, rest) = line.split_once(&format!(" {axis}=")).unwrap();
+        rest.split('"').nth(1).unwrap().parse().unwrap()
+    }
+
     #[test]
     fn quiet_run_has_a_winner_and_no_warning() {
         let picture = Picture::of(&[report(0)]);
@@ -379,7 +397,8 @@ mod tests {
             let chart = Picture::of(&[report]).body;
             assert_eq!(chart.contains(BEST), is_tolerated);
             assert_eq!(chart.contains("cannot be compared"), !is_tolerated);
-            assert!(chart.contains(&format!(">{disturbed} of 12 measurements were disturbed.<")));
+            assert_eq!(chart.contains(&format!(">{disturbed} of 12 disturbed<")), !is_tolerated);
+            assert!(chart.contains(&format!(">{disturbed} of 12 measurements were disturbed.")));
         }
     }
 
@@ -387,9 +406,23 @@ mod tests {
     fn disturbed_load_has_no_winner_beside_a_quiet_load() {
         let picture = Picture::of(&[report(7), report(1)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
-        assert!(picture.body.lines().next().unwrap().contains("8 of 24 measurements"));
-        assert_eq!(picture.warnings.len(), 2);
-        assert!(picture.warnings[1].contains("7 of 12 disturbed"));
+        assert_eq!(picture.body.matches(r#"class="warning""#).count(), 2);
+        assert!(picture.body.contains(">7 of 12 disturbed<"));
+        assert!(picture.body.contains(">8 of 24 measurements"));
+    }
+
+    #[test]
+    fn warning_has_its_own_line_between_a_wrapped_title_and_the_figures() {
+        let mut disturbed = report(7);
+        disturbed.scenario.title = format!("{} wrapped", "a".repeat(TITLE_LENGTH_MAX));
+        let picture = Picture::of(&[report(0), disturbed]);
+
+        let left = |text: &str| coordinate(&picture, 'x', text);
+        let baseline = |text: &str| coordinate(&picture, 'y', text);
+        let warning = ">7 of 12 disturbed<";
+        assert_eq!(left(warning), left(">wrapped<"));
+        assert_eq!(baseline(warning), baseline(">wrapped<") + LINE_HEIGHT);
+        assert_eq!(baseline(RATE[0].name), baseline(warning) + LINE_HEIGHT);
     }
 
     #[test]
@@ -418,10 +451,7 @@ mod tests {
         partial.sides[2].rounds.iter_mut().for_each(|round| round.per_second = 7e6);
         let picture = Picture::of(&[report(0), partial]);
 
-        let baseline = |text: &str| {
-            let line = picture.body.lines().find(|line| line.contains(text)).unwrap();
-            line.split(' ').find(|word| word.starts_with("y=")).unwrap().to_owned()
-        };
+        let baseline = |text: &str| coordinate(&picture, 'y', text);
         assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka, as configured<"));
     }
 
