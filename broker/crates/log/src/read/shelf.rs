@@ -31,6 +31,9 @@ struct Load {
     sequence: u64,
     /// Sorted by partition.
     items: Vec<Item>,
+    /// The partition of each item. A fetch searches the loads for each of its partitions, and the items are too large
+    /// to stay in the processor's cache.
+    partitions: Vec<PartitionId>,
     output: Output,
     /// Number of items with batches that no fetch has taken.
     unserved_count: usize,
@@ -56,7 +59,7 @@ pub struct Stock {
 
 impl Load {
     fn index_of(&self, partition: PartitionId) -> Option<usize> {
-        self.items.binary_search_by_key(&partition, |item| item.batches.want.partition).ok()
+        self.partitions.binary_search(&partition).ok()
     }
 
     /// Index of the item that has the batch with this offset, or says that the gather has not found it.
@@ -82,10 +85,12 @@ impl Shelf {
         is_asked_for: bool,
     ) {
         let unserved_count = found.iter().filter(|batches| batches.bytes > 0).count();
+        let partitions = found.iter().map(|batches| batches.want.partition).collect();
         let items = found.into_iter().map(|batches| Item { batches, served_bytes: 0 }).collect();
         self.loads.push(Load {
             sequence,
             items,
+            partitions,
             output,
             unserved_count,
             is_asked_for,
