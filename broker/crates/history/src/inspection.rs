@@ -67,9 +67,11 @@ pub struct Controls {
 pub struct Inspection {
     pub bucket: Bucket,
     pub generation: u64,
+    /// The broker's clock at the beginning of the inspection.
+    pub now: Wall,
     /// A point expires when it is older than this, and has at least `successors_min` successors. So neither a clock that
     /// jumps nor a burst of points lets the points expire early.
-    pub expired_before: Wall,
+    pub points_kept_ms: u64,
     pub successors_min: usize,
     /// Checks all kept points, and reads all their objects. Otherwise it looks up those of the oldest and the newest one,
     /// or of all if there are [suspects](Controls::suspects).
@@ -115,7 +117,8 @@ pub async fn find_defects(
     let inspection = Inspection {
         bucket: bucket.clone(),
         generation: point.id.generation,
-        expired_before: Wall(i64::MIN),
+        now: point.time,
+        points_kept_ms: u64::MAX,
         successors_min: usize::MAX,
         is_thorough: false,
         accepted: BTreeSet::new(),
@@ -200,12 +203,17 @@ impl Inspection {
         let successors_min =
             if is_planted(Bug::PointsExpireByClock) { 1 } else { self.successors_min.max(1) };
 
+        // The points have their times from the bucket's clock. A broker whose clock is behind must not keep them longer,
+        // since erasures wait for them.
+        let now = points.last().map_or(self.now, |newest| newest.written_at.max(self.now));
+        let expired_before = Wall(now.0.saturating_sub_unsigned(self.points_kept_ms));
+
         let candidates = &points[..points.len().saturating_sub(successors_min)];
         // A point that has arrived after its successor may have come after the sweep of its objects too.
         let with_successors = candidates.iter().zip(points.iter().skip(1));
         with_successors
             .take_while(|(point, next)| {
-                point.written_at < self.expired_before || point.written_at > next.written_at
+                point.written_at < expired_before || point.written_at > next.written_at
             })
             .count()
     }

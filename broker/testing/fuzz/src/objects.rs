@@ -73,15 +73,15 @@ pub fn run(input: &[u8]) {
     _ = restore_files(&bucket, &request(*now));
     bucket.run(*now, async |link| {
         _ = claim::newest(&link).await;
-        let (expired_before, accepted, controls) = (*now, BTreeSet::new(), Rc::default());
         let inspection = Inspection {
             bucket: link.clone(),
             generation: 1,
-            expired_before,
+            now: *now,
+            points_kept_ms: 0,
             successors_min: 1,
             is_thorough: true,
-            accepted,
-            controls,
+            accepted: BTreeSet::new(),
+            controls: Rc::default(),
         };
         _ = inspection.run().await;
 

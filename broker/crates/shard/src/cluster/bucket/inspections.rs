@@ -220,9 +220,8 @@ fn inspection(run: &Run<'_, '_>, controls: &Rc<Controls>) -> Inspection {
     Inspection {
         bucket: run.bucket(),
         generation: record.generation,
-        expired_before: Wall(
-            run.cx.now.wall.0.saturating_sub_unsigned(record.settings.points_kept_ms),
-        ),
+        now: run.cx.now.wall,
+        points_kept_ms: record.settings.points_kept_ms,
         successors_min: record.settings.point_count() as usize,
         is_thorough: false,
         accepted: record.inspections.accepted.iter().copied().collect(),

@@ -129,6 +129,20 @@ pub fn jump_of_the_clock_expires_no_point() {
 }
 
 #[test]
+fn old_point_expires_although_the_clock_is_behind_that_of_the_bucket() {
+    let mut scene = Scene::with_bucket();
+    let newest = scene.checkpoint();
+    assert_eq!(scene.bucket().names("points/").len(), 2);
+
+    // A jump by a whole interval would cause a new point, to which the scene's bucket gives the broker's time.
+    for member in &mut scene.cluster.brokers {
+        member.world.now.wall.0 -= HOUR_MS as i64 / 2;
+    }
+    scene.verify();
+    assert_eq!(scene.bucket().names("points/"), [newest.name().into_boxed_str()]);
+}
+
+#[test]
 pub fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
     let (mut scene, partition) = evicted();
     let point = scene.checkpoint();
