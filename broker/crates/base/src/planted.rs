@@ -42,7 +42,7 @@ pub enum Bug {
     KafkaAppendsBehindRefusedBatch,
     /// A Kafka producer's batch behind a refused one is told that it is out of order.
     KafkaReportsGapBehindRefusedBatch,
-    /// Every Kafka client gets the epochs of the metadata. A lone broker has 0 there, while its batches have higher ones.
+    /// Every Kafka client gets the epochs of the metadata. A lone broker has 0 there, while its batches and committed offsets have higher ones.
     KafkaEpochOfLoneBroker,
     /// A fetch session overlooks the change of a partition, and never reads it again.
     SessionMissesPartition,

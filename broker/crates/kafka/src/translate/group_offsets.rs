@@ -10,6 +10,7 @@ use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
 use corelog_api::{Refusal, Reply};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::Topic;
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
@@ -367,7 +368,7 @@ async fn fetch_topics(
         let error = found.err().filter(|error| *error != KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
         topics.push(answer_topic(&topic, |index| {
             match found.and_then(|found| find_partition(found, index)) {
-                Ok(partition) => reader.answer(partition, index),
+                Ok(partition) => reader.answer(view, partition, index),
                 Err(_) => without_offset(index, error.unwrap_or_default()),
             }
         }));
@@ -401,14 +402,34 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    fn answer(&self, partition: PartitionId, index: i32) -> OffsetFetchResponsePartitions {
+    fn answer(
+        &self,
+        view: &View,
+        partition: PartitionId,
+        index: i32,
+    ) -> OffsetFetchResponsePartitions {
         match self.offsets.get(&partition) {
             _ if self.unstable.as_ref().is_some_and(|all| all.contains(&partition)) => {
                 without_offset(index, KafkaError::UNSTABLE_OFFSET_COMMIT)
             }
-            Some(offset) => with_offset(index, offset),
+            Some(offset) => with_offset(index, offset, self.leader_epoch(view, offset)),
             None => without_offset(index, KafkaError::NONE),
         }
+    }
+
+    /// The leader epoch of a committed offset, unless it is above the epoch that Metadata tells this client.
+    ///
+    /// The client may ignore the partition's leader until Metadata reaches the committed epoch, which may never happen.
+    /// In a lane with one copy, for example, each start raises only the epoch of the batches.
+    fn leader_epoch(&self, view: &View, committed: &CommittedOffset) -> Option<i32> {
+        // A stored 0 means unknown.
+        let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0)?;
+
+        let topic = view.state().topic_of(committed.partition)?;
+        let lane = topic.assignment(committed.partition)?.lane;
+        let reported = self.broker.client_family().leader_epoch(view, lane);
+        let is_ahead = reported != NO_LEADER_EPOCH && epoch > reported;
+        (!is_ahead || is_planted(Bug::KafkaEpochOfLoneBroker)).then_some(epoch)
     }
 
     /// Reads all pages for these partitions, which ascend. `None`: for all of the group's.
@@ -495,7 +516,7 @@ fn answer_all(
             topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
             partitions: Vec::new(),
         });
-        answer.partitions.push(reader.answer(*id, index.cast_signed()));
+        answer.partitions.push(reader.answer(view, *id, index.cast_signed()));
     }
     topics.into_values().collect()
 }
@@ -511,9 +532,11 @@ fn answer_topic(
     }
 }
 
-fn with_offset(partition_index: i32, committed: &CommittedOffset) -> OffsetFetchResponsePartitions {
-    // A stored 0 means unknown.
-    let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0);
+fn with_offset(
+    partition_index: i32,
+    committed: &CommittedOffset,
+    epoch: Option<i32>,
+) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),

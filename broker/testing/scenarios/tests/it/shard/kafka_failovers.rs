@@ -111,6 +111,39 @@ fn only_clients_that_need_leader_epochs_get_them() {
 }
 
 #[test]
+fn committed_leader_epoch_above_that_of_the_metadata_is_returned_as_unknown() {
+    let mut cluster = begun();
+    let coordinator = coordinator(&mut cluster);
+    let metadata = call(&mut cluster, 0, FRANZ_GO, 13, &all_topics()).expect("a response");
+    let current = metadata.topics[0].partitions[0].leader_epoch;
+
+    let mut commit_and_fetch = |software, committed_leader_epoch| {
+        let partition = OffsetCommitRequestPartition {
+            committed_offset: 7,
+            committed_leader_epoch,
+            ..Default::default()
+        };
+        let topic = OffsetCommitRequestTopic {
+            name: "t".into(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let commit =
+            OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
+        call(&mut cluster, coordinator, software, 7, &commit).expect("a response");
+
+        let fetch = OffsetFetchRequest { group_id: "g".into(), topics: None, ..Default::default() };
+        let response = call(&mut cluster, coordinator, software, 7, &fetch).expect("a response");
+        let answer = &response.topics[0].partitions[0];
+        (answer.committed_offset, answer.committed_leader_epoch)
+    };
+    assert_eq!(commit_and_fetch(FRANZ_GO, current), (7, current));
+    assert_eq!(commit_and_fetch(FRANZ_GO, current + 1), (7, -1));
+    // Metadata tells Java no epoch.
+    assert_eq!(commit_and_fetch(JAVA, current + 1), (7, current + 1));
+}
+
+#[test]
 fn follower_that_is_far_behind_is_not_in_sync_and_not_offline() {
     let mut cluster = begun();
     let lane = cluster.shard(0).view().topic("t").unwrap().assignments[0].lane;
