@@ -4,7 +4,7 @@
 
 use corelog_base::planted::Bug;
 use corelog_sim::stories;
-use corelog_sim::world::plan::{Plan, Theme, length_default};
+use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{run_seed, seeds_until_caught};
 
 /// Far from the seeds with which the binary starts.
@@ -53,26 +53,19 @@ fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses
 }
 
 /// Maximum number of seeds until a bug must be caught. `simulate --planted` prints how many it takes.
-const SEEDS_MAX: usize = 150;
+const SEEDS_MAX: u64 = 150;
 
-/// Searches all seeds, or those of the theme that has the occasion for the bug.
-fn expect_caught(bug: Bug, theme: Option<Theme>) {
-    let fits = |seed: &u64| {
-        let plan = Plan::draw(*seed, 1, length_default(1));
-        theme.is_none_or(|theme| plan.theme == theme)
-    };
-    let mut seeds = (1..).filter(fits).take(SEEDS_MAX);
-    let caught = seeds.find_map(|seed| Some((seed, seeds_until_caught(bug, 1, seed, 1)?.1)));
-    let (seed, violation) = caught.expect("no seed noticed");
-    println!("caught by seed {seed}: {violation}");
+fn expect_caught(bug: Bug) {
+    let (count, violation) = seeds_until_caught(bug, 1, 1, SEEDS_MAX).expect("no seed noticed");
+    println!("caught after {count} seeds: {violation}");
 }
 
 macro_rules! caught {
-    ($($test:ident: $bug:ident $(in $theme:ident)?,)*) => {
+    ($($test:ident: $bug:ident,)*) => {
         $(
             #[test]
             fn $test() {
-                expect_caught(Bug::$bug, None$(.or(Some(Theme::$theme)))?);
+                expect_caught(Bug::$bug);
             }
         )*
     };
@@ -105,7 +98,7 @@ caught! {
     padding_that_is_not_zeroed_is_caught: PaddingNotZeroed,
     a_directory_that_is_not_synced_is_caught: DirectoryNotSynced,
     an_offset_given_again_after_a_crash_is_caught: OffsetReusedAfterCrash,
-    corruption_that_is_truncated_is_caught: CorruptionTruncated in Medium,
+    corruption_that_is_truncated_is_caught: CorruptionTruncated,
     uncommitted_records_that_are_served_are_caught: UncommittedServed,
     a_write_error_that_is_ignored_is_caught: WriteErrorIgnored,
     acks_out_of_order_are_caught: AckOutOfOrder,
@@ -116,11 +109,11 @@ caught! {
     a_torn_tail_that_is_kept_is_caught: TornTailKept,
     a_long_poll_without_an_end_is_caught: LongPollForgotten,
     unreported_corrupt_range_is_caught: CorruptRangeNotReported,
-    a_memory_budget_that_is_ignored_is_caught: BudgetIgnored in Flood,
-    refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound in Flood,
+    a_memory_budget_that_is_ignored_is_caught: BudgetIgnored,
+    refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound,
     a_buffer_that_leaks_is_caught: SlotLeaked,
     a_file_that_stays_open_is_caught: StoppedLogKeepsFile,
-    a_refusal_that_is_dropped_is_caught: RefusalDropped in Flood,
+    a_refusal_that_is_dropped_is_caught: RefusalDropped,
     a_disk_that_stays_full_for_ever_is_caught: FullDiskNeverRetried,
-    duplicate_after_lost_producer_state_is_caught: ResentFirstBatchAccepted in Medium,
+    duplicate_after_lost_producer_state_is_caught: ResentFirstBatchAccepted,
 }

@@ -2,7 +2,7 @@
 
 use corelog_base::planted::{self, Bug};
 
-use super::plan::{Plan, length_default};
+use super::plan::{Plan, Theme, length_default};
 use super::{Outcome, World};
 use crate::trace::Violation;
 
@@ -49,18 +49,33 @@ pub fn run_seed(seed: u64, brokers: usize, bug: Bug, keep_lines: bool) -> Outcom
     run_plan(Plan::draw(seed, brokers, length_default(brokers)), bug, keep_lines)
 }
 
+/// The theme in which a single broker has the occasion for a bug, if other themes hardly have it.
+fn theme_for(bug: Bug) -> Option<Theme> {
+    match bug {
+        Bug::BudgetIgnored | Bug::AccountsShareOneBound | Bug::RefusalDropped => Some(Theme::Flood),
+        Bug::CorruptionTruncated | Bug::ResentFirstBatchAccepted => Some(Theme::Medium),
+        _ => None,
+    }
+}
+
 /// How many seeds from `first` on it takes until a planted bug is caught, at most `bound`.
+///
+/// If the bug needs one theme, the seeds of other themes neither run nor count.
 pub fn seeds_until_caught(
     bug: Bug,
     brokers: usize,
     first: u64,
     bound: u64,
 ) -> Option<(u64, Violation)> {
-    (0..bound).find_map(|count| {
-        let draw = if Bug::GROWTH.contains(&bug) { Plan::growth } else { Plan::draw };
-        let draw = if Bug::HEALING.contains(&bug) { Plan::healing } else { draw };
-        let draw = if Bug::EMPTY_DISKS.contains(&bug) { Plan::empty_disk } else { draw };
-        let plan = draw(first + count, brokers, length_default(brokers));
+    let draw = if Bug::GROWTH.contains(&bug) { Plan::growth } else { Plan::draw };
+    let draw = if Bug::HEALING.contains(&bug) { Plan::healing } else { draw };
+    let draw = if Bug::EMPTY_DISKS.contains(&bug) { Plan::empty_disk } else { draw };
+
+    let theme = theme_for(bug).filter(|_| brokers == 1);
+    let plans = (first..).map(|seed| draw(seed, brokers, length_default(brokers)));
+    let plans = plans.filter(|plan| theme.is_none_or(|theme| plan.theme == theme));
+
+    (1..=bound).zip(plans).find_map(|(count, plan)| {
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
@@ -73,6 +88,6 @@ pub fn seeds_until_caught(
         // A violation that the seed finds without the bug is no sign of it.
         let sign = outcome.violation?;
         let sound = run_plan(plan, Bug::None, false);
-        sound.violation.is_none().then_some((count + 1, sign))
+        sound.violation.is_none().then_some((count, sign))
     })
 }
