@@ -94,8 +94,8 @@ impl Node {
         Self { broker: broker.expect("an advertised host"), port: port as u16 }
     }
 
-    pub fn has_broker_of(self, other: Self) -> bool {
-        self.broker == other.broker
+    pub fn broker(self) -> usize {
+        self.broker
     }
 
     fn draw(cx: &mut Cx) -> Self {

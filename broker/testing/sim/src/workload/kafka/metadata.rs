@@ -9,6 +9,7 @@ use corelog_kafka::message::{MetadataRequest, MetadataRequestTopic};
 use super::MILLIS;
 use super::client::{Node, Reply};
 use crate::check::history::PartitionRef;
+use crate::cluster::number;
 use crate::trace::Violation;
 use crate::workload::{topic_name, topic_number};
 use crate::world::Cx;
@@ -70,14 +71,24 @@ impl Metadata {
 
     /// librdkafka's transactions hang if a coordinator's broker leaves the list. Only a removal or a long absence may cause that.
     fn check_no_broker_is_dropped(&self, cx: &mut Cx, before: &BTreeMap<i32, Node>) {
-        let is_listed = |node: &Node| self.nodes.values().any(|listed| listed.has_broker_of(*node));
-        if let Some(dropped) = before.values().find(|node| !is_listed(node))
+        let is_removed = |broker| cx.latest_metadata().is_removed(number(broker));
+        if let Some(dropped) = self.dropped_member(before, is_removed)
             && cx.now() < LISTED_WHILE_ABSENT
-            && cx.plan().joins.is_empty()
             && !cx.is_damaged()
         {
             cx.violated(Violation::new("Kafka error", format!("{dropped:?} has left the list")));
         }
+    }
+
+    /// Returns a node of `before` whose broker is no longer listed, although it still belongs to the cluster.
+    fn dropped_member(
+        &self,
+        before: &BTreeMap<i32, Node>,
+        is_removed: impl Fn(usize) -> bool,
+    ) -> Option<Node> {
+        let is_listed = |broker| self.nodes.values().any(|listed| listed.broker() == broker);
+        let mut members = before.values().filter(|node| !is_removed(node.broker()));
+        members.find(|node| !is_listed(node.broker())).copied()
     }
 
     fn on_leader(&mut self, place: PartitionRef, node_id: i32, epoch: i32) {
@@ -149,4 +160,20 @@ pub fn is_retriable(error: KafkaError) -> bool {
             | KafkaError::KAFKA_STORAGE_ERROR
             | KafkaError::OFFSET_NOT_AVAILABLE
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_removed_broker_may_leave_the_list() {
+        let node = |broker: i32| (broker, Node::at(&format!("broker-{broker}"), 9092));
+        let before = BTreeMap::from([0, 1, 2].map(node));
+        let metadata = Metadata { nodes: BTreeMap::from([node(0)]), ..Metadata::default() };
+
+        assert_eq!(metadata.dropped_member(&before, |_| false), Some(before[&1]));
+        assert_eq!(metadata.dropped_member(&before, |broker| broker == 1), Some(before[&2]));
+        assert_eq!(metadata.dropped_member(&before, |broker| broker > 0), None);
+    }
 }
