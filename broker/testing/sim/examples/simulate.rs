@@ -10,7 +10,7 @@ use clap::Parser;
 use corelog_base::planted::Bug;
 use corelog_sim::counts::Counts;
 use corelog_sim::sweep::long;
-use corelog_sim::sweep::workloads::truncation;
+use corelog_sim::sweep::workloads::{retention, truncation};
 use corelog_sim::threads::share_out;
 use corelog_sim::world::month::{DAYS, Day};
 use corelog_sim::world::plan::{Plan, length_default};
@@ -485,12 +485,15 @@ fn planted(options: &Options) -> ExitCode {
         let mut counts = Vec::new();
         let mut example = String::new();
         for start in STARTS {
+            let sweep = |workload| {
+                long::lives_until_caught(bug, workload, start, bound)
+                    .map(|(count, sign)| (count, format!("sweep: {sign}")))
+            };
             let caught = match bug {
                 // The necessary truncation is too rare in a whole broker. The sweep produces nothing else.
-                Bug::SupersededResurrected => {
-                    long::lives_until_caught(bug, truncation, start, bound)
-                        .map(|(count, sign)| (count, format!("sweep: {sign}")))
-                }
+                Bug::SupersededResurrected => sweep(truncation),
+                // The crash must come between the removal and the next manifest. The sweep crashes after every step.
+                Bug::SegmentRemovedBeforeManifest => sweep(retention),
                 // These bugs need rare events too: an error before an accepted batch, or a late duplicate.
                 Bug::GapAccepted
                 | Bug::OldEpochAccepted

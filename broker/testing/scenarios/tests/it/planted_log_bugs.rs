@@ -64,5 +64,6 @@ found_by_the_sweep! {
     commit_header_with_too_high_durable_end_is_found: DurableEndTooHigh in appends,
     a_torn_tail_that_is_kept_is_found: TornTailKept in appends,
     log_starts_lost_in_recovery_are_found: LogStartForgotten in retention,
+    segment_that_is_removed_before_the_manifest_is_found: SegmentRemovedBeforeManifest in retention,
     a_full_disk_that_is_never_tried_again_is_found: FullDiskNeverRetried in full_disk,
 }
