@@ -11,7 +11,8 @@ from ..trial import needs
 
 # Most tests wait most of the time.
 TESTS_AT_ONCE = 8
-SECONDS_PER_TEST_MAX = 900
+# The runner enforces the limit of each test. The slow test 0174 allows itself 1500 s, which test.conf doubles.
+SECONDS_PER_TEST_MAX = 3000
 SCRIPTS = {"kafka-topics.sh": "TopicCommand", "kafka-configs.sh": "ConfigCommand", "kafka-acls.sh": "AclCommand"}
 
 
