@@ -19,7 +19,7 @@ fn forged_lease_of_many_offsets_is_not_decoded() {
     assert_eq!([1_000, 1_001, 1 << 60, 0].map(decodes), [true, false, false, false]);
 }
 
-/// With a limit of one delivery, a failover and a lost reply cost a job nothing.
+/// Neither a failover nor a lost reply counts as a delivery, so the jobs survive a limit of one.
 #[test]
 fn lease_and_its_answer_survive_failovers_and_a_lost_reply_does_not_count() {
     let mut rig = Rig::new(QueueSettings { deliveries_max: 1, ..QueueSettings::default() });

@@ -135,7 +135,7 @@ fn send_random_records(rig: &mut Rig, model: &mut Model, random: &mut Random) {
 
 /// Leases a record, and compares it with the model's choice. Returns its offset and lease.
 fn lease_like_model(rig: &mut Rig, model: &mut Model, step: &str) -> Option<(u64, u64)> {
-    // The record of a starved key is available only after its read, and others do not wait for that.
+    // The record of a starved key is available only after its read. Records of other keys do not wait for that read.
     if model.settings.order_by_key {
         while rig.step() {}
     }

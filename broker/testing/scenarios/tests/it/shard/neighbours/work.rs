@@ -54,7 +54,7 @@ fn costly_batch() -> Vec<u8> {
     costly_batch_with(&[])
 }
 
-/// As [`costly_batch`], with the names and values of further headers.
+/// Builds a [`costly_batch`] whose record also has these headers, each as name and value.
 fn costly_batch_with(headers: &[[&str; 2]]) -> Vec<u8> {
     let mut record = vec![0, 0, 0, 1, 1];
     put_varint(&mut record, 2 * (250_000 + headers.len() as u64));
