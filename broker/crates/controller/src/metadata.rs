@@ -1,7 +1,10 @@
 //! The metadata state of this broker, and the views that its shards get of it.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use corelog_base::limits::CLUSTER_VERSION;
-use corelog_protocol::ids::{BrokerId, TopicId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, TopicId};
 
 use super::command::Command;
 use super::raft::{LogReplay, Payload, Recovered};
@@ -23,6 +26,8 @@ pub struct Metadata {
     published_version: u64,
     /// See [`View::may_have_stale_placement`].
     placement_version_min: u64,
+    /// See [`View::last_epoch_led_elsewhere`].
+    led_elsewhere: Arc<BTreeMap<LaneId, Epoch>>,
 }
 
 impl Metadata {
@@ -36,6 +41,7 @@ impl Metadata {
             changed_topics: Vec::new(),
             published_version: 0,
             placement_version_min: 0,
+            led_elsewhere: Arc::default(),
         }
     }
 
@@ -115,6 +121,14 @@ impl Metadata {
         if let Outcome::Done(topic) = outcome {
             self.changed_topics.push(topic);
         }
+
+        // The state decides, since it may have refused the appointment.
+        if let Command::LaneLeader { lane, .. } = command
+            && let Some(lane) = self.state.lane(lane)
+            && lane.leader_id().is_some_and(|leader| leader != self.me)
+        {
+            Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
+        }
         Some(outcome)
     }
 
@@ -124,6 +138,14 @@ impl Metadata {
             self.is_failed = true;
             return false;
         };
+
+        // An image does not name the leaders of the skipped epochs, so these count as led elsewhere.
+        for lane in state.lanes() {
+            if self.state.lane(lane.id).is_some_and(|before| before.epoch != lane.epoch) {
+                Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
+            }
+        }
+
         self.state = state;
         self.has_changed = true;
         // The changed topics are unknown, so the next view follows no earlier one.
@@ -148,7 +170,8 @@ impl Metadata {
             (true, _) => View::removed(self.me, state),
             (false, true) => View::incomplete(self.me, state),
             (false, false) => View::new(self.me, state, previous, changed)
-                .with_placement_version_min(self.placement_version_min),
+                .with_placement_version_min(self.placement_version_min)
+                .with_led_elsewhere(Arc::clone(&self.led_elsewhere)),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! The read-only copy of the metadata that every shard holds. Shard 0 makes a new view after each change and sends it
 //! to all shards. Nothing else changes a view.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::limits::{
     OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, RELAYED_GROUPS_VERSION,
     TRANSACTIONS_VERSION,
 };
-use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId, TopicId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
 
 use super::access::AccessTable;
 use super::broker::BrokerRecord;
@@ -31,6 +32,8 @@ pub struct View {
     single_broker: Option<BrokerRecord>,
     /// See [`Self::may_have_stale_placement`].
     placement_version_min: u64,
+    /// See [`Self::last_epoch_led_elsewhere`].
+    led_elsewhere: Arc<BTreeMap<LaneId, Epoch>>,
 }
 
 /// Lane, broker and shard that serve a partition.
@@ -73,6 +76,18 @@ impl View {
     /// Raft keeps the commands across a restart, but not the knowledge that the last ones are committed.
     pub fn may_have_stale_placement(&self) -> bool {
         self.version() < self.placement_version_min
+    }
+
+    pub(crate) fn with_led_elsewhere(self, led_elsewhere: Arc<BTreeMap<LaneId, Epoch>>) -> Self {
+        Self { led_elsewhere, ..self }
+    }
+
+    /// The last epoch in which another broker may have led the lane. 0 if this process knows of none.
+    ///
+    /// Compare it between two views to learn whether the leadership was away. The lane's own epoch does not tell that: it
+    /// also grows under the same leader, for example in a reassignment.
+    pub fn last_epoch_led_elsewhere(&self, lane: LaneId) -> Epoch {
+        self.led_elsewhere.get(&lane).copied().unwrap_or(Epoch(0))
     }
 
     pub(crate) fn single_broker(&self) -> Option<&BrokerRecord> {
@@ -203,7 +218,6 @@ pub fn lane_shard(lane: LaneId, shards: u16) -> ShardId {
 #[cfg(test)]
 mod tests {
     use corelog_base::io::disk::DirectoryId;
-    use corelog_protocol::ids::Epoch;
 
     use super::*;
     use crate::boot::boot_command;

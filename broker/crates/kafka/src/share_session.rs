@@ -19,7 +19,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::{QueueFetch, QueueFetchReply, QueueReply, QueueSettings};
 
 use crate::KafkaError;
@@ -80,13 +80,13 @@ struct UsedPartition {
     is_empty: bool,
     /// The numbers of the fetches whose records the client will never answer, until the leader has learned them.
     lost: Range<u64>,
-    /// The leader epoch of the last fetch request.
-    leader_epoch: Option<i32>,
+    /// The last epoch in which another broker may have led the partition, as of the last fetch request.
+    led_elsewhere: Option<Epoch>,
 }
 
 impl Default for UsedPartition {
     fn default() -> Self {
-        Self { is_empty: false, lost: ALL_FETCHES, leader_epoch: None }
+        Self { is_empty: false, lost: ALL_FETCHES, led_elsewhere: None }
     }
 }
 
@@ -169,17 +169,18 @@ impl Session {
         &mut self.wanted
     }
 
-    /// Makes the session use these partitions with their leader epochs, and forget deleted ones.
+    /// Makes the session use these partitions, and forget deleted ones. Each comes with the last epoch in which another
+    /// broker may have led it.
     pub fn use_partitions(
         &mut self,
-        partitions: impl Iterator<Item = (PartitionId, i32)>,
+        partitions: impl Iterator<Item = (PartitionId, Epoch)>,
         metadata: &State,
     ) {
         let count_before = self.used.len();
         for (partition, epoch) in partitions {
             let used = self.used.entry(partition).or_default();
             // The leadership may have left and returned between two requests. The client may then have dropped its answers.
-            if used.leader_epoch.replace(epoch).is_some_and(|before| before != epoch) {
+            if used.led_elsewhere.replace(epoch).is_some_and(|before| before != epoch) {
                 used.lost = ALL_FETCHES;
             }
         }
@@ -255,7 +256,12 @@ impl Session {
     pub fn on_refused(&mut self, fetch: &QueueFetch, refusal: Refusal) {
         let used = self.used.entry(fetch.partition).or_default();
         used.is_empty = false;
-        if refusal.code == ErrorCode::NotLeader {
+
+        // Kafka's clients drop answers that fail during an election, so their records must return. A refused fetch without
+        // answers ends no lease: the same broker may lead the next epoch, and `use_partitions` notices if another one does.
+        let may_be_election = matches!(refusal.code, ErrorCode::NotLeader | ErrorCode::Recovering)
+            || !refusal.code.is_definite();
+        if may_be_election && !fetch.acks.is_empty() {
             used.lost = ALL_FETCHES;
         } else if !refusal.code.is_definite() {
             // Widening the range is safe: a successful fetch would have reported it, and emptied it.
@@ -266,5 +272,47 @@ impl Session {
 
     pub fn lease_ms(&self) -> u32 {
         self.lease_ms.unwrap_or(QueueSettings::default().lease_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::message::{AckAction, QueueAck};
+
+    use super::*;
+
+    /// Returns the fetches that a session reports as lost, after its second fetch was refused.
+    fn lost_after(code: ErrorCode, acks: &[QueueAck]) -> Range<u64> {
+        let now = Monotonic(0);
+        let mut session = Session::default();
+        let mut fetch = QueueFetch::default();
+        session.prepare(now, &mut fetch, true);
+        session.on_fetched(now, &fetch, &QueueFetchReply::default());
+
+        fetch.acks = acks.to_vec();
+        session.prepare(now, &mut fetch, true);
+        session.on_refused(&fetch, Refusal::new(code, "refused"));
+
+        session.prepare(now, &mut fetch, true);
+        fetch.lost_start..fetch.lost_end
+    }
+
+    #[test]
+    fn only_answers_that_fail_in_an_election_return_all_records() {
+        let acks = [QueueAck {
+            lease: 0,
+            first: Offset(0),
+            count: 1,
+            action: AckAction::Accept,
+            time_ms: 0,
+            reason: String::new(),
+        }];
+        for code in [ErrorCode::NotLeader, ErrorCode::Recovering, ErrorCode::OutcomeUnknown] {
+            assert_eq!(lost_after(code, &acks), ALL_FETCHES, "{code:?}");
+        }
+
+        assert_eq!(lost_after(ErrorCode::Overloaded, &acks), 0..0);
+        assert_eq!(lost_after(ErrorCode::NotLeader, &[]), 0..0);
+        assert_eq!(lost_after(ErrorCode::OutcomeUnknown, &[]), 2..3);
     }
 }

@@ -292,7 +292,7 @@ impl<'a> SessionRequest<'a> {
         }
         let view = self.broker.view();
         let epoch_of = |partition: &PartitionId| {
-            Some((*partition, view.kafka_leader_epoch(self.names.get(partition)?.1)))
+            Some((*partition, view.last_epoch_led_elsewhere(self.names.get(partition)?.1)))
         };
         self.session.lock().use_partitions(self.leasable.iter().filter_map(epoch_of), view.state());
     }

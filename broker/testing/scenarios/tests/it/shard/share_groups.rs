@@ -7,11 +7,12 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::*;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{
-    QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, TopicAlter, TopicChanges,
+    Operate, Operation, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, TopicAlter,
+    TopicChanges,
 };
-use corelog_sim::cluster::Cluster;
+use corelog_sim::cluster::{Cluster, number};
 use corelog_sim::kafka::batches_of;
 use corelog_sim::scene::{Client, batch, kafka_produce};
 
@@ -113,6 +114,24 @@ impl Scene {
         )
         .responses[0]
             .error_code
+    }
+
+    /// The lane of partition 0.
+    fn first_lane(&self) -> LaneId {
+        self.cluster.shard(0).view().topic("t").unwrap().assignments[0].lane
+    }
+
+    /// Carries out an operation that gives the lane of partition 0 a new epoch, with this leader.
+    fn begin_epoch(&mut self, operation: Operation, leader: usize) {
+        let lane = self.first_lane();
+        let before = self.cluster.shard(leader).view().lane(lane).unwrap().epoch;
+        let request = Operate { operation, check_only: false, timeout_ms: 3_000 };
+        self.cluster.ask(self.cluster.metadata_leader().unwrap(), &request);
+        self.cluster.pass(Nanos::from_secs(3));
+
+        let after = self.cluster.shard(leader).view().lane(lane).unwrap();
+        assert!(after.epoch > before, "{after:?}");
+        assert_eq!(after.leader_id(), Some(number(leader)));
     }
 
     fn from_earliest() -> Self {
@@ -352,6 +371,43 @@ fn only_the_death_of_a_member_counts_against_its_records() {
     scene.cluster.world(session.broker).hang_up(session.client);
     scene.cluster.pass(Nanos::from_secs(6));
     assert_eq!(scene.fetch(&mut other), all(2));
+}
+
+#[test]
+fn member_keeps_its_records_through_reassignments_under_the_same_leader() {
+    let mut scene = Scene::from_earliest();
+    let mut session = scene.session("a", 0);
+    assert_eq!(scene.fetch(&mut session).len(), 3);
+
+    // One fetch waits through the first reassignment. The member is silent during the second.
+    let waiting = scene.fetch_request(&mut session, 2_000);
+    scene.cluster.world(session.broker).kafka_ask(session.client, 1, 1, &waiting);
+    scene.cluster.pass(MOMENT);
+
+    let lane = scene.first_lane();
+    for count in [2, 3] {
+        let replicas = (0..count).map(|step| number((session.broker + step) % 3)).collect();
+        scene.begin_epoch(Operation::Replace { lane, replicas }, session.broker);
+    }
+    let world = scene.cluster.world(session.broker);
+    assert!(world.kafka_take::<ShareFetchRequest>(session.client, 1).is_some());
+
+    assert_eq!(scene.fetch(&mut session), []);
+    assert_eq!(scene.answer(&mut session, &[(0, ACCEPT), (1, ACCEPT), (2, ACCEPT)]), NONE);
+}
+
+#[test]
+fn records_return_uncounted_if_the_leadership_was_away_between_two_fetches() {
+    let mut scene = Scene::from_earliest();
+    let mut session = scene.session("a", 0);
+    assert_eq!(scene.fetch(&mut session).len(), 3);
+
+    let lane = scene.first_lane();
+    for leader in [(session.broker + 1) % 3, session.broker] {
+        scene.begin_epoch(Operation::Transfer { lane, to: number(leader) }, leader);
+    }
+
+    assert_eq!(scene.fetch(&mut session), [(0, 1), (1, 1), (2, 1)]);
 }
 
 #[test]
