@@ -589,6 +589,9 @@ impl Plan {
         let count = match theme {
             Theme::Power | Theme::Medium => 4 + random.below(6),
             Theme::Recycling => 2 + random.below(5),
+            // In floods with an odd seed, the broker refuses honest clients too: see `source_address`. Half of these
+            // have no fault, since a fault closes the connections before a missing refusal is noticed.
+            Theme::Flood if seed % 4 == 3 => 0,
             _ => 1 + random.below(6),
         };
         let mut faults = Faults { random, brokers: 1, theme, corrupted_broker: 0 };
