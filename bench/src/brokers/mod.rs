@@ -320,8 +320,9 @@ impl Brokers {
 
     /// Memory of the broker's process that is in RAM; 0 while it does not run.
     pub fn resident_bytes(&self, at: usize) -> u64 {
-        let path = self.process(at).map(|process| format!("/proc/{process}/smaps_rollup"));
-        path.map_or(0, |path| os::field_bytes(&path, "Rss"))
+        // Checks call this while they measure latency. `status` has a counter, whereas `smaps_rollup` walks all pages.
+        let path = self.process(at).map(|process| format!("/proc/{process}/status"));
+        path.map_or(0, |path| os::field_bytes(&path, "VmRSS"))
     }
 
     /// Sends SIGKILL, and waits until the process is gone.
