@@ -2,19 +2,24 @@
 //! and each broker has its own directory. They share the cores of one host, so their speed says nothing about a real
 //! cluster.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use corelog::Profile;
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
 use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, StartError, random_u128};
 use corelog_protocol::ids::ClusterId;
+use socket2::{Domain, Socket, Type};
 
 use crate::Broker;
 use crate::init::{self, KEY_FILE, PROFILE_FILE};
 
 /// Maximum number of brokers in a local cluster.
 pub const LOCAL_BROKERS_MAX: usize = 9;
+
+/// An address on loopback whose port the kernel chooses.
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Brokers 1, 2, 3, … on loopback. Each can be stopped and restarted.
 #[derive(Debug)]
@@ -27,6 +32,7 @@ pub struct LocalCluster {
     /// The settings name no budget, so the brokers share the default of one.
     has_default_budget: bool,
     admin_profile: Option<Profile>,
+    reserved_ports: ReservedPorts,
 }
 
 impl LocalCluster {
@@ -90,11 +96,24 @@ impl LocalCluster {
         adjust: impl Fn(usize, &mut Config),
     ) -> Result<Self, StartError> {
         check_folder(folder, count)?;
-        let addresses = addresses(settings.listen, count)?;
+        let mut settings = settings.clone();
+        let mut reserved_ports = ReservedPorts::default();
+        let addresses = if settings.listen.port() == 0 {
+            // An automatic port has a fixed distance from its broker's port, and so could be that of another broker.
+            for listen in [&mut settings.kafka.listen, &mut settings.admin.listen] {
+                if *listen == Listen::Auto {
+                    *listen = Listen::At(ANY_PORT);
+                }
+            }
+            (0..count).map(|_| reserved_ports.reserve()).collect::<Result<_, _>>()?
+        } else {
+            consecutive_addresses(settings.listen, count)?
+        };
+
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
         // Each broker alone would take the whole host or cgroup for its own.
-        let (sizing, _) = corelog_driver::check_sizing(settings, count)?;
+        let (sizing, _) = corelog_driver::check_sizing(&settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
         let mut cluster = Self {
@@ -103,6 +122,7 @@ impl LocalCluster {
             kafka,
             kafka_ports,
             admin_profile: None,
+            reserved_ports,
             has_default_budget: settings.memory.shard_bytes == 0,
         };
         for (number, address) in (1..).zip(&addresses) {
@@ -165,7 +185,7 @@ impl LocalCluster {
         config.cores.rotate_left(at % cores);
         let folder = first.data.first().and_then(|first| first.parent()).map(Path::to_owned);
         config.data = vec![folder.unwrap_or_default().join(number.to_string())];
-        config.listen = addresses(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 1)?[0];
+        config.listen = self.reserved_ports.reserve()?;
         config.cluster.broker = number;
         config.listeners = shifted(&first.listeners, at);
         config.admin.listen = first.admin.listen.shifted(at);
@@ -268,21 +288,35 @@ fn dialable(addresses: Vec<SocketAddr>) -> Vec<String> {
     addresses.into_iter().map(text).collect()
 }
 
-/// Returns the requested ports, or currently free ones if port 0 was requested.
-fn addresses(listen: SocketAddr, count: usize) -> Result<Vec<SocketAddr>, StartError> {
-    if listen.port() != 0 {
-        let port = |at: usize| u16::try_from(usize::from(listen.port()) + at).ok();
-        let address = |at| port(at).map(|port| SocketAddr::new(listen.ip(), port));
-        return (0..count).map(address).collect::<Option<_>>().ok_or_else(|| {
-            StartError::Config(ConfigError(format!("There are no {count} ports from {listen} on.")))
-        });
+/// Returns `first` and the addresses with the next ports, `count` in all.
+fn consecutive_addresses(first: SocketAddr, count: usize) -> Result<Vec<SocketAddr>, StartError> {
+    let port = |at: usize| u16::try_from(usize::from(first.port()) + at).ok();
+    let address = |at| port(at).map(|port| SocketAddr::new(first.ip(), port));
+    (0..count).map(address).collect::<Option<_>>().ok_or_else(|| {
+        StartError::Config(ConfigError(format!("There are no {count} ports from {first} on.")))
+    })
+}
+
+/// Keeps the kernel from choosing a broker's port for another socket, while that broker does not run.
+///
+/// The sockets are bound with `SO_REUSEADDR` and never listen. So the broker can still bind its port by number.
+#[derive(Debug, Default)]
+struct ReservedPorts {
+    sockets: Vec<Socket>,
+}
+
+impl ReservedPorts {
+    /// Reserves a free port on loopback.
+    fn reserve(&mut self) -> Result<SocketAddr, StartError> {
+        let failed = |error| StartError::Listen { address: ANY_PORT, error };
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(failed)?;
+        socket.set_reuse_address(true).map_err(failed)?;
+        socket.bind(&ANY_PORT.into()).map_err(failed)?;
+
+        let address = socket.local_addr().map_err(failed)?.as_socket();
+        self.sockets.push(socket);
+        address.ok_or_else(|| failed(io::Error::other("the socket has no internet address")))
     }
-    let failed = |error| StartError::Listen { address: listen, error };
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))
-        .collect::<Result<_, _>>()
-        .map_err(failed)?;
-    listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>().map_err(failed)
 }
 
 /// Reads the cluster's id from `folder`, or creates it there, so that the cluster can be started again.
@@ -296,4 +330,24 @@ fn cluster_id(folder: &Path) -> Result<String, StartError> {
     std::fs::create_dir_all(folder).map_err(|error| failed("make", error))?;
     std::fs::write(&path, &id).map_err(|error| failed("write", error))?;
     Ok(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn kernel_chooses_no_reserved_port_but_a_broker_can_bind_it() {
+        let mut ports = ReservedPorts::default();
+        let reserved: Vec<_> = (0..100).map(|_| ports.reserve().unwrap()).collect();
+
+        // The kernel chooses among about 7,000 ports, so it would hit some 30 released ones.
+        for _ in 0..2_000 {
+            let chosen = TcpListener::bind(ANY_PORT).unwrap().local_addr().unwrap();
+            assert!(!reserved.contains(&chosen), "{chosen}");
+        }
+        TcpListener::bind(reserved[0]).unwrap();
+    }
 }

@@ -160,8 +160,8 @@ fn local_cluster_prints_a_kafka_address_for_each_broker() {
     let list = line.trim_start_matches("Kafka clients are served on ").trim_end_matches('.');
     let open: BTreeSet<&str> =
         list.split(',').filter(|at| TcpStream::connect(at).is_ok()).collect();
-    child.kill().and_then(|()| child.wait()).expect("ended");
-    assert_eq!(open.len(), 3, "{line}");
+    let output = child.kill().and_then(|()| child.wait_with_output()).expect("ended");
+    assert_eq!(open.len(), 3, "{line}\n{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
