@@ -139,9 +139,12 @@ impl Metadata {
             return false;
         };
 
-        // An image does not name the leaders of the skipped epochs, so these count as led elsewhere.
         for lane in state.lanes() {
-            if self.state.lane(lane.id).is_some_and(|before| before.epoch != lane.epoch) {
+            let Some(before) = self.state.lane(lane.id) else { continue };
+            let new_leader = lane.leader_id().filter(|leader| before.leader_id() != Some(*leader));
+
+            // An image does not name the leaders of the skipped epochs, so these count as led elsewhere.
+            if before.epoch != lane.epoch || new_leader.is_some_and(|leader| leader != self.me) {
                 Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
             }
         }

@@ -300,6 +300,22 @@ mod tests {
     }
 
     #[test]
+    fn image_reveals_a_leader_that_was_appointed_in_a_known_epoch() {
+        let (lane, epoch) = (LaneId(6), Epoch(1));
+        let position = corelog_protocol::ids::Position::default();
+        for (broker, led_elsewhere) in [(BrokerId(1), Epoch(0)), (BrokerId(2), epoch)] {
+            let mut state = state_of_three();
+            state.apply(&Command::LaneFence { lane, epoch });
+            let mut metadata = crate::metadata::Metadata::new(BrokerId(1));
+            assert!(metadata.install(&state.image()));
+
+            state.apply(&Command::LaneLeader { lane, epoch, broker, position });
+            assert!(metadata.install(&state.image()));
+            assert_eq!(metadata.next_view().last_epoch_led_elsewhere(lane), led_elsewhere);
+        }
+    }
+
+    #[test]
     fn view_lists_local_and_changed_lanes() {
         let mut state = state_of_three();
         let first = View::new(BrokerId(2), state.clone(), 0, vec![]);
