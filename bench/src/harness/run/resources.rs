@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Run;
 use crate::brokers::Brokers;
-use crate::os;
 
 /// Shorter runs show no trend, and are not disturbed by samples.
 const SECONDS_MIN: f64 = 60.0;
@@ -55,9 +54,7 @@ impl ResourceMeter {
         for at in brokers.members() {
             let Some(process) = brokers.process(at) else { continue };
             let open_files = fs::read_dir(format!("/proc/{process}/fd")).map_or(0, Iterator::count);
-            most.resident_bytes = most
-                .resident_bytes
-                .max(os::field_bytes(&format!("/proc/{process}/status"), "VmRSS"));
+            most.resident_bytes = most.resident_bytes.max(brokers.resident_bytes(at));
             most.open_files = most.open_files.max(open_files as u64);
             most.disk_bytes = most
                 .disk_bytes
