@@ -2,15 +2,13 @@
 //! and each broker has its own directory. They share the cores of one host, so their speed says nothing about a real
 //! cluster.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use corelog::Profile;
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
-use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, StartError, random_u128};
+use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, ReservedPorts, StartError, random_u128};
 use corelog_protocol::ids::ClusterId;
-use socket2::{Domain, Socket, Type};
 
 use crate::Broker;
 use crate::init::{self, KEY_FILE, PROFILE_FILE};
@@ -105,7 +103,7 @@ impl LocalCluster {
                     *listen = Listen::At(ANY_PORT);
                 }
             }
-            (0..count).map(|_| reserved_ports.reserve()).collect::<Result<_, _>>()?
+            (0..count).map(|_| reserved_ports.reserve(ANY_PORT)).collect::<Result<_, _>>()?
         } else {
             consecutive_addresses(settings.listen, count)?
         };
@@ -185,7 +183,7 @@ impl LocalCluster {
         config.cores.rotate_left(at % cores);
         let folder = first.data.first().and_then(|first| first.parent()).map(Path::to_owned);
         config.data = vec![folder.unwrap_or_default().join(number.to_string())];
-        config.listen = self.reserved_ports.reserve()?;
+        config.listen = self.reserved_ports.reserve(ANY_PORT)?;
         config.cluster.broker = number;
         config.listeners = shifted(&first.listeners, at);
         config.admin.listen = first.admin.listen.shifted(at);
@@ -203,13 +201,17 @@ impl LocalCluster {
     /// # Errors
     /// As [`Broker::start`].
     pub fn restart(&mut self, at: usize) -> Result<(), StartError> {
-        if self.brokers[at].is_none() {
-            let broker = Broker::start(self.configs[at].clone())?;
-            // Kafka's clients find the broker at the same address after a restart.
-            if let Some(first) = broker.kafka_addresses().first() {
-                self.configs[at].kafka.listen = Listen::At(*first);
-            }
-            self.brokers[at] = Some(broker);
+        if self.brokers[at].is_some() {
+            return Ok(());
+        }
+        let broker = self.brokers[at].insert(Broker::start(self.configs[at].clone())?);
+
+        // Kafka's clients find the broker at the same addresses after a restart.
+        if let Some(first) = broker.kafka_addresses().first() {
+            self.configs[at].kafka.listen = Listen::At(*first);
+        }
+        for address in broker.kafka_addresses() {
+            self.reserved_ports.reserve(*address)?;
         }
         Ok(())
     }
@@ -297,28 +299,6 @@ fn consecutive_addresses(first: SocketAddr, count: usize) -> Result<Vec<SocketAd
     })
 }
 
-/// Keeps the kernel from choosing a broker's port for another socket, while that broker does not run.
-///
-/// The sockets are bound with `SO_REUSEADDR` and never listen. So the broker can still bind its port by number.
-#[derive(Debug, Default)]
-struct ReservedPorts {
-    sockets: Vec<Socket>,
-}
-
-impl ReservedPorts {
-    /// Reserves a free port on loopback.
-    fn reserve(&mut self) -> Result<SocketAddr, StartError> {
-        let failed = |error| StartError::Listen { address: ANY_PORT, error };
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(failed)?;
-        socket.set_reuse_address(true).map_err(failed)?;
-        socket.bind(&ANY_PORT.into()).map_err(failed)?;
-
-        let address = socket.local_addr().map_err(failed)?.as_socket();
-        self.sockets.push(socket);
-        address.ok_or_else(|| failed(io::Error::other("the socket has no internet address")))
-    }
-}
-
 /// Reads the cluster's id from `folder`, or creates it there, so that the cluster can be started again.
 fn cluster_id(folder: &Path) -> Result<String, StartError> {
     let path: PathBuf = folder.join(LOCAL_CLUSTER_FILE);
@@ -330,24 +310,4 @@ fn cluster_id(folder: &Path) -> Result<String, StartError> {
     std::fs::create_dir_all(folder).map_err(|error| failed("make", error))?;
     std::fs::write(&path, &id).map_err(|error| failed("write", error))?;
     Ok(id)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use super::*;
-
-    #[test]
-    fn kernel_chooses_no_reserved_port_but_a_broker_can_bind_it() {
-        let mut ports = ReservedPorts::default();
-        let reserved: Vec<_> = (0..100).map(|_| ports.reserve().unwrap()).collect();
-
-        // The kernel chooses among about 7,000 ports, so it would hit some 30 released ones.
-        for _ in 0..2_000 {
-            let chosen = TcpListener::bind(ANY_PORT).unwrap().local_addr().unwrap();
-            assert!(!reserved.contains(&chosen), "{chosen}");
-        }
-        TcpListener::bind(reserved[0]).unwrap();
-    }
 }

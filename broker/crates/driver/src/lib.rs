@@ -33,6 +33,7 @@ pub use net::gate::Pace;
 #[doc(hidden)]
 pub use net::gate::fuzz as fuzz_gate;
 pub use net::name_resolution::{await_own_number, find_own_number};
+pub use net::port::ReservedPorts;
 pub use process::housekeeping::HousekeepingPin;
 pub use process::periodic_thread::PeriodicThread;
 pub use process::security::open_keyring;

@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn automatic_port_that_the_broker_has_served_on_is_never_replaced_by_another() {
         let directory = tempfile::tempdir().expect("a directory");
-        let free =
-            TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a port");
+        let mut ports = port::ReservedPorts::default();
+        let free = ports.reserve(([127, 0, 0, 1], 0).into()).expect("a port");
         let settings = format!("listen = '127.0.0.1:{}'", free.port() - AUTO_PORT_DISTANCE);
         let config = Config::parse(&settings).expect("valid");
         let start = || KafkaPorts::bind(&config, 1, directory.path());
@@ -229,8 +229,9 @@ mod tests {
 
     #[test]
     fn taken_port_is_an_error_only_if_the_operator_has_named_it() {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = taken.local_addr().expect("bound");
+        let mut ports = port::ReservedPorts::default();
+        let address = ports.reserve(([127, 0, 0, 1], 0).into()).expect("a port");
+        let taken = TcpListener::bind(address).expect("only reserved");
         let error = bind(&format!("kafka.listen = '{address}'"), 1).expect_err("taken");
         assert!(error.to_string().contains(&format!("Kafka clients on {address}")), "{error}");
 

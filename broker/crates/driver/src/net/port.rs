@@ -1,14 +1,40 @@
 //! Binds a port of the broker, once per shard. The kernel distributes new connections between the sockets
 //! (`SO_REUSEPORT`).
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::StartError;
+
 /// How long binding is retried while the port is in use.
 const PORT_RETRY_TIME: Duration = Duration::from_secs(2);
+
+/// Keeps the kernel from choosing a broker's ports for other sockets, while that broker does not run.
+///
+/// The sockets are bound and never listen. So the broker can still bind its ports by number.
+#[derive(Debug, Default)]
+pub struct ReservedPorts {
+    /// By address, so that a repeated reservation adds no socket.
+    sockets: BTreeMap<SocketAddr, Socket>,
+}
+
+impl ReservedPorts {
+    /// Reserves a port that is free, or that a broker listens on. With port 0 the kernel chooses. Returns the address.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub fn reserve(&mut self, address: SocketAddr) -> Result<SocketAddr, StartError> {
+        let failed = |error| StartError::Listen { address, error };
+        let socket = bind_one(address, true).map_err(failed)?;
+        let bound = bound_address(&socket).map_err(failed)?;
+        self.sockets.insert(bound, socket);
+        Ok(bound)
+    }
+}
 
 /// Binds the port, and retries for a while if it is in use. The kernel tears down the rings of a killed broker after
 /// its process has ended, and until then they hold its listening sockets.
@@ -51,10 +77,7 @@ pub fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, Sock
         drop(bind_one(address, false)?);
     }
     let first = bind_one(address, true)?;
-    let bound = first
-        .local_addr()?
-        .as_socket()
-        .ok_or_else(|| io::Error::other("the socket has no internet address"))?;
+    let bound = bound_address(&first)?;
     let mut sockets = vec![first];
     while sockets.len() < shards {
         sockets.push(bind_one(bound, true)?);
@@ -71,9 +94,33 @@ fn bind_one(address: SocketAddr, share: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
+fn bound_address(socket: &Socket) -> io::Result<SocketAddr> {
+    let address = socket.local_addr()?.as_socket();
+    address.ok_or_else(|| io::Error::other("the socket has no internet address"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kernel_chooses_no_reserved_port_of_a_stopped_broker() {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let mut ports = ReservedPorts::default();
+        let mut reserved = Vec::new();
+        for _ in 0..50 {
+            let (sockets, address) = bind(any, 1).expect("a free port");
+            sockets[0].listen(1).expect("the broker listens");
+            reserved.push(ports.reserve(address).expect("beside the broker"));
+        }
+
+        // The kernel chooses among about 7,000 ports, so it would hit some 30 released ones.
+        for _ in 0..4_000 {
+            let (_, chosen) = bind(any, 1).expect("a free port");
+            assert!(!reserved.contains(&chosen), "{chosen}");
+        }
+        bind_with_retry(reserved[0], 1).expect("the broker starts again");
+    }
 
     #[test]
     fn port_taken_by_another_broker_during_start_is_detected() {
