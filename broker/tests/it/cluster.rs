@@ -1,18 +1,12 @@
 //! Tests that brokers connect to each other, over real sockets and files.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use corelog::Client;
 use corelog_broker::Broker;
 
-use crate::support::{PATIENCE, real_directory, small_config};
-
-/// Returns a currently free port, for a broker that starts soon.
-fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    listener.local_addr().expect("bound")
-}
+use crate::support::{PATIENCE, real_directory, reserve_address, small_config};
 
 fn start(directory: &Path, number: u32, addresses: &[SocketAddr]) -> Broker {
     let mut config = small_config(directory);
@@ -38,7 +32,7 @@ fn wait_for_links(broker: &Broker, wanted: u64) {
 fn brokers_connect_and_reconnect_after_a_restart() {
     let Some(first_directory) = real_directory() else { return };
     let Some(second_directory) = real_directory() else { return };
-    let addresses = [free_address(), free_address()];
+    let addresses = [reserve_address(), reserve_address()];
     let first = start(first_directory.path(), 1, &addresses);
     wait_for_links(&first, 0);
     let second = start(second_directory.path(), 2, &addresses);

@@ -1,7 +1,7 @@
 //! The threaded driver, against a small in-memory broker on real sockets.
 
 use std::collections::HashSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -16,9 +16,9 @@ use crate::peer::Peer;
 
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A local address without a listener.
-fn nobody() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+/// A local address without a listener. The kernel never chooses this port for the listener of another test.
+fn closed_address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 1))
 }
 
 pub fn record(partition: u32, value: &str) -> Record<'_> {
@@ -315,7 +315,7 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
 
 #[test]
 fn unreachable_address_fails_at_the_deadline_and_drop_does_not_hang() {
-    let address = nobody();
+    let address = closed_address();
     // On a busy machine, a short deadline can pass before the first attempt to connect.
     let mut timeout = Duration::from_millis(100);
     loop {
@@ -350,7 +350,7 @@ fn dropping_the_client_delivers_the_last_record() {
 
 #[test]
 fn unreachable_brokers_are_an_error_and_not_the_end_of_the_data() {
-    let address = nobody();
+    let address = closed_address();
     let timeout = Duration::from_millis(300);
     let builder = Client::builder().address("no-such-host.invalid:7420").address(address);
     let client = builder.delivery_timeout(timeout).connect_lazy().unwrap();
@@ -368,7 +368,7 @@ fn unreachable_brokers_are_an_error_and_not_the_end_of_the_data() {
 
 #[test]
 fn connect_names_each_dead_address_of_a_list_and_finds_the_live_one() {
-    let (dead, (_peer, live)) = (nobody(), Peer::start());
+    let (dead, (_peer, live)) = (closed_address(), Peer::start());
     let named = format!("localhost:{}", dead.port());
     let error =
         Client::builder().address(format!("{dead}, {named}")).connect().unwrap_err().to_string();

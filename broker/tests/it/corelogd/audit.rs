@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use tempfile::TempDir;
 
 use super::running::Process;
 use super::write_config;
-use crate::support::{PATIENCE, eventually, preamble, real_directory};
+use crate::support::{PATIENCE, eventually, preamble, real_directory, reserve_address};
 
 const PASSWORD: &str = "MARKED-right-password";
 const WRONG_PASSWORD: &str = "MARKED-wrong-password";
@@ -75,9 +75,7 @@ impl Secured {
         init::new_cluster(&["localhost".into()], &path("cluster"), &path("admin.profile")).unwrap();
         let issuer = TestIssuer::generate("one");
         fs::write(path("keys.json"), issuer.key_set()).unwrap();
-        let [kafka_address, admin_address] = [(); 2]
-            .map(|()| TcpListener::bind("127.0.0.1:0").unwrap())
-            .map(|listener| listener.local_addr().unwrap());
+        let [kafka_address, admin_address] = [reserve_address(), reserve_address()];
         let lines = format!(
             "listen = '127.0.0.1:0'\nshards = 2\ncores = {:?}\nruntime.share_cores = true\n\
              log_level = '{log_level}'\nsecurity.key = {:?}\n\

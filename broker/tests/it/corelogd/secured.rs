@@ -1,7 +1,6 @@
 //! `corelogd` with a cluster key: `init`, `rotate-key`, reloads, and the starts that it refuses.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Output};
@@ -13,7 +12,7 @@ use corelog_broker::{Broker, LocalCluster, init};
 
 use super::running::Process;
 use super::{corelogd, refusal, write_config};
-use crate::support::{PATIENCE, eventually, real_directory, small_config};
+use crate::support::{PATIENCE, eventually, real_directory, reserve_address, small_config};
 
 fn run_in(folder: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_corelogd"))
@@ -82,7 +81,7 @@ fn init_writes_the_file_of_a_broker_that_has_run_without_one() {
 fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     let Some(directory) = real_directory() else { return };
     let folder = directory.path();
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = reserve_address().to_string();
     succeed_in(folder, &["init", &address]);
     let profile = folder.join("admin.profile");
     assert_eq!([&profile, &folder.join("cluster/cluster.key")].map(|path| mode(path)), [0o600; 2]);

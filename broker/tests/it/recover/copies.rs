@@ -1,7 +1,7 @@
 //! Backups that are tested beside their live cluster, and new clusters from several brokers.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,8 @@ use corelog_broker::{Broker, LocalCluster, StartError};
 
 use super::{copy, count, prepare};
 use crate::support::{
-    PATIENCE, builder, eventually, produce_steadily, real_directory, send_numbered, small_config,
+    PATIENCE, builder, eventually, produce_steadily, real_directory, reserve_address,
+    send_numbered, small_config,
 };
 
 const TOPIC: &str = "orders";
@@ -64,9 +65,7 @@ fn registered_addresses(client: &Client) -> Vec<String> {
 
 /// The configurations of brokers 1, 2, … on these directories, with new addresses.
 fn configs(directories: &[PathBuf], cluster_id: &str) -> Vec<Config> {
-    let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let ports: Vec<TcpListener> = directories.iter().map(bind).collect();
-    let addresses = ports.iter().map(|port| port.local_addr().expect("bound"));
+    let addresses = directories.iter().map(|_| reserve_address());
     let brokers: Vec<(u32, SocketAddr)> = (1..).zip(addresses).collect();
 
     let config = |(directory, &(number, address)): (&PathBuf, &(u32, SocketAddr))| {
@@ -195,7 +194,7 @@ fn fresh_copy_is_refused_beside_its_running_original_and_may_move_once_that_has_
     let client = client(&live.addresses());
     let addresses = registered_addresses(&client);
 
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let port = reserve_address();
     let mut config = Config { data: vec![fresh.clone()], listen: port, ..live.config(1).clone() };
     config.cluster.advertise = port.to_string();
     config.kafka.listen = Listen::Off;

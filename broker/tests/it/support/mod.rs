@@ -2,6 +2,7 @@
 
 pub mod raw;
 
+use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use corelog::{Builder, Client, Durability, Producer, Record};
 use corelog_broker::config::Config;
+use corelog_driver::ReservedPorts;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::Hello;
@@ -36,6 +38,14 @@ pub fn with_shards(mut config: Config, shards: usize) -> Config {
     config.cores = corelog_testhost::cores(shards);
     config.runtime.share_cores = true;
     config
+}
+
+/// Returns a free address for a broker that starts later. The kernel does not choose its port again until the calling
+/// thread ends.
+pub fn reserve_address() -> SocketAddr {
+    thread_local!(static PORTS: RefCell<ReservedPorts> = RefCell::default());
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    PORTS.with_borrow_mut(|ports| ports.reserve(any_port)).expect("a free port")
 }
 
 /// Retries until `attempt` succeeds. Right after a start the lanes have no leaders yet.

@@ -14,6 +14,9 @@ use serde_json::{Value, json};
 
 use crate::support::{PATIENCE, Ran, command, feed, small_broker};
 
+/// No test listens on this port, and the kernel never chooses it.
+const CLOSED_ADDRESS: &str = "127.0.0.1:1";
+
 /// A broker with one shard and its own data directory.
 struct Host {
     _broker: Broker,
@@ -345,11 +348,9 @@ fn each_failure_has_an_exit_code_and_advice() {
     let printed: Value = serde_json::from_str(&ran.stderr).expect("JSON");
     assert_eq!((ran.code, &printed["error"]["exit"]), (Some(2), &json!(2)));
 
-    let nobody = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = nobody.local_addr().expect("bound").to_string();
-    drop(nobody);
+    let address = CLOSED_ADDRESS;
     let begun = Instant::now();
-    let ran = feed(command(&["topic", "list", "--broker", &address]), b"");
+    let ran = feed(command(&["topic", "list", "--broker", address]), b"");
     assert_eq!(ran.code, Some(3));
     assert!(ran.stderr.contains(&format!("cannot reach a broker at {address}")), "{}", ran.stderr);
     assert!(ran.stderr.contains("CORELOG_BROKER"), "{}", ran.stderr);
@@ -466,8 +467,7 @@ fn status_is_printed_as_text_and_json() {
 #[test]
 fn unreachable_addresses_are_skipped() {
     let Some(host) = Host::start() else { return };
-    // A closed port has no listener.
-    let silent = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port");
+    let silent = CLOSED_ADDRESS;
     let both = format!("{silent}, {}", host.address);
     host.ok(&["--broker", &both, "topic", "create", "t"], "");
     host.ok(&["--broker", &both, "produce", "t"], "a\n");
