@@ -1,5 +1,6 @@
 """Other projects' programs and tests, in pinned versions. They are fetched and built once, in a cache outside the repository."""
 
+import fcntl
 import hashlib
 import os
 import shutil
@@ -35,11 +36,15 @@ def _run(folder, *command, env=None):
 def _cached(name, build):
     """Returns the folder of this name, after `build` has filled it once."""
     folder = CACHE / name
-    if not (folder / "complete").exists():
-        print(f"fetching {name}", flush=True)
-        folder.mkdir(parents=True, exist_ok=True)
-        build(folder)
-        (folder / "complete").touch()
+    folder.mkdir(parents=True, exist_ok=True)
+
+    # Runs on different ports share the cache.
+    with open(CACHE / f"{name}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "complete").exists():
+            print(f"fetching {name}", flush=True)
+            build(folder)
+            (folder / "complete").touch()
     return folder
 
 
