@@ -39,5 +39,7 @@ def run_tests(trial, cluster, only):
 @needs(downloads.kafka_python)
 def suite(trial):
     """kafka-python's integration tests"""
+    if trial.options.brokers > 1:
+        trial.results.read_known("kafka-python-cluster")
     with trial.cluster(default_partitions=4) as cluster:
         run_tests(trial, cluster, trial.options.only)
