@@ -44,9 +44,23 @@ def read(cluster, topic):
     return sorted(kcat(cluster, "-C", "-t", topic, "-e", "-X", "fetch.wait.max.ms=20", "-f", "%p %o %T %h %k %S %s\n").splitlines())
 
 
-def consume(cluster, topic, *options):
-    """Reads in the topic's group, and commits. Returns the keys."""
-    return kcat(cluster, "-G", f"{topic}-readers", "-X", "auto.offset.reset=earliest", "-f", "%k\n", *options, topic).split()
+def consume_first(cluster, topic, count):
+    """Reads `count` records in the topic's group, and commits exactly those. Returns the keys."""
+    # `kcat -c` does not serve: as it closes, it may commit the offset of a transaction's marker behind unread records.
+    script = (
+        "import sys; from confluent_kafka import Consumer\n"
+        "consumer = Consumer({'bootstrap.servers': sys.argv[1], 'group.id': sys.argv[2] + '-readers',\n"
+        "    'auto.offset.reset': 'earliest', 'enable.auto.commit': False})\n"
+        "consumer.subscribe([sys.argv[2]])\n"
+        f"for _ in range({count}): print(consumer.poll().key().decode())\n"
+        "consumer.commit(asynchronous=False); consumer.close()"
+    )
+    return run_python(script, cluster, topic).split()
+
+
+def consume_rest(cluster, topic):
+    """Reads in the topic's group up to the end. Returns the keys."""
+    return kcat(cluster, "-G", f"{topic}-readers", "-X", "auto.offset.reset=earliest", "-f", "%k\n", "-e", topic).split()
 
 
 def committed_count(cluster, topic):
@@ -91,12 +105,12 @@ def expect_copy(source, target, topic, count):
 
 
 def expect_group_to_go_on(source, target, topic, count):
-    read_before = set(consume(source, topic, "-c", count * 9 // 10))
+    read_before = set(consume_first(source, topic, count * 9 // 10))
     goal = committed_count(source, topic) * (1 - REPEATED_PART_MAX)
     expect(goal > 0, True, "the group has committed at the source")
     wait_until(lambda: committed_count(target, topic) >= goal, 300, "the target has the offsets of the group")
 
-    read_after = set(consume(target, topic, "-e"))
+    read_after = set(consume_rest(target, topic))
     expect(len(read_before | read_after), count, "records that the group has read in either cluster")
     repeated = len(read_before & read_after)
     expect(repeated <= len(read_before) * REPEATED_PART_MAX, True, f"the group repeats few records, and not {repeated}")
