@@ -18,7 +18,7 @@ const PORT_RETRY_TIME: Duration = Duration::from_secs(2);
 /// The sockets are bound and never listen. So the broker can still bind its ports by number.
 #[derive(Debug, Default)]
 pub struct ReservedPorts {
-    /// By address, so that a repeated reservation adds no socket.
+    /// One socket for each reserved address. A second reservation of an address replaces its socket.
     sockets: BTreeMap<SocketAddr, Socket>,
 }
 
