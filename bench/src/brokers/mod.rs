@@ -68,6 +68,8 @@ pub struct Brokers {
     /// Holds a port for the Kafka clients of each broker, if they were asked for.
     kafka_ports: Option<Network>,
     program: Program,
+    /// Resolved before [`Self::separate_disks`]. After it, a process in a chroot gets its own path as seen from outside.
+    program_path: PathBuf,
     /// Has a folder for each broker.
     pub folder: PathBuf,
     /// Highest id that a broker has had: ids are not used again.
@@ -125,7 +127,7 @@ impl Brokers {
         config: &Config,
         network: Network,
     ) -> Result<Self> {
-        program.path()?;
+        let program_path = program.path()?;
         let named = |at: usize| format!("{}@{}", at + 1, network.address(at));
         let node = |at: usize| {
             let mut config = config.clone();
@@ -154,6 +156,7 @@ impl Brokers {
             network,
             kafka_ports: None,
             program,
+            program_path,
             folder: folder.to_owned(),
             last_id: count as u32,
             has_volumes: false,
@@ -285,7 +288,7 @@ impl Brokers {
         let file = folder.join("corelogd.toml");
         fs::write(&file, settings(&node.config)?)?;
         let log = File::options().append(true).create(true).open(folder.join("corelogd.log"))?;
-        let mut command = self.network.command(at, &self.program.path()?);
+        let mut command = self.network.command(at, &self.program_path);
         if matches!(self.program, Program::Linked) {
             command.arg(COMMAND);
         }
@@ -299,7 +302,8 @@ impl Brokers {
         os::pin_to_any(all_cores())?;
         let child = command.process_group(0).spawn();
         os::pin_to_any(&own)?;
-        node.child = Some(child?);
+        let cannot_start = || format!("cannot start {}", command.get_program().display());
+        node.child = Some(child.with_context(cannot_start)?);
         Ok(())
     }
 
