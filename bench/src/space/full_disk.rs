@@ -6,7 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use corelog::{Client, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings};
+use corelog::{
+    Client, ConsumeError, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings,
+};
 
 use super::{Arguments, client_of, config};
 use crate::brokers::{Brokers, Program};
@@ -167,11 +169,21 @@ impl Load {
         let mut consumer = self.client.consumer();
         (0..self.partitions).for_each(|at| consumer.assign(KEPT, at, Position::Beginning));
         let mut missing = self.kept.clone();
+        let begin = Instant::now();
+
         while let Some((&(partition, offset), _)) = missing.first_key_value() {
             let lost = || {
                 format!("topic {KEPT}, partition {partition}: offset {offset} is lost or changed")
             };
-            let record = consumer.next_record(TIME_MAX)?.with_context(lost)?;
+            let record = match consumer.next_record(TIME_MAX) {
+                // After a restart, the elections may outlast the client's timeout. The consumer continues by itself.
+                Err(ConsumeError { error: Error::Unreachable(_), .. })
+                    if begin.elapsed() < TIME_MAX =>
+                {
+                    continue;
+                }
+                result => result?.with_context(lost)?,
+            };
             let place = (record.partition(), record.offset());
             if missing.get(&place).map(|value| &value[..]) == record.value() {
                 missing.remove(&place);
