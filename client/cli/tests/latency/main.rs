@@ -27,7 +27,10 @@ impl Scene {
     fn start(brokers: usize, adjust: impl FnOnce(&mut Config)) -> Option<Self> {
         let (directory, mut config) = small_broker()?;
         (config.log.lanes_per_shard, config.log.scrub_bytes_per_second) = (1, 0);
+        // The expected output depends on the leaders, so a pause of a busy host must not move them.
+        config.cluster.detect_ms = 3_000;
         adjust(&mut config);
+
         let cluster = LocalCluster::start(directory.path(), brokers, &config).expect("it starts");
         let addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
         let addresses = addresses.join(",");

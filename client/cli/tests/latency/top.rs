@@ -57,10 +57,7 @@ fn operator_sorts_drills_down_pauses_resizes_and_quits() {
         return corelog_testhost::skip("tmux is not installed");
     }
     let _alone = alone();
-    // The expected screens depend on the leaders, so a pause of a busy host must not move them.
-    let Some(mut scene) = Scene::start(3, |config| config.cluster.detect_ms = 3_000) else {
-        return;
-    };
+    let Some(mut scene) = Scene::start(3, |_| {}) else { return };
     let moved = scene.run(&["cluster", "transfer", "--partition", "orders/0", "--to", "3"]);
     assert_eq!(moved.code, Some(0), "{}", moved.stderr);
     let tmux = Tmux(scene.directory.path().join("tmux"));
