@@ -70,10 +70,12 @@ fn objects_for(topics: usize) -> Option<(usize, u64)> {
     let broker = Broker::start(config(&root.path().join("data"))).unwrap();
     let client = connect(&broker);
     create_topics(&client, topics);
+
+    // Each upload adds a catalog and a root. Beside a producer, the number of uploads would depend on the speed of both.
+    send(&client, topics, 0..(1 << 30) / VALUE_BYTES);
     attach(&client, &url_in(root.path()));
 
     // No point expires, so the bucket keeps every object that was written.
-    send(&client, topics, 0..(1 << 30) / VALUE_BYTES);
     checkpoint(&client);
     broker.stop();
 
