@@ -17,6 +17,7 @@ mod reference;
 pub use admin::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
+pub use corelog_base::IS_TEST_BUILD;
 pub use corelog_driver::{
     ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, NewBroker, Recovery,
     ShardCounters, StartError, StopRequest, StopSignal, Survey, Survivors, config, export, fatal,

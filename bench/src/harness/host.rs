@@ -96,6 +96,6 @@ fn disk(folder: &Path) -> String {
 }
 
 fn flags() -> String {
-    let kind = if cfg!(debug_assertions) { "debug assertions on" } else { "release" };
+    let kind = if corelog_broker::IS_TEST_BUILD { "debug assertions on" } else { "release" };
     format!("{kind}, {}", std::env::consts::ARCH)
 }

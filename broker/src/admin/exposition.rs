@@ -40,7 +40,11 @@ impl Exposition {
     /// Adds a sample with a suffix, such as a histogram's `_bucket`.
     pub fn part(&mut self, suffix: &str, labels: &Labels<'_>, value: impl Display) {
         let names = labels.iter().map(|(name, _)| name).filter(|name| **name != "le");
-        debug_assert!(names.eq(self.declared_labels), "{} declares other labels", self.family);
+        corelog_base::invariant!(
+            names.eq(self.declared_labels),
+            "{} declares other labels",
+            self.family
+        );
 
         _ = write!(self.text, "{}{suffix}", self.family);
         for (at, (name, text)) in labels.iter().enumerate() {

@@ -14,3 +14,8 @@ pub mod offset_set;
 pub mod planted;
 pub mod producer;
 pub mod removed_jobs;
+
+/// Whether this build checks [`invariant!`], and lets tests plant bugs and slow down disks. False in every release.
+///
+/// Other crates must ask this constant, since the dev profile turns their own debug assertions off.
+pub const IS_TEST_BUILD: bool = cfg!(debug_assertions);

@@ -687,7 +687,7 @@ impl Drop for Planted {
 /// # Panics
 /// In a build without debug assertions, where no bug can be planted.
 pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
-    assert!(cfg!(debug_assertions) || bug == Bug::None, "planted bugs need debug assertions");
+    assert!(crate::IS_TEST_BUILD || bug == Bug::None, "planted bugs need debug assertions");
     PLANTED.set(bug);
     let _planted = Planted;
     work()
@@ -696,11 +696,11 @@ pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 /// Whether the code under test must show this bug now.
 #[inline]
 pub fn is_planted(bug: Bug) -> bool {
-    cfg!(debug_assertions) && PLANTED.get() == bug
+    crate::IS_TEST_BUILD && PLANTED.get() == bug
 }
 
 /// Whether `invariant!` checks its condition: with debug assertions, while no bug is planted.
 #[inline]
 pub fn are_invariants_checked() -> bool {
-    cfg!(debug_assertions) && PLANTED.get() == Bug::None
+    crate::IS_TEST_BUILD && PLANTED.get() == Bug::None
 }

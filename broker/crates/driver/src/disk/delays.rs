@@ -10,7 +10,7 @@ use corelog_base::io::disk::DiskOrder;
 use corelog_runtime::sleep;
 
 /// Whether this build applies delays and a wrong clock.
-pub const IS_ENABLED: bool = cfg!(debug_assertions);
+pub const IS_ENABLED: bool = corelog_base::IS_TEST_BUILD;
 
 /// Shorter delays spin: a timer would add about as much again.
 const SPIN_MAX: Duration = Duration::from_micros(200);

@@ -512,7 +512,6 @@ fn fetch_of_a_quiet_account_passes_the_runnable_fetches_of_another() {
 }
 
 #[test]
-#[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
 fn checker_of_short_steps_catches_its_planted_bugs() {
     let is_caught = |bug| {
         planted::with(bug, || {
