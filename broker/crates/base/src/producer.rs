@@ -5,7 +5,6 @@ use corelog_protocol::ids::ProducerId;
 
 use crate::account::Account;
 use crate::codec::{DecodeError, Reader, Writer, fields};
-use crate::planted::{Bug, is_planted};
 
 /// A producer id in one of its epochs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,10 +26,7 @@ pub fn is_proved(account: &Account) -> bool {
 /// State from before cluster version 3, or from before the cluster had a key, is foreign to no sender.
 #[inline]
 pub fn is_foreign(owner: &Account, sender: &Account) -> bool {
-    is_proved(owner)
-        && is_proved(sender)
-        && owner != sender
-        && !is_planted(Bug::ForeignProducerIdAccepted)
+    is_proved(owner) && is_proved(sender) && owner != sender
 }
 
 /// Writes an owner as the last field of a body. An unknown owner takes no bytes, as before cluster version 3.

@@ -12,7 +12,6 @@
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{ADMISSIONS_VERSION, REDIAL_MS_MAX};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Incarnation};
 
 use super::command::Command;
@@ -132,10 +131,9 @@ pub(super) fn command(
     } else {
         let is_unneeded =
             |lane| has_quorum_without(lane, id, cluster) || accepts_loss && waits_for(lane, id);
-        let skips_lanes = is_planted(Bug::DiskRetiredWithoutQuorum);
         state.incarnation_of(id).is_some()
             && cluster.failover.brokers.is_unreachable_for(id, SILENCE_MIN, cluster.now)
-            && (skips_lanes || state.lanes().iter().all(is_unneeded))
+            && state.lanes().iter().all(is_unneeded)
     };
     match is_possible && state.settings().version >= ADMISSIONS_VERSION {
         true => Ok(Command::BrokerAdmit { id, incarnation }),

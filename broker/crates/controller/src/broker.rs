@@ -7,7 +7,6 @@ use corelog_base::codec::{DecodeError, Field, Reader, Writer, read_optional, wri
 use corelog_base::io::disk::DirectoryId;
 pub use corelog_base::limits::BROKERS_MAX;
 use corelog_base::limits::{CLUSTER_VERSION, SHARDS_MAX};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Incarnation};
 /// Upper limit of a rack name.
 pub use corelog_protocol::message::RACK_BYTES_MAX;
@@ -107,7 +106,7 @@ impl BrokerRecord {
     /// True if a broker that reports these values runs on an old copy of its disks: promises that it made since are
     /// missing there.
     pub fn is_disk_rollback(&self, life: u64, age: u32) -> bool {
-        life != self.life && age < self.age && !is_planted(Bug::OutdatedCopyAccepted)
+        life != self.life && age < self.age
     }
 
     /// Checks that the broker's program supports this cluster version.

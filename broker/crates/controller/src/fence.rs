@@ -101,12 +101,8 @@ impl Fence {
 
     fn has_all_committed_of(&self, set: &[LaneReplica], position: Position) -> bool {
         let answers = |one: &LaneReplica| self.answers.get(&one.broker);
-        let bound = |answers: &ReplicaAnswers| match is_planted(Bug::ElectedByReadableEnd) {
-            true => answers.readable_end_min.unwrap_or_default(),
-            false => answers.acked_bound_min,
-        };
-        let decided =
-            set.iter().filter(|one| answers(one).is_some_and(|answers| bound(answers) <= position));
+        let is_covered = |answered: &ReplicaAnswers| answered.acked_bound_min <= position;
+        let decided = set.iter().filter(|one| answers(one).is_some_and(is_covered));
         // All replicas have answered, none has a readable entry above `position`, and none is still repairing its
         // log. Had such an entry been committed, a quorum of its copies would be corrupt.
         let has_no_more = |one: &LaneReplica| {
@@ -120,8 +116,7 @@ impl Fence {
         let has_lost = |one: &&LaneReplica| {
             answers(one).is_some_and(|answered| answered.newest.has_lost_files)
         };
-        let is_quorum_lost = set.iter().filter(has_lost).count() >= quorum(set)
-            && !is_planted(Bug::LostQuorumElects);
+        let is_quorum_lost = set.iter().filter(has_lost).count() >= quorum(set);
         decided.count() >= quorum(set) || set.iter().all(has_no_more) && !is_quorum_lost
     }
 

@@ -10,7 +10,6 @@
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::connection::ListenerName;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::broker::BrokerRecord;
@@ -208,7 +207,7 @@ impl View {
     /// remember the epochs of batches, and ignore metadata with a lower one. So a lone broker reports [`NO_LEADER_EPOCH`].
     /// A cluster must not do that for a lane with one copy: franz-go would keep that lane's former leader for ever.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
-        let has_epochs = self.single_broker().is_none() || is_planted(Bug::KafkaEpochOfLoneBroker);
+        let has_epochs = self.single_broker().is_none();
         let lane = self.lane(lane).filter(|_| has_epochs);
         lane.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
     }

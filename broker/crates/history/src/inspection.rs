@@ -146,9 +146,7 @@ impl Inspection {
         let (expired, kept) = points.split_at(expired_count);
 
         // After a restore from an older point, the later points of the former owner lack objects that this one needs.
-        let is_own = |point: &&ListedPoint| {
-            point.id.generation == self.generation || is_planted(Bug::SweepByForeignPoint)
-        };
+        let is_own = |point: &&ListedPoint| point.id.generation == self.generation;
         let own: Vec<_> = kept.iter().filter(is_own).collect();
         let has_guide = own.len() == kept.len();
         if own.is_empty() {
@@ -193,15 +191,14 @@ impl Inspection {
             self.update(|progress| progress.lanes_done += 1);
         }
 
-        if is_newest_whole || is_planted(Bug::SweepAfterFailedRead) {
+        if is_newest_whole {
             report.erased = self.sweep(expired, unused).await?;
         }
         Ok(report)
     }
 
     fn expired_count(&self, points: &[ListedPoint]) -> usize {
-        let successors_min =
-            if is_planted(Bug::PointsExpireByClock) { 1 } else { self.successors_min.max(1) };
+        let successors_min = self.successors_min.max(1);
 
         // The points have their times from the bucket's clock. A broker whose clock is behind must not keep them longer,
         // since erasures wait for them.
@@ -274,7 +271,7 @@ impl Inspection {
 
     async fn is_owner(&self) -> Result<bool, BucketError> {
         let newest = claim::newest_generation(&self.bucket).await?;
-        Ok(newest == self.generation || is_planted(Bug::SweepIgnoresClaim))
+        Ok(newest == self.generation)
     }
 
     /// Deletes objects while [`Controls::may_delete`] holds. Returns false if it no longer does.
@@ -416,7 +413,7 @@ impl<'a> Survey<'a> {
         object: ObjectId,
         result: Result<T, BucketError>,
     ) -> Result<Option<T>, BucketError> {
-        self.is_reach_known &= result.is_ok() || is_planted(Bug::SweepAfterFailedRead);
+        self.is_reach_known &= result.is_ok();
         self.note(object, result)
     }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::random::Random;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
@@ -99,7 +98,7 @@ impl Upload {
             changed.push(open);
         }
 
-        if !aborted.is_empty() && !is_planted(Bug::CatalogBeforeOutcome) {
+        if !aborted.is_empty() {
             self.add_to_earlier(catalogs, aborted).await?;
         }
 

@@ -3,7 +3,6 @@
 //! The protocol often allows several true answers, and the libraries survive different ones. Each translation that asks
 //! for the family says which reaction it avoids.
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
@@ -55,7 +54,6 @@ impl ClientFamily {
     /// If it has risen instead, they move a consumer to the new topic's end.
     pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
         match self {
-            _ if is_planted(Bug::KafkaEpochOfLoneBroker) => view.kafka_leader_epoch(lane),
             Self::Unnamed | Self::Java | Self::Librdkafka => NO_LEADER_EPOCH,
             // franz-go and older librdkafka never accept -1 after an epoch, and librdkafka 2.6 follows only an epoch that rises.
             Self::OldLibrdkafka | Self::Other => view.kafka_leader_epoch(lane),

@@ -10,7 +10,6 @@ use std::rc::Rc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::KAFKA_FETCH_PARTITIONS_MAX;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::WatchedPartition;
 
@@ -232,8 +231,7 @@ impl Session {
 
     /// The shard reports that it no longer watches these partitions.
     pub fn on_changed(&mut self, partitions: &[PartitionId]) {
-        let missed = usize::from(is_planted(Bug::SessionMissesPartition));
-        for &partition in partitions.iter().skip(missed) {
+        for &partition in partitions {
             if let Some(entry) = find(&mut self.entries, partition) {
                 entry.watch = WatchState::Lost;
             }

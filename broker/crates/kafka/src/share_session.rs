@@ -16,7 +16,6 @@ use std::rc::Rc;
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -239,9 +238,7 @@ impl Session {
     pub fn on_fetched(&mut self, now: Monotonic, fetch: &QueueFetch, reply: &QueueFetchReply) {
         let used = self.used.entry(fetch.partition).or_default();
         used.is_empty = !reply.more;
-        if used.lost == (fetch.lost_start..fetch.lost_end)
-            && !is_planted(Bug::ShareLeasesTakenForLost)
-        {
+        if used.lost == (fetch.lost_start..fetch.lost_end) {
             used.lost = 0..0;
         }
         let Some(first) = reply.records.first() else { return };

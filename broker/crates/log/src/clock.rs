@@ -11,7 +11,6 @@
 use std::ops::Range;
 
 use corelog_base::io::time::Now;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
 use super::format::upkeep::ClockStep;
@@ -77,9 +76,6 @@ fn jumps_back(steps: &[ClockStep]) -> impl Iterator<Item = (Lsn, i64)> {
 
 /// Upper bound of the time at which an entry with this `append_time` was appended, by the clock that shows `now`.
 pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64) -> i64 {
-    if is_planted(Bug::ClockStepsIgnored) {
-        return append_time;
-    }
     let later = &steps[steps.partition_point(|step| step.lsn <= lsn.0)..];
     let jump_ms = later.iter().fold(0i64, |sum, step| sum.saturating_add(step.jump_ms));
     let time = append_time.saturating_add(jump_ms.max(0));
@@ -92,9 +88,6 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
 /// would put the entry into the future.
 pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
     let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
-    if is_planted(Bug::StepsWithinPointIgnored) {
-        return time_at(lsns.start);
-    }
     let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));
     let is_possible = |time: &i64| *time <= now.saturating_add_unsigned(DRIFT_MS_MAX);
     within.map(time_at).filter(is_possible).fold(time_at(lsns.start), i64::max)

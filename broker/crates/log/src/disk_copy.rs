@@ -13,7 +13,6 @@ use std::collections::btree_map::Entry;
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskOrder, DiskPath, FileId};
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Epoch;
 
 use super::common::{Common, Purpose};
@@ -257,9 +256,6 @@ impl DiskCopy {
             }
             // The active segment stays open for its next commits.
             (Some(_), None, None) if self.phase != Phase::Finishing => return false,
-            (Some((file, _)), ..) if is_planted(Bug::CopyNotFlushed) => {
-                self.plan([DiskOrder::Close { file }])
-            }
             (Some((file, _)), ..) => {
                 self.plan([DiskOrder::Flush { file }, DiskOrder::Close { file }])
             }
@@ -444,11 +440,7 @@ impl Log {
         if let Some(active) = &self.segments.active {
             let (sequence, nonce, file, file_bytes) =
                 (active.sequence, active.nonce, active.file, active.file_bytes);
-            let end = if is_final && is_planted(Bug::CopyLacksTail) {
-                0
-            } else {
-                active.durable_position
-            };
+            let end = active.durable_position;
             sources.push(Source { sequence, nonce, file, file_bytes, end, unused: (0, 0) });
         }
 

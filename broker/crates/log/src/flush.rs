@@ -52,7 +52,8 @@ pub struct Durable {
 #[derive(Debug, Default)]
 pub struct Pipeline {
     flights: VecDeque<Flight>,
-    flushes: Vec<(u64, FileId)>,
+    /// Numbers of the flushes in flight.
+    flushes: Vec<u64>,
     flushes_ordered: u64,
 }
 
@@ -126,21 +127,15 @@ impl Pipeline {
                 flight.stage = Stage::Flushing(flush);
             }
         }
-        self.flushes.push((flush, file));
+        self.flushes.push(flush);
         Some((flush, file))
     }
 
     pub fn on_flush_done(&mut self, flush: u64) {
-        let at = self.flushes.iter().position(|(ordered, _)| *ordered == flush);
-        let (_, file) = self.flushes.swap_remove(at.expect("a flush completes once"));
+        let at = self.flushes.iter().position(|ordered| *ordered == flush);
+        self.flushes.swap_remove(at.expect("a flush completes once"));
         for flight in &mut self.flights {
             if flight.stage == Stage::Flushing(flush) {
-                flight.stage = Stage::Durable;
-            }
-            if is_planted(Bug::FlushCoversLaterWrite)
-                && flight.file == file
-                && matches!(flight.stage, Stage::Written | Stage::Flushing(_))
-            {
                 flight.stage = Stage::Durable;
             }
         }
@@ -148,24 +143,13 @@ impl Pipeline {
 
     /// The oldest commit, once it is durable.
     pub fn pop_durable(&mut self) -> Option<Durable> {
-        if is_planted(Bug::AckOutOfOrder) {
-            let at = self.flights.iter().rposition(|flight| flight.stage == Stage::Durable)?;
-            let flight = self.flights.remove(at)?;
-            return Some(durable(&flight));
-        }
-        if self.flights.front()?.stage != Stage::Durable {
-            return None;
-        }
-        self.flights.pop_front().map(|flight| durable(&flight))
-    }
-}
-
-fn durable(flight: &Flight) -> Durable {
-    Durable {
-        number: flight.number,
-        end_lsn: flight.end_lsn,
-        write_ordered_at: flight.write_ordered_at,
-        write_done_at: flight.write_done_at,
+        let flight = self.flights.pop_front_if(|flight| flight.stage == Stage::Durable)?;
+        Some(Durable {
+            number: flight.number,
+            end_lsn: flight.end_lsn,
+            write_ordered_at: flight.write_ordered_at,
+            write_done_at: flight.write_done_at,
+        })
     }
 }
 

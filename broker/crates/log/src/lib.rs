@@ -91,7 +91,6 @@ use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::Resume;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
 use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
 use corelog_protocol::produce::PreviousSequence;
@@ -326,7 +325,7 @@ impl Log {
             common.free_bytes = Some(free_bytes);
         }
 
-        let has_failed = matches!(done, DiskDone::Failed(_)) && !is_planted(Bug::WriteErrorIgnored);
+        let has_failed = matches!(done, DiskDone::Failed(_));
         match purpose {
             Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
             Purpose::CommitFlush(_) if has_failed => common.fail(LogFailure::Flush),

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::config::Retention;
@@ -145,13 +144,7 @@ impl Partition {
 
     /// The disk need not keep the records below this offset: they have expired, or are evicted.
     pub fn expired_end(&self) -> u64 {
-        match self.deleted {
-            true => u64::MAX,
-            false if is_planted(Bug::CleanedBeforeCommit) => {
-                self.log_start.max(self.log_start_announced).0
-            }
-            false => self.log_start.max(self.local_start).0,
-        }
+        if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
     }
 
     /// Estimates the expired bytes of batches with these offsets and `bytes`. Exact if none or all have expired.

@@ -514,9 +514,10 @@ impl Preparer {
             }
             return now;
         }
-        let until = match is_planted(Bug::FullDiskNeverRetried) {
-            true => Monotonic(u64::MAX / 2),
-            false => now + self.backoff,
+        let until = if is_planted(Bug::FullDiskNeverRetried) {
+            Monotonic(u64::MAX / 2)
+        } else {
+            now + self.backoff
         };
         self.backoff = Nanos((self.backoff.0 * 2).min(BACKOFF_MAX.0));
         until

@@ -280,9 +280,8 @@ impl Producers {
         let is_first = batch.sequence == 0;
         let Some(at) = self.find(batch.partition, batch.producer, sender) else {
             // Without a record of the producer, only its first batch can be known to be new.
-            let may_be_forgotten = sent_before
-                && self.forgotten.may_contain(batch.producer, sender)
-                && !is_planted(Bug::ResentFirstBatchAccepted);
+            let may_be_forgotten =
+                sent_before && self.forgotten.may_contain(batch.producer, sender);
             return if is_first && !may_be_forgotten {
                 DedupResult::New
             } else {
@@ -296,7 +295,6 @@ impl Producers {
             return match (batch.epoch > producer.epoch, is_first) {
                 (true, true) => DedupResult::New,
                 (true, false) => DedupResult::Gap,
-                (false, _) if is_planted(Bug::OldEpochAccepted) => DedupResult::New,
                 (false, _) => DedupResult::Fenced,
             };
         }
@@ -318,7 +316,7 @@ impl Producers {
 
         // The batch is neither the next one nor a remembered one. It lies ahead of those, before them, or inside one.
         if !is_behind(batch.sequence, last.next()) {
-            return if is_planted(Bug::GapAccepted) { DedupResult::New } else { DedupResult::Gap };
+            return DedupResult::Gap;
         }
         match is_before_all(producer, batch.sequence) {
             true => DedupResult::DuplicateForgotten,
@@ -402,7 +400,7 @@ impl Producers {
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
         let mut count_max = self.count_max;
-        if has_owners && !is_planted(Bug::OtherAccountsProducerEvicted) {
+        if has_owners {
             // The second eviction pays back an overdraft.
             for _ in 0..2 {
                 if let Some(displaced) = self.displaced_by(writer) {
@@ -584,7 +582,6 @@ fn deduplicate_previous(
         Ordering::Less => return DedupResult::New,
         // Batches before the producer's current epoch are not remembered.
         Ordering::Greater => return DedupResult::Unknown,
-        Ordering::Equal if is_planted(Bug::PreviousSequenceIgnored) => return DedupResult::New,
         Ordering::Equal => {}
     }
     let same = producer.batches().find(|known| known.sequence == former.sequence);

@@ -277,10 +277,7 @@ impl Log {
     /// Upper bound of the entries that this replica has ever acknowledged. Equal to [`Self::readable_end`] if no entry
     /// is damaged or missing. `end` is `u64::MAX` if the bound is unknown.
     pub fn acked_bound(&self) -> Position {
-        let next_lsn = self.tail.next_lsn;
-        let counts =
-            |bound: &Position| bound.end > next_lsn || !is_planted(Bug::UpperBoundDroppedEarly);
-        let unreplaced = self.replica.unreplaced.filter(counts).unwrap_or_default();
+        let unreplaced = self.replica.unreplaced.unwrap_or_default();
         let durable = || self.tail.epochs.position_at(self.tail.durable_end);
         let damaged = self.damage.first_corrupt().map(|_| durable()).unwrap_or_default();
         self.readable_end().max(unreplaced).max(damaged)
@@ -449,7 +446,7 @@ impl Log {
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
             && header.is_lost(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..][..len]);
         let is_sound = body_crc == Some(header.body_crc) || is_lost;
-        if !is_sound && !is_planted(Bug::BodyChecksumNotChecked) {
+        if !is_sound {
             let stored = header.body_crc;
             let computed = body_crc.unwrap_or_default();
             return Err(CopyError::Entry(EntryError::BodyCrc { stored, computed }));
@@ -537,7 +534,7 @@ impl Log {
         }
         let (last, accepted, found) =
             (self.tail.epochs.last(), self.replica.accepted, header.epoch);
-        if (found < last || found > accepted) && !is_planted(Bug::CopyEpochNotChecked) {
+        if found < last || found > accepted {
             return Err(CopyError::Epoch { last, accepted, found });
         }
         if !is_possible(header) || header.partition == LOCAL_PARTITION && !header.is_local() {

@@ -49,7 +49,6 @@ impl ReserveAccess {
         let kept = match self {
             Self::None | Self::ActiveSegmentOnly => shared,
             Self::State if is_planted(Bug::StateRefusedOnFullDisk) => shared,
-            Self::State if is_planted(Bug::StateUsesWholeReserve) => 0,
             // The cleaner needs room for the survivors of one segment.
             Self::State => config.segment_bytes.clamp(shared / 2, shared - shared / 4),
             Self::FollowerBatch => shared / 4,

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
 use corelog_base::io::random::Random;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
 
@@ -168,11 +167,10 @@ impl Segments {
     ) {
         let is_start = self.active.is_none();
         let is_replicated = common.config.replicated;
-        // The first segment after a start says from which LSN on all older segments are void.
-        let forgets = is_replicated && is_planted(Bug::AcceptedWithoutTruncation);
         let header = HeaderFields {
             nonce: self.random.next_u64(),
-            supersedes: (is_start && !forgets).then_some(tail.next_lsn),
+            // The first segment after a start says from which LSN on all older segments are void.
+            supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
             durable_end: tail.durable_end,
             epoch: if is_replicated { replica.accepted } else { tail.epoch },

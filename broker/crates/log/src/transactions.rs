@@ -76,7 +76,6 @@ impl LaneTransaction {
     /// Whether an `End` with this number is meant for this transaction.
     pub fn has_number(&self, number: TransactionNumber) -> bool {
         [number, TransactionNumber::Unknown].contains(&self.number)
-            || is_planted(Bug::DecisionEndsAnyTransaction)
     }
 
     fn span_at(&self, partition: PartitionId) -> Result<usize, usize> {
@@ -191,9 +190,6 @@ impl Transactions {
             let owner = transaction.owner.clone();
             let span = StoredRange { partition, producer: producer.id, last: offset, first, owner };
             self.end_span(span, Some(outcome));
-            if is_planted(Bug::StableOffsetMovedAtAppend) {
-                self.unstable.remove(&(partition, first));
-            }
             // The last stable offset moves only when the marker is committed, since a new leader may not have it.
             return self.uncommitted_markers.push_back((header.lsn, partition, first));
         }
@@ -358,10 +354,9 @@ impl Transactions {
     }
 
     pub(super) fn image(&self) -> TransactionsImage {
-        let aborted = self.aborted.iter().filter(|_| !is_planted(Bug::RangesMissingInCheckpoint));
         TransactionsImage {
             unfinished: self.unfinished.values().cloned().collect(),
-            aborted: aborted.cloned().collect(),
+            aborted: self.aborted.iter().cloned().collect(),
             decided_ends: self.decided_ends.iter().map(|(home, end)| (*home, *end)).collect(),
             atomic_outcomes: self.atomic_outcomes.image(),
         }

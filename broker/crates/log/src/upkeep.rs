@@ -5,7 +5,6 @@
 
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_base::limits::BODY_BYTES_HARD;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{EntryKind, entry_bytes};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
@@ -234,10 +233,7 @@ impl Log {
 
     /// End of the committed entries. `None` while a recovered entry is uncommitted: recovery has applied its log starts.
     fn settled_end(&self) -> Option<Lsn> {
-        match is_planted(Bug::CleanedBeforeCommit) {
-            true => Some(self.tail.durable_end),
-            false => Some(self.committed_end()).filter(|end| *end >= self.replica.recovered_end),
-        }
+        Some(self.committed_end()).filter(|end| *end >= self.replica.recovered_end)
     }
 
     /// The cleaner, and the parts of the log that it uses.
@@ -301,8 +297,7 @@ impl Log {
             );
             self.seal_for_cleaner(io);
         }
-        let leads = self.replica.epoch_started && !self.upkeep.are_appends_held
-            || is_planted(Bug::FollowerAppendsLogStarts);
+        let leads = self.replica.epoch_started && !self.upkeep.are_appends_held;
         if leads && is_settled && self.state == State::Running && self.common.config.has_topics() {
             self.decide(io);
         }
@@ -486,9 +481,6 @@ impl Log {
     pub(super) fn install_lane_checkpoint(&mut self, lsn: Lsn, image: CheckpointImage) {
         self.tail.upkeep = image.upkeep;
         self.on_lane_checkpoint(lsn);
-        if is_planted(Bug::LaneCheckpointIgnored) {
-            return;
-        }
         self.producers.load(&image.producers);
         self.tail.transactions.load(&image.transactions);
         let mut starts = Vec::new();

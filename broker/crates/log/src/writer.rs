@@ -5,7 +5,6 @@ use corelog_base::invariant;
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
 use super::cache::{CachedCommit, TailCache};
@@ -123,11 +122,7 @@ impl Writer {
         invariant!(commit.end_lsn() == tail.next_lsn, "the open commit ends the log");
 
         // The header records the durable end. Recovery tells corruption from a torn tail by it.
-        let durable_end = match is_planted(Bug::DurableEndTooHigh) {
-            true => tail.next_lsn,
-            false => tail.durable_end,
-        };
-        commit.finish(io.memory, active.nonce, active.commits, durable_end);
+        commit.finish(io.memory, active.nonce, active.commits, tail.durable_end);
 
         let disk_bytes = commit.disk_bytes();
         let file = active.file;

@@ -10,7 +10,6 @@
 //! The disk may reorder writes in flight. So a commit that reaches the step waits for it, and so does a roll.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
-use corelog_base::planted::{Bug, is_planted};
 
 use super::Io;
 use super::common::{Common, Purpose};
@@ -72,7 +71,7 @@ impl ZeroFill {
 
     /// Whether a commit that ends at this file position may be written now.
     pub fn allows_write_until(&self, end: u64) -> bool {
-        self.step_start.is_none_or(|start| end <= start) || is_planted(Bug::ZerosOverwriteCommit)
+        self.step_start.is_none_or(|start| end <= start)
     }
 
     pub fn on_step_done(&mut self, common: &mut Common, done: &DiskDone) {

@@ -5,7 +5,6 @@
 //! Kafka's leader epoch cache serves the same purpose.
 
 use corelog_base::lane_log::History;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Epoch, Lsn};
 
 /// Returns the epoch of the entry at this LSN. `None` below the start of the history.
@@ -24,7 +23,7 @@ pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
     let Some(our_start) = ours.first().map(|(_, first)| *first) else { return Lsn(0) };
     let mut at = our_start.max(their_start);
     let is_first_shared = at < end && epoch_at(ours, at) == epoch_at(theirs, at);
-    if !is_first_shared && !is_planted(Bug::UnmatchedEntriesKept) {
+    if !is_first_shared {
         return Lsn(0);
     }
     while at < end {

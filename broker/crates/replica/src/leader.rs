@@ -162,10 +162,7 @@ impl Leader {
         let mut ends: Vec<Lsn> = self.voting_followers().map(lsn_of).collect();
         ends.push(own);
         ends.sort_unstable_by(|left, right| right.cmp(left));
-        let place = match is_planted(Bug::MinorityCommits) {
-            true => 0,
-            false => self.voter_count / 2,
-        };
+        let place = if is_planted(Bug::MinorityCommits) { 0 } else { self.voter_count / 2 };
         ends.get(place).copied().unwrap_or(Lsn(0))
     }
 
@@ -180,7 +177,7 @@ impl Leader {
         // An entry of an earlier epoch may still be replaced, even if a quorum has it. So it is committed only together
         // with this leader's epoch start.
         let flushed = self.quorum_lsn(durable, |follower| follower.durable);
-        let has_own_entry = flushed > epoch_start || is_planted(Bug::OlderEpochCommitted);
+        let has_own_entry = flushed > epoch_start;
         if !has_own_entry || flushed <= self.committed {
             return false;
         }

@@ -60,8 +60,7 @@ pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -
     // leader's end.
     let needed_end = if is_first_match { leader.epoch_start() } else { leader.end };
     let unreplaced_end = unreadable_end.map(|unreadable| unreadable.min(needed_end));
-    let unreplaced_end =
-        unreplaced_end.filter(|end| *end > keep && !is_planted(Bug::UpperBoundForgotten));
+    let unreplaced_end = unreplaced_end.filter(|end| *end > keep);
     let resume = Resume::new(keep, leader.epoch, unreplaced_end);
     match log.is_dormant() {
         true if keep == end && unreadable_end.is_none() => LogMatch::ResumeLog(resume),

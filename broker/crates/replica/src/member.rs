@@ -367,9 +367,6 @@ impl Replica {
     pub fn committed(&self, log: &impl LaneLog) -> Lsn {
         match &self.role {
             ReplicaRole::Leading(leader) => leader.committed,
-            ReplicaRole::Following(_) if is_planted(Bug::FollowerServesUncommitted) => {
-                log.next_lsn()
-            }
             ReplicaRole::Following(follower) => follower.committed.min(log.next_lsn()),
             _ => Lsn(0),
         }
@@ -443,9 +440,7 @@ impl Replica {
             }
             _ if self.view.epoch != promised => {}
             _ => match self.view.leader {
-                Some((broker, position)) if broker == self.me => {
-                    self.become_leader(position, log, now)
-                }
+                Some((broker, position)) if broker == self.me => self.become_leader(position, log),
                 // The leader will announce itself.
                 Some(_) => {}
                 // Wait for the flush: the answer counts only durable entries, but entries in memory may have been
@@ -458,16 +453,9 @@ impl Replica {
 
     /// Drops the current role, and orders that the promise of this epoch be stored.
     fn promise(&mut self, epoch: Epoch) {
-        let keeps_role = (is_planted(Bug::FencedLeaderCounts) && self.leader().is_some())
-            || (is_planted(Bug::AckAfterPromise) && self.follower().is_some());
-        if !keeps_role {
-            self.drop_role();
-        }
+        self.drop_role();
         self.last_answer = None;
         let vote = Vote { promised: epoch, accepted: self.vote.accepted };
-        if is_planted(Bug::PromiseNotDurable) {
-            self.vote = vote;
-        }
         self.store(vote);
     }
 
@@ -505,7 +493,7 @@ impl Replica {
 
     /// Starts to lead the promised epoch, for which this replica was appointed, or declines: rules 10 to 12 of the
     /// model.
-    fn become_leader(&mut self, position: Position, log: &impl LaneLog, now: Monotonic) {
+    fn become_leader(&mut self, position: Position, log: &impl LaneLog) {
         invariant!(self.is_log_open);
         invariant!(self.view.epoch == self.vote.promised);
 
@@ -517,9 +505,7 @@ impl Replica {
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
         // No other replica has the entries above an unreadable one. The lane goes back to one copy, whose recovery keeps them.
-        let would_lose_entries = self.is_sole_replica()
-            && log.unreadable_end().is_some()
-            && !is_planted(Bug::SoleReplicaTruncates);
+        let would_lose_entries = self.is_sole_replica() && log.unreadable_end().is_some();
         if !is_new_epoch
             || !has_entries
             || would_lose_entries
@@ -539,9 +525,6 @@ impl Replica {
             self.reopen(Order::ResumeLog(resume));
         } else {
             self.store(Vote { promised: epoch, accepted: epoch });
-            if is_planted(Bug::EntriesSentBeforeEpochDurable) {
-                self.complete_transition(log, now);
-            }
         }
     }
 

@@ -24,7 +24,6 @@ use corelog_base::io::bucket::BucketError;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::{LaneReplica, State, TopicChanges};
 use corelog_history::Bucket;
 use corelog_history::claim::{self, Claim};
@@ -137,7 +136,7 @@ pub async fn restore(
     let mut chosen = choose(bucket, request).await?;
     let mut generation = None;
     if let Mode::Owner { takes_over } = request.mode {
-        if !takes_over && !is_planted(Bug::RestoreBesideLiveCluster) {
+        if !takes_over {
             check_owner_is_gone(bucket, &chosen, request.now).await?;
         }
         // Only a trial shows whether the restore needs one of the objects whose loss is accepted.
@@ -206,10 +205,6 @@ async fn check_objects(
     request: &Request,
     chosen: &Chosen,
 ) -> Result<Vec<Defect>, RestoreError> {
-    if is_planted(Bug::RestoreTrustsPoint) {
-        return Ok(Vec::new());
-    }
-
     let mut defects = find_defects(bucket, &chosen.point).await?;
     defects.retain(|defect| !chosen.record.inspections.accepted.contains(&defect.object.nonce));
     if defects.is_empty() || request.accepts_loss {

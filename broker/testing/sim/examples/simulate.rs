@@ -9,16 +9,14 @@ use std::time::Instant;
 use clap::Parser;
 use corelog_base::planted::Bug;
 use corelog_sim::counts::Counts;
+use corelog_sim::lost_acks;
 use corelog_sim::sweep::long;
-use corelog_sim::sweep::workloads::{retention, truncation};
+use corelog_sim::sweep::workloads::truncation;
 use corelog_sim::threads::share_out;
 use corelog_sim::world::month::{DAYS, Day};
 use corelog_sim::world::plan::{Plan, length_default};
-use corelog_sim::world::run::{
-    CLUSTER_BUGS, KAFKA_BUGS, RARE_KAFKA_BUGS, run_plan, seeds_until_caught,
-};
+use corelog_sim::world::run::{CLUSTER_BUGS, KAFKA_BUGS, run_plan, seeds_until_caught};
 use corelog_sim::world::{Outcome, coverage};
-use corelog_sim::{lost_acks, stories};
 
 /// Simulated disks allocate memory for each write. This allocator reduces the run time of a cluster's seeds by a third.
 #[global_allocator]
@@ -91,7 +89,7 @@ struct Options {
     #[arg(long, requires = "brokers")]
     empty_disk: bool,
     /// An operator changes the number of replicas, moves replicas between disks and erases topics, with power cuts at each
-    /// step. With --planted: plants the bugs of these operations.
+    /// step. With --planted: plants the bug of erasure.
     #[arg(long)]
     growth: bool,
     /// The cluster heals itself, with one broker more: after a death, beside a flapping broker, or under any faults. With
@@ -265,9 +263,8 @@ fn exhaust(options: &Options) -> ExitCode {
 }
 
 fn known_bugs() -> impl Iterator<Item = Bug> {
-    let replicas = [Bug::REPLICA, Bug::REPLICA_LOG, Bug::READERS, Bug::CLEANING];
     let lists = [
-        Bug::ALL,
+        Bug::ONE_BROKER,
         Bug::CONSENSUS,
         Bug::GROUPS,
         Bug::QUEUES,
@@ -279,13 +276,9 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::BUCKET,
         Bug::CLIENT,
         KAFKA_BUGS,
-        RARE_KAFKA_BUGS,
-        Bug::LEADERS,
-        Bug::EMPTY_DISKS,
-        Bug::STALE_ANSWERS,
-    ]
-    .into_iter()
-    .chain(replicas);
+        Bug::REPLICA,
+        Bug::OTHERS,
+    ];
     lists.into_iter().flatten().copied()
 }
 
@@ -449,16 +442,12 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// The others need a rare order of events, which their named scenarios arrange.
+/// Bugs of transactions that seeds catch. `GrantDespiteStagedOffset` needs the rare order of events of its scenario.
 const TRANSACTION_BUGS: &[Bug] = &[
     Bug::NoConnectionFence,
     Bug::AppendBeforeJoin,
     Bug::StableOffsetTooHigh,
-    Bug::RangesMissingInCheckpoint,
     Bug::AbortedRecordSupersedes,
-    Bug::CompactionBeyondStableOffset,
-    Bug::ThinningDropsAttributes,
-    Bug::MarkerDeliveredAsJob,
     Bug::RetryForgetsLostAnswer,
 ];
 
@@ -476,7 +465,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.groups && options.queues => &[Bug::GROUPS, Bug::QUEUES].concat()[..],
         _ if options.groups => Bug::GROUPS,
         _ if options.queues => Bug::QUEUES,
-        1 => Bug::ALL,
+        1 => Bug::ONE_BROKER,
         _ => CLUSTER_BUGS,
     };
     let lines = Mutex::new(vec![None; bugs.len()]);
@@ -485,25 +474,13 @@ fn planted(options: &Options) -> ExitCode {
         let mut counts = Vec::new();
         let mut example = String::new();
         for start in STARTS {
-            let sweep = |workload| {
-                long::lives_until_caught(bug, workload, start, bound)
-                    .map(|(count, sign)| (count, format!("sweep: {sign}")))
-            };
-            let caught = match bug {
+            let caught = if bug == Bug::SupersededResurrected {
                 // The necessary truncation is too rare in a whole broker. The sweep produces nothing else.
-                Bug::SupersededResurrected => sweep(truncation),
-                // The crash must come between the removal and the next manifest. The sweep crashes after every step.
-                Bug::SegmentRemovedBeforeManifest => sweep(retention),
-                // These bugs need rare events too: an error before an accepted batch, or a late duplicate.
-                Bug::GapAccepted
-                | Bug::OldEpochAccepted
-                | Bug::DuplicateAckedEarly
-                | Bug::ResentFirstBatchAccepted
-                | Bug::PreviousSequenceIgnored => {
-                    stories::run_with(bug).err().map(|sign| (1, format!("story: {sign}")))
-                }
-                _ => seeds_until_caught(bug, options.brokers, start, bound)
-                    .map(|(count, sign)| (count, sign.to_string())),
+                long::lives_until_caught(bug, truncation, start, bound)
+                    .map(|(count, sign)| (count, format!("sweep: {sign}")))
+            } else {
+                seeds_until_caught(bug, options.brokers, start, bound)
+                    .map(|(count, sign)| (count, sign.to_string()))
             };
             match caught {
                 Some((count, sign)) => {

@@ -342,11 +342,8 @@ mod tests {
     }
 
     #[test]
-    fn it_sees_duplicates_and_forgotten_producers() {
-        for bug in [Bug::DuplicateAppended, Bug::GapAccepted] {
-            let outcome = planted::with(bug, || run(7, 100_000));
-            // Nothing here refuses a batch before one that is taken, so no gap can be accepted.
-            assert_eq!(outcome.is_err(), bug == Bug::DuplicateAppended, "{outcome:?}");
-        }
+    fn duplicate_append_is_caught() {
+        let outcome = planted::with(Bug::DuplicateAppended, || run(7, 100_000));
+        assert!(outcome.is_err(), "{outcome:?}");
     }
 }

@@ -1,6 +1,5 @@
 //! Small named scenarios for bugs that seeds meet too rarely. Each returns the first wrong answer.
 
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{PreviousSequence, Produce};
 use corelog_protocol::{Durability, ErrorCode};
@@ -137,9 +136,4 @@ pub fn forgotten() -> Checked<()> {
     story.expect_again((100, 0, 0), "c", Ok(1 + OTHERS))?;
     story.expect((1, 1, 0), "d", Ok(2 + OTHERS))?;
     story.expect_again((1, 1, 1), "e", Ok(3 + OTHERS))
-}
-
-/// Runs the stories with a planted bug, and returns their violation.
-pub fn run_with(bug: Bug) -> Checked<()> {
-    planted::with(bug, || retries().and_then(|()| forgotten()))
 }

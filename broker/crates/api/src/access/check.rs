@@ -1,6 +1,5 @@
 //! [`Check`]: the terms in which a declaration says which rights its request needs. Each method demands one right.
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_protocol::access::Operation::Describe;
 use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic, TransactionalId};
@@ -41,9 +40,6 @@ pub(crate) struct Check<'a> {
 
 impl Check<'_> {
     pub fn request(&mut self, request: &Request) -> Verdict {
-        if matches!(request, Request::Queue(_)) && is_planted(Bug::QueueRightsNotChecked) {
-            return Ok(());
-        }
         request.declaration().rights(self)
     }
 

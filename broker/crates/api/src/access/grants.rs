@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::{State, Topic};
 use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::PartitionId;
@@ -221,9 +220,7 @@ impl Grants {
             if range.reads && !rights.on_topic(Operation::Read, &topic.name) {
                 (range.reads, has_lost) = (false, true);
             }
-            range.writes = range.writes
-                && (rights.on_topic(Operation::Write, &topic.name)
-                    || is_planted(Bug::StaleGrantKept));
+            range.writes = range.writes && rights.on_topic(Operation::Write, &topic.name);
             range.reads || range.writes
         });
         let group_count = self.groups.len();

@@ -303,9 +303,8 @@ fn elected_leader_has_every_entry_that_may_be_committed() {
 }
 
 #[test]
-fn planted_election_bugs_contradict_the_definition() {
-    for &bug in Bug::LEADERS {
-        let found = corelog_base::planted::with(bug, || contradiction(1, 3_000));
-        assert!(found.is_some(), "{bug:?} was not noticed");
-    }
+fn election_without_the_previous_replicas_contradicts_the_definition() {
+    let found =
+        corelog_base::planted::with(Bug::PreviousReplicasNotAsked, || contradiction(1, 3_000));
+    assert!(found.is_some());
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{BrokerStatus, ClusterStatusReply};
 use corelog_protocol::plan::is_on_dead_disk;
@@ -59,9 +58,7 @@ impl Absences {
         for broker in &status.brokers {
             let was = before.get(&broker.id).copied();
             let presence = match (was, broker.is_alive == Some(true)) {
-                _ if broker.is_draining && !is_planted(Bug::HealsDrainedBroker) => {
-                    Presence::Drained
-                }
+                _ if broker.is_draining => Presence::Drained,
                 (Some(same @ Presence::Present { .. }), true)
                 | (Some(same @ Presence::AbsentSince(_)), false) => same,
                 (_, true) => {

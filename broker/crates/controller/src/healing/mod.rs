@@ -261,9 +261,7 @@ impl Healer {
     ) -> Verdict {
         let Some(first_absence) = absent.values().min() else { return self.share(now, status) };
 
-        if self.absences.are_too_many(status, self.replace_after)
-            && !is_planted(Bug::HealsMassFailure)
-        {
+        if self.absences.are_too_many(status, self.replace_after) {
             return Verdict::of(HealingState::TooManyAbsent);
         }
         if lost.is_empty() {

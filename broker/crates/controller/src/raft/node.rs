@@ -459,12 +459,6 @@ impl RaftNode {
             return Ok(());
         }
 
-        if let PeerBody::Snapshot(snapshot) = &message.body
-            && is_planted(Bug::OldSnapshotInstalled)
-            && snapshot.index <= self.applied()
-        {
-            self.outputs.push_back(Output::InstallSnapshot(snapshot.clone()));
-        }
         let stepped = self.raw.step(convert::message_to_crate(message));
         self.pump();
         stepped.map_err(|_| Refused::UnknownSender { from: message.from })

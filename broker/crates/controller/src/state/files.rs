@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::FailedPrecondition;
 
@@ -117,9 +116,7 @@ impl State {
         state.first_lanes = 0;
 
         // The old cluster may still run, and each would delete the objects of the other.
-        if let Some(bucket) =
-            state.bucket.as_mut().filter(|_| !is_planted(Bug::RollbackKeepsGeneration))
-        {
+        if let Some(bucket) = state.bucket.as_mut() {
             Arc::make_mut(bucket).give_up("this cluster was made from a copy of its owner");
         }
         state

@@ -100,7 +100,7 @@ impl GroupHandler<'_> {
     fn expire_members(&mut self) {
         let mut expired = Vec::new();
         for (id, member) in &self.group.members {
-            if member.deadline() <= self.cx.now.monotonic && !is_planted(Bug::SessionNeverExpires) {
+            if member.deadline() <= self.cx.now.monotonic {
                 expired.push((Arc::clone(id), member.expiry()));
             }
         }
@@ -187,8 +187,7 @@ impl GroupHandler<'_> {
     /// Writes the header with this epoch. The first header of a group fixes its beginning.
     pub fn write_header(&mut self, epoch: i32) {
         let mut header = Header { epoch, used_at: self.cx.now.wall, ..self.group.header };
-        let is_join = self.group.header.epoch != epoch;
-        if self.group.is_void() || is_join && is_planted(Bug::GroupBeginsAtEachJoin) {
+        if self.group.is_void() {
             header.beginning = Beginning {
                 // Records that were appended earlier in this millisecond are not new.
                 at: Wall(self.cx.now.wall.0.saturating_add(1)),
@@ -227,9 +226,7 @@ impl GroupHandler<'_> {
         if *rebalance == Rebalance::Due || !selections.is_current(self.cx.metadata) {
             let has_changed = selections.update(self.cx, members, room_bytes);
             // A topic that lacks memory has no owner, so the group must not count as stable.
-            if matches!(has_changed, Ok(true) | Err(Pause::NoMemory))
-                && !is_planted(Bug::NewPartitionsIgnored)
-            {
+            if matches!(has_changed, Ok(true) | Err(Pause::NoMemory)) {
                 *rebalance = Rebalance::Due;
             }
             if has_changed? {
@@ -341,7 +338,7 @@ impl GroupHandler<'_> {
         self.check_sender(&commit.member)?;
         if commit.member.is_empty() {
             self.admit_outsider(&commit.offsets)?;
-        } else if !is_planted(Bug::FencedMemberCommits) {
+        } else {
             let member = self.group.members.get(&*commit.member);
             let member =
                 member.filter(|member| !member.registration.is_away).ok_or(UNKNOWN_MEMBER)?;
@@ -364,10 +361,9 @@ impl GroupHandler<'_> {
         }
         let old = self.group.offsets.get(&new.partition);
         let lost_before = old.map_or(0, |old| old.lost);
-        new.lost =
-            if is_planted(Bug::LostRecordsNotStored) { 0 } else { new.lost.max(lost_before) };
+        new.lost = new.lost.max(lost_before);
         let is_newer = old.is_none_or(|old| old.offset <= new.offset && **old != new);
-        if !is_newer && !is_planted(Bug::CommitGoesBack) {
+        if !is_newer {
             return;
         }
         if new.lost > lost_before {

@@ -188,7 +188,7 @@ impl GroupHandler<'_> {
                 // A member that was replaced joins again as soon as it notices, and must not take the instance back.
                 let may_replace =
                     request.previous_member.is_empty() || request.previous_member == **id;
-                if !may_replace && !is_planted(Bug::InstanceStolen) {
+                if !may_replace {
                     return Err(GroupError::new(
                         ErrorCode::FencedInstance,
                         "a newer member has taken over this instance id: stop this one, or give each its own id",
@@ -292,7 +292,7 @@ impl GroupHandler<'_> {
         let surplus =
             assigned.filter(|partition| member.target.binary_search(partition).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
-        self.release(id, if is_planted(Bug::ReleaseNotAwaited) { &[] } else { reported });
+        self.release(id, reported);
         // A member gains only after it has released everything, since a new epoch would void its pending report.
         if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
             self.assign_free_partitions(id);
@@ -333,9 +333,7 @@ impl GroupHandler<'_> {
         if free.is_empty() || room == 0 {
             return;
         }
-        if !is_planted(Bug::GrantKeepsEpoch) {
-            self.raise_epoch(id);
-        }
+        self.raise_epoch(id);
         self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
     }
 
@@ -416,8 +414,7 @@ impl GroupHandler<'_> {
 
         // The member must stop reading before the coordinator may give its partitions to another one.
         let session = member.deadline() - now;
-        let lease =
-            if is_planted(Bug::LeaseOutlastsGrace) { session } else { timing.lease.min(session) };
+        let lease = timing.lease.min(session);
 
         let missing = self.group.selections.missing_of(member).take(MISSING_TOPICS_MAX);
         let missing_topics = missing.filter(|name| self.cx.may_see_topic(name)).cloned().collect();

@@ -165,15 +165,12 @@ impl Group {
         claim: &MemberClaim,
         changes: &[OffsetChange],
     ) -> Result<(), GroupError> {
-        if is_planted(Bug::FencedMemberCommits) {
-            return Ok(());
-        }
         let member = self.kafka_member(&claim.id)?;
         // A commit that was sent just before the member got its new epoch is as good as before, for partitions that stay.
         let is_allowed = claim.epoch == member.registration.epoch
             || claim.epoch == member.registration.previous_epoch
                 && changes.iter().all(|change| member.has_kept(change.partition()));
-        if is_allowed || is_planted(Bug::StaleEpochCommits) { Ok(()) } else { Err(STALE_EPOCH) }
+        if is_allowed { Ok(()) } else { Err(STALE_EPOCH) }
     }
 
     /// The member of KIP-848 with this id, unless it is away.

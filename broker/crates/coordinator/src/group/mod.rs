@@ -224,7 +224,6 @@ impl Coordinator {
     /// Applies a record of the group with this name during the replay. Its account pays, whether it has room or not.
     pub fn apply_committed(&mut self, stored: &Ledger, name: &str, record: &Record) {
         match record {
-            Record::Ownership(..) if is_planted(Bug::OwnersNotReplayed) => {}
             Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
             _ => self.change(name, |group| {
                 group.apply(record);
@@ -252,9 +251,6 @@ impl Coordinator {
 
     /// Starts the grace of the members whose last heartbeat came on one of these connections. Walks all members.
     pub fn on_connections_closed(&mut self, cx: &Context<'_>, closed: &BTreeSet<ConnectionId>) {
-        if is_planted(Bug::ClosedConnectionIgnored) {
-            return;
-        }
         for name in &self.active {
             if let Some(group) = self.groups.get_mut(name) {
                 group.on_connections_closed(cx.now.monotonic, closed);

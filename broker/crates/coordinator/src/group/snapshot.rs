@@ -7,7 +7,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use corelog_base::account::Account;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::PartitionId;
 
 use super::record::Record;
@@ -88,10 +87,8 @@ impl Group {
         }
         self.classic.image().into_iter().for_each(&mut write);
 
-        if !is_planted(Bug::StagedMissingInSnapshot) {
-            for ((_, producer), staged) in &self.staged {
-                write(Record::Staged(*producer, Arc::clone(staged)));
-            }
+        for ((_, producer), staged) in &self.staged {
+            write(Record::Staged(*producer, Arc::clone(staged)));
         }
         for &topic in &self.share_topics {
             write(Record::ShareTopic { topic, is_used: true });
@@ -119,9 +116,6 @@ impl Group {
 
     /// Returns the first partition whose offset is still to be written.
     fn write_offsets(&self, journal: &mut Journal, first: PartitionId) -> Option<PartitionId> {
-        if is_planted(Bug::SnapshotOmitsOffsets) {
-            return None;
-        }
         for (&partition, offset) in self.offsets.range(first..) {
             if journal.backlog() >= SNAPSHOT_BACKLOG {
                 return Some(partition);

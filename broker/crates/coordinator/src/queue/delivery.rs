@@ -65,24 +65,15 @@ type Changes = Vec<(Offset, Attempt)>;
 
 impl Queue {
     /// Gives each lease of an earlier leader its whole length again. So no clocks of two brokers are compared.
-    pub(super) fn resume_leases(&mut self, cx: &mut Context<'_>) {
-        let mut ended = Changes::new();
+    pub(super) fn resume_leases(&mut self, cx: &Context<'_>) {
         for word in self.progress.attempts.words() {
-            match word.attempt.stage {
-                Stage::Held(lease) if !is_planted(Bug::LeaseEndsWithLeader) => {
-                    let deadline = cx.now.monotonic + Nanos::from_millis(lease.length_ms.into());
-                    for offset in word.offsets() {
-                        self.leases.insert(offset, lease);
-                        self.leases.extend(offset, lease.id, deadline);
-                    }
-                }
-                Stage::Held(_) => ended.extend(
-                    word.offsets().map(|offset| (offset, self.uncounted(cx.now.wall, offset))),
-                ),
-                _ => {}
+            let Stage::Held(lease) = word.attempt.stage else { continue };
+            let deadline = cx.now.monotonic + Nanos::from_millis(lease.length_ms.into());
+            for offset in word.offsets() {
+                self.leases.insert(offset, lease);
+                self.leases.extend(offset, lease.id, deadline);
             }
         }
-        self.write_attempts(cx.journal, &ended, Some(LeaseEnd::Withdrawn));
     }
 
     /// Whether a worker without an isolated record would get records.
@@ -239,10 +230,7 @@ impl Queue {
     }
 
     /// Ends the leases of the fetches whose replies a worker has never got.
-    pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, mut fetches: Range<u64>) {
-        if is_planted(Bug::ReceivedLeaseTakenForLost) {
-            fetches = 0..if fetches.is_empty() { 0 } else { u64::MAX };
-        }
+    pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, fetches: Range<u64>) {
         let lost = self.leases.held_by(worker, fetches);
         let returned: Changes =
             lost.map(|offset| (offset, self.uncounted(cx.now.wall, offset))).collect();
@@ -340,7 +328,7 @@ impl Queue {
     ) -> Lease {
         if ack.action == AckAction::Detach {
             lease.worker = None;
-        } else if !is_planted(Bug::RenewalIgnored) {
+        } else {
             let asked_ms = if ack.time_ms > 0 { ack.time_ms } else { self.settings().lease_ms };
             let length_ms = asked_ms.min(LEASE_MS_MAX);
             lease.length_ms = lease.length_ms.max(length_ms);

@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::ops::Range;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 
 use super::progress::Progress;
@@ -77,8 +76,7 @@ struct Scan {
 impl Scan {
     fn follows(&self, skipped: Skipped) -> bool {
         let has_missed = skipped.missed_by == Some(self.number);
-        (!has_missed || is_planted(Bug::SkippedKeyRecordsOvertaken))
-            && self.offsets.start <= skipped.from
+        !has_missed && self.offsets.start <= skipped.from
     }
 
     /// The state of a key whose record at this offset stays in the log.

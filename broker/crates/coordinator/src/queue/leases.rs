@@ -80,7 +80,7 @@ impl Leases {
     /// The lease on a record, if it has this id.
     pub fn get(&self, offset: Offset, id: u64) -> Option<Lease> {
         let lease = self.held.get(&offset)?.lease;
-        (lease.id == id || is_planted(Bug::StaleLeaseAccepted)).then_some(lease)
+        (lease.id == id).then_some(lease)
     }
 
     /// The lease on a record, if this worker holds it.

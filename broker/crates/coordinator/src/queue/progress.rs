@@ -177,8 +177,7 @@ impl Progress {
 /// The records that finish these offsets without counting them.
 pub(super) fn finishing(offsets: &OffsetSet) -> Vec<Record> {
     let runs: Vec<_> = offsets.runs().collect();
-    let words: Vec<_> =
-        offsets.words().filter(|_| !is_planted(Bug::SnapshotOmitsFinished)).collect();
+    let words: Vec<_> = offsets.words().collect();
     let outcome = Outcome::Uncounted;
     let of_runs =
         runs.chunks(RANGES_MAX).map(|chunk| Record::Finished { outcome, ranges: chunk.into() });
@@ -193,7 +192,6 @@ impl Replay {
         match record {
             Record::Finished { outcome: Outcome::Accepted, .. }
                 if is_planted(Bug::AcceptanceNotReplayed) => {}
-            Record::Granted { .. } if is_planted(Bug::DeliveriesNotReplayed) => {}
             Record::Removed(jobs) => self.removal.replay(&jobs),
             Record::Forgotten => _ = self.queues.remove(name),
             Record::Settings(_) | Record::OwnedSettings { .. } | Record::Deleted => {

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::LeaseEnd;
 
@@ -30,9 +29,6 @@ impl Revocations {
     }
 
     pub fn insert(&mut self, lease: u64, offset: Offset, cause: LeaseEnd) {
-        if is_planted(Bug::RevocationForgotten) {
-            return;
-        }
         if let Some((_, before)) = self.entries.range_mut(..(lease, offset)).next_back()
             && (before.lease, before.offsets.end, before.cause) == (lease, offset, cause)
         {

@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use corelog_base::io::time::Wall;
 use corelog_base::offset_set::OffsetSet;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Offset;
 
 use super::due::{Rank, later};
@@ -44,9 +43,6 @@ impl Spilled {
     }
 
     pub fn insert(&mut self, rank: Rank) {
-        if is_planted(Bug::SpilledRecordsForgotten) {
-            return;
-        }
         let zone_lowest = self.zones.entry(rank.offset.0 / ZONE).or_insert(rank);
         *zone_lowest = rank.min(*zone_lowest);
         self.lowest = Some(self.lowest.map_or(rank, |lowest| lowest.min(rank)));

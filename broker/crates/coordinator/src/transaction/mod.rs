@@ -21,7 +21,6 @@ use corelog_api::transaction::{Action, CommitMessage, Coordination};
 use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::account::{Account, Ledger, Use};
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_controller::state::State;
 use corelog_protocol::ErrorCode;
@@ -432,8 +431,7 @@ impl Coordinator {
             else {
                 continue;
             };
-            let is_committed =
-                ending.decided_end <= journal_end || is_planted(Bug::DecisionSentBeforeCommit);
+            let is_committed = ending.decided_end <= journal_end;
             if is_committed && *decide_at <= now {
                 *decide_at = now + DECIDE_PAUSE;
                 let (producer, number) = (ending.producer.id, ending.transaction.number);

@@ -309,12 +309,12 @@ impl Produces {
         if part.sequenced.is_none() {
             part.sequenced = header.and_then(|header| self.unconfirmed.on_received(named, &header));
         }
-        let follows = part.sequenced.is_some_and(|batch| batch.follows_unconfirmed);
+        let follows_unconfirmed = part.sequenced.is_some_and(|batch| batch.follows_unconfirmed);
         CurrentBatch {
             number: u64::from(request_number) << 32 | part_number as u64,
             partition: part.partition.id,
             header,
-            follows_unconfirmed: follows && !is_planted(Bug::KafkaAppendsBehindRefusedBatch),
+            follows_unconfirmed,
         }
     }
 
@@ -352,7 +352,6 @@ impl Produces {
     fn awaits_retry(&self, number: u64) -> bool {
         let part = self.open[self.index_of(number)].part(number as u32 as usize);
         part.sequenced.is_some_and(|batch| self.unconfirmed.awaits_retry(batch))
-            && !is_planted(Bug::KafkaReportsGapBehindRefusedBatch)
     }
 
     /// The index in `open` of the request that has this batch.

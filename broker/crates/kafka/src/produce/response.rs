@@ -2,7 +2,6 @@
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::connection::ListenerName;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
 use corelog_protocol::access::ResourceKind;
 use corelog_protocol::{Durability, ErrorCode};
@@ -293,9 +292,6 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::LimitReached => KafkaError::POLICY_VIOLATION,
             ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
             ErrorCode::BatchTooLarge => KafkaError::MESSAGE_TOO_LARGE,
-            ErrorCode::DuplicateForgotten if is_planted(Bug::KafkaAppendsBehindRefusedBatch) => {
-                KafkaError::DUPLICATE_SEQUENCE_NUMBER
-            }
             // Never `DUPLICATE_SEQUENCE_NUMBER`: Java reports it as a success, and an old sequence may never have been
             // stored.
             ErrorCode::OutOfOrder

@@ -10,7 +10,6 @@ use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
 use corelog_api::{Refusal, Reply};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::Topic;
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
@@ -429,7 +428,7 @@ impl<'a> OffsetReader<'a> {
         let lane = topic.assignment(committed.partition)?.lane;
         let reported = self.broker.client_family().leader_epoch(view, lane);
         let is_ahead = reported != NO_LEADER_EPOCH && epoch > reported;
-        (!is_ahead || is_planted(Bug::KafkaEpochOfLoneBroker)).then_some(epoch)
+        (!is_ahead).then_some(epoch)
     }
 
     /// Reads all pages for these partitions, which ascend. `None`: for all of the group's.

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
@@ -53,8 +52,7 @@ impl LiveMap {
         {
             self.open.insert(stretch.partition, stretch.end_offset);
         }
-        let is_last =
-            |end: &u64| header.next_offset().0 >= *end || is_planted(Bug::LiveStretchSkipped);
+        let is_last = |end: &u64| header.next_offset().0 >= *end;
         if header.kind == EntryKind::Batch && self.open.get(&header.partition).is_some_and(is_last)
         {
             self.open.remove(&header.partition);

@@ -21,7 +21,6 @@ mod thinning;
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 pub use output::Output;
 use plan::{Candidate, Readiness, choose_run};
@@ -353,7 +352,7 @@ impl Cleaner {
         }
 
         // If a file were gone while the manifest lists it, the next start would report a loss.
-        if cx.manifest.lists_current_segments() || is_planted(Bug::SegmentRemovedBeforeManifest) {
+        if cx.manifest.lists_current_segments() {
             self.removals.advance(cx.common, cx.io);
         }
         has_ended

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use corelog_base::io::memory::{Memory, Slot};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{EntryHeader, EntryKind, GAP_BODY, GAP_LSNS_MAX, LOCAL_PARTITION};
 use corelog_protocol::ids::{LaneId, Lsn, Offset};
@@ -83,8 +82,7 @@ impl Output {
         assert!(self.next <= end);
         while self.next < end {
             let epoch = self.epochs.of(self.next).expect("a run begins in a known epoch");
-            let epoch_end =
-                self.epochs.next_start(self.next).filter(|_| !is_planted(Bug::GapSpansEpochs));
+            let epoch_end = self.epochs.next_start(self.next);
             let end = end.min(epoch_end.unwrap_or(end)).min(self.next.advance(GAP_LSNS_MAX));
             self.put(
                 memory,

@@ -11,7 +11,6 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::Lsn;
 
@@ -118,7 +117,7 @@ impl Run {
             sequence: *self.sequences.start(),
             nonce: self.nonce,
             // One of the replaced headers may have recorded a truncation of older segments.
-            supersedes: (!is_planted(Bug::RewriteForgetsTruncation)).then_some(self.lsns.start),
+            supersedes: Some(self.lsns.start),
             is_from_snapshot: false,
             durable_end: self.lsns.end,
             epoch: cx.tail.epochs.position_at(self.lsns.end).epoch,
@@ -256,7 +255,7 @@ impl Rewrite {
         let Run { file, file_bytes, .. } = self.run;
         let is_written = self.sealed.is_some() && self.output.ready.is_empty();
         let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
-        if is_flush_due && !is_planted(Bug::RewriteNotFlushed) {
+        if is_flush_due {
             self.unflushed_bytes = 0;
             return Some(DiskOrder::Flush { file });
         }

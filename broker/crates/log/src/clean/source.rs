@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::BODY_BYTES_HARD;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
@@ -212,9 +211,8 @@ impl Source {
         }
 
         let Some(partition) = cx.partitions.get(header.partition) else { return Fate::Kept };
-        let offsets = header.base_offset.0..header.next_offset().0;
-        let end = if is_planted(Bug::LiveBatchCleaned) { offsets.start } else { offsets.end };
-        if end <= partition.expired_end() {
+        let next_offset = header.next_offset().0;
+        if next_offset <= partition.expired_end() {
             return Fate::Dropped;
         }
 
@@ -230,17 +228,10 @@ impl Source {
                     kept = Cow::Owned(body);
                 }
             }
-            if is_planted(Bug::ThinningDropsAttributes)
-                && let Ok(batch) = BatchHeader::decode(&kept)
-            {
-                BatchHeader { flags: Default::default(), base_sequence: 0, ..batch }
-                    .seal(batch.compression, kept.to_mut());
-            }
         }
 
         // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
-        let is_last = offsets.end >= self.committed.compacted_end(header.partition)
-            && !is_planted(Bug::LastBatchCompacted);
+        let is_last = next_offset >= self.committed.compacted_end(header.partition);
         if !is_last
             && !header.is_lost(body)
             && BatchHeader::decode(&kept).is_ok_and(|batch| batch.record_count == 0)

@@ -23,7 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 use scan::{Findings, Scan, ScanState};
@@ -94,10 +93,7 @@ pub struct RoundTime<'a> {
 impl RoundTime<'_> {
     /// Moves a point to the partition's last stable offset, for a new round.
     fn begin_round(&self, point: &mut CompactionPoint, partition: &Partition, time_max: i64) {
-        let end = match is_planted(Bug::CompactionBeyondStableOffset) {
-            true => partition.committed_end,
-            false => self.transactions.stable_end(partition),
-        };
+        let end = self.transactions.stable_end(partition);
         (point.round, point.time_max, point.end) = (self.round, time_max, point.end.max(end.0));
     }
 
@@ -342,10 +338,7 @@ impl Compactor {
         partitions: &Partitions,
         at: RoundTime<'_>,
     ) -> Vec<CompactionPoint> {
-        let waits_for_followers = config.replicated
-            && !is_planted(Bug::TombstoneDroppedBeforeFollowers)
-            && !is_planted(Bug::RangeDroppedBeforeFollowers);
-        let by_followers = match (at.bucket.is_uploading(), waits_for_followers) {
+        let by_followers = match (at.bucket.is_uploading(), config.replicated) {
             (true, _) => 0,
             (false, true) => self.purged_by_followers,
             (false, false) => u64::MAX,
@@ -441,7 +434,6 @@ impl Progress {
         let time_max = at.time.saturating_sub_unsigned(policy.lag_ms_min);
         let mut begins_round =
             self.is_round_due(policy, partition, time_max.saturating_sub(point.time_max), at);
-        let grace_ms = if is_planted(Bug::TombstoneDroppedEarly) { 0 } else { policy.tombstone_ms };
         // Partitions begin to purge at common times, and so share the rewrites.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
         // A purge ignores the least lag, so it may reach only as far as the last scan did.
@@ -467,7 +459,7 @@ impl Progress {
                 }
             }
             Tombstones::InGrace { end, since }
-                if at.time >= since.saturating_add_unsigned(grace_ms)
+                if at.time >= since.saturating_add_unsigned(policy.tombstone_ms)
                     && !at.bucket.needs_tombstones(partition, Offset(end)) =>
             {
                 point.tombstone_end = point.tombstone_end.max(end);

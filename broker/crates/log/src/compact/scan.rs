@@ -319,7 +319,7 @@ impl Scan {
         let is_purged =
             matches!(self.point.tombstones, Tombstones::Purging { end, .. } if base < end);
         let is_young = matches!(self.goal, Goal::SupersededKeys) && time > self.point.time_max;
-        if is_young && !is_purged && !is_planted(Bug::CompactionLagIgnored) {
+        if is_young && !is_purged {
             self.findings.end = self.findings.end.min(base);
         }
         if base >= self.findings.end {
@@ -426,7 +426,7 @@ impl Scan {
         self.findings.has_tombstones |= !is_due;
         // The last batch below a point would stay without its record, and not every client reads such a marker.
         let is_last = header.next_offset().0 >= self.point.end;
-        if !is_last && (is_due && !is_listed || is_planted(Bug::AbortMarkerDroppedEarly)) {
+        if !is_last && is_due && !is_listed {
             self.findings.remove_batch(header, segment);
         }
     }

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::checksum::{is_body_intact, seal_body};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -113,7 +112,7 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
         put_section(&mut body, &image.transactions.encode());
         put_section(&mut body, &owners.encode());
         put_section(&mut body, &tier.encode());
-    } else if owners != OwnersImage::default() && !is_planted(Bug::OwnersMissingInCheckpoint) {
+    } else if owners != OwnersImage::default() {
         body.extend_from_slice(&VERSION_WITH_OWNERS.to_le_bytes());
         put_section(&mut body, &image.transactions.encode());
         put_section(&mut body, &owners.encode());

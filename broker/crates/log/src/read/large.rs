@@ -1,7 +1,6 @@
 //! Assembles an entry that is larger than a single read.
 
 use corelog_base::io::memory::{Memory, Piece, Slot};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 
 #[derive(Debug)]
@@ -51,6 +50,6 @@ impl Large {
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
         memory.bytes_mut(self.slot)[body_end..self.header.entry_bytes()].fill(0);
         let body = &memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end];
-        self.header.check_body(body).is_ok() || is_planted(Bug::BodyChecksumNotChecked)
+        self.header.check_body(body).is_ok()
     }
 }

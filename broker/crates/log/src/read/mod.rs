@@ -219,10 +219,8 @@ impl Reads {
     ) -> Read {
         let partition = &cx.partitions.list[at as usize];
         let Partition { log_start, next_offset, committed_end, ref cached, .. } = *partition;
-        let served_end = match is_planted(Bug::UncommittedServed) {
-            true => next_offset,
-            false => committed_end,
-        };
+        let served_end =
+            if is_planted(Bug::UncommittedServed) { next_offset } else { committed_end };
 
         if offset < log_start || offset > next_offset {
             return Read::OutOfRange { log_start, committed_end };

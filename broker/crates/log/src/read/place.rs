@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use corelog_base::io::disk::FileId;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset};
 
 use super::partition::{PartitionSelection, Question};
@@ -60,10 +59,7 @@ pub fn locate_want(
     bytes_max: u32,
 ) -> Result<(ReadableSegment, Want), Range<Offset>> {
     // Compaction leaves jumps in the offsets below its point. Any other missing offset is corruption.
-    let compacted_end = match is_planted(Bug::GapTakenForCorruption) {
-        true => Offset(0),
-        false => Offset(cx.tail.upkeep.compacted_end(partition.id)),
-    };
+    let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
     let Stored { segment, offsets, bytes } =

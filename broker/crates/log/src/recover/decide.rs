@@ -106,10 +106,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        let is_stale = commit.first_lsn < next_lsn && !is_planted(Bug::StaleBytesAccepted);
-        let epoch_decreases = commit.epoch_first != 0
-            && commit.epoch_first < epoch
-            && !is_planted(Bug::StaleBytesAccepted);
+        let is_stale = commit.first_lsn < next_lsn;
+        let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
             if commit.first_lsn >= durable_end {
                 decision.commits_truncated += 1;

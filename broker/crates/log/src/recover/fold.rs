@@ -142,12 +142,10 @@ impl LogReplay {
         std::mem::take(&mut self.epochs)
     }
 
-    /// Forgets all producers. `lost_at`: batches may be lost, the latest of them appended at this time.
-    pub fn forget_producers(&mut self, config: &LogConfig, lost_at: Option<i64>) {
+    /// Forgets all producers, because batches may be lost. The latest of those was appended at `lost_at`.
+    pub fn forget_producers(&mut self, config: &LogConfig, lost_at: i64) {
         self.producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
-        if let Some(time) = lost_at {
-            self.producers.on_lost(time);
-        }
+        self.producers.on_lost(lost_at);
     }
 
     /// Begins with the next segment. `index`: its index in the list, `empty`: the segment without entries.
@@ -268,7 +266,7 @@ impl LogReplay {
             apply_states(partitions, &image.partitions);
         }
 
-        if header.kind == EntryKind::LogStart && !is_planted(Bug::LogStartForgotten) {
+        if header.kind == EntryKind::LogStart {
             for (partition, start) in body.and_then(log_start::decode).into_iter().flatten() {
                 let partition = partitions.ensure(partition);
                 partition.log_start = partition.log_start.max(start);
@@ -333,9 +331,6 @@ impl LogReplay {
         let bytes = header.entry_bytes() as u64;
         let next = header.next_offset();
         partition.next_offset = partition.next_offset.max(next);
-        if is_planted(Bug::StaleBytesAccepted) {
-            partition.next_offset = next;
-        }
         partition.bytes += bytes;
         partition.seen_lsn = header.lsn;
         let entry = Indexed::of(header, head, position);

@@ -6,7 +6,6 @@
 //! | the only copy | refuses to start |
 //! | the only copy, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | goes on. The lost entries count as corrupt |
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
 use super::decide::{Found, RecoveryDecision};
@@ -42,10 +41,7 @@ impl Recovery {
         };
         let present: Vec<_> = self.segments.iter().map(sequences).collect();
         let missing = self.manifest.missing(&present);
-        let Some(first) = missing.first().filter(|_| !is_planted(Bug::MissingSegmentsIgnored))
-        else {
-            return;
-        };
+        let Some(first) = missing.first() else { return };
         if self.lost_file.is_none_or(|unusable| *first.start() < unusable.sequence) {
             self.lost_file = Some(LostFile { sequence: *first.start(), kind: LossKind::Missing });
         }
@@ -62,8 +58,7 @@ impl Recovery {
     /// stood in this segment's header.
     pub(super) fn attested_segment(&self) -> Option<usize> {
         let newest = self.manifest.newest_sequence()?;
-        let at = self.segments.iter().position(|segment| segment.sequence == newest);
-        at.filter(|_| !is_planted(Bug::OutdatedSegmentAccepted))
+        self.segments.iter().position(|segment| segment.sequence == newest)
     }
 
     /// Looks for old copies, and corrects the decision for a loss.
@@ -96,9 +91,7 @@ impl Recovery {
         if is_replicated {
             self.report.accepted = self.report.accepted.max(self.manifest.accepted);
             self.decision.missing = None;
-            if !is_planted(Bug::LostReplicaCounts) {
-                self.decision.unreadable_end = Some(UNBOUNDED);
-            }
+            self.decision.unreadable_end = Some(UNBOUNDED);
             return;
         }
 
@@ -113,10 +106,7 @@ impl Recovery {
     /// Finds the old copies that leave no gap in the LSNs: the oldest segment as it was before its first commit, and any
     /// segment as it was before a rewrite. A replica can keep no part of such a log.
     fn loss_from_the_start(&self) -> Option<LostFile> {
-        let sequence = self
-            .manifest
-            .oldest_sequence()
-            .filter(|_| !is_planted(Bug::OldCopyWithoutGapAccepted))?;
+        let sequence = self.manifest.oldest_sequence()?;
         // The segment is not found if a snapshot or a truncation has made it void.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
         let first = self.survey.commits.iter().find(|found| found.segment >= oldest);

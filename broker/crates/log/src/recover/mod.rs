@@ -24,7 +24,6 @@ use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::lane_log::Resume;
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 use decide::{Found, HeaderBounds, RecoveryDecision, decide};
 use decide_replica::decide_replica;
@@ -382,7 +381,7 @@ impl Recovery {
         self.voided.extend(self.segments.extract_if(.., |segment| {
             let is_replaced = Some(segment.sequence) <= replaced;
             replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
-            is_replaced && !is_planted(Bug::ReplacedSegmentsRecovered)
+            is_replaced
         }));
         let resume_at = self.resume.map(|resume| resume.at);
         if cx.common.config.replicated {
@@ -542,9 +541,7 @@ impl Recovery {
         let has_lost = !cx.common.config.replicated && self.decision.entries_corrupt > 0;
         if has_lost || self.replay.has_missed() {
             let now = self.replay.time_last().max(cx.io.now.wall.0);
-            self.replay.forget_producers(&cx.common.config, Some(now));
-        } else if is_planted(Bug::ProducersForgotten) {
-            self.replay.forget_producers(&cx.common.config, None);
+            self.replay.forget_producers(&cx.common.config, now);
         }
 
         self.order_step(cx, Step::Flush(0));

@@ -196,7 +196,7 @@ impl Walker {
         let header = CommitHeader::decode(bytes)
             .or_else(|| header_repair::commit_header(bytes, self.nonce, self.position))
             .filter(|header| {
-                (header.nonce == self.nonce || is_planted(Bug::StaleBytesAccepted))
+                header.nonce == self.nonce
                     && header.position == self.position
                     && header.position + u64::from(header.length) <= self.file_end
             });

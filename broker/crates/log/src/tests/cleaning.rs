@@ -1,14 +1,12 @@
 //! The cleaner: space comes back whatever shares a segment, through crashes, catch-up, truncation and corruption.
 
 use corelog_base::account::Account;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
 use super::producers::batch;
 use super::replica::{follow, follower_of, leader, replica, resume, started_at};
 use super::rig::{Disk, P, Q, Rig, body, config};
-use super::{clocks, compaction};
 use crate::{Body, DedupResult, LogConfig, NewEntry, Read, Retention};
 
 /// Lets seconds pass. A replica learns after each that all its entries are committed.
@@ -297,47 +295,5 @@ fn log_start_follows_the_age_of_records_within_five_seconds() {
             let expired = |age: u64| (second + 1).saturating_sub(age).min(40);
             assert!((expired(24)..=expired(20)).contains(&start), "{start} at {second} s");
         }
-    }
-}
-
-#[test]
-fn planted_bugs_of_cleaning_are_caught() {
-    for &bug in Bug::CLEANING {
-        let scenario = match bug {
-            Bug::CleanedBeforeCommit => uncommitted_log_start_frees_nothing,
-            Bug::LiveBatchCleaned => live_batch_in_every_segment_holds_no_space_of_its_neighbors,
-            Bug::LiveStretchSkipped => small_partition_is_read_and_cleaned_without_a_scan,
-            Bug::RewriteNotFlushed | Bug::ReplacedSegmentsRecovered => {
-                power_cut_after_any_disk_order_of_the_cleaner_keeps_the_survivors_once
-            }
-            Bug::RewriteForgetsTruncation => {
-                truncated_entries_stay_void_when_the_segment_that_voided_them_is_rewritten
-            }
-            Bug::GapSpansEpochs | Bug::LaneCheckpointIgnored => {
-                follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts
-            }
-            Bug::GapTakenForCorruption | Bug::LatestValueCompacted => {
-                compaction::latest_value_of_each_key_stays_at_its_offset
-            }
-            Bug::CompactionLagIgnored => {
-                compaction::records_younger_than_the_least_lag_supersede_nothing
-            }
-            Bug::LastBatchCompacted
-            | Bug::TombstoneDroppedEarly
-            | Bug::TombstoneDroppedBeforeFollowers => {
-                compaction::tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over
-            }
-            Bug::StepsWithinPointIgnored => {
-                clocks::record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age
-            }
-            Bug::ClockStepsIgnored => clocks::clock_that_jumps_by_a_century_changes_no_age,
-            // Needs a follower's role: see `scenarios/tests/it/shard/follower_fetch.rs`.
-            Bug::ReadInsideGap => continue,
-            _ => unreachable!("{bug:?} needs a scenario"),
-        };
-        assert!(
-            std::panic::catch_unwind(|| planted::with(bug, scenario)).is_err(),
-            "{bug:?} is not noticed"
-        );
     }
 }

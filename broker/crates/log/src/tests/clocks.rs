@@ -37,7 +37,7 @@ fn offset_at(rig: &mut Rig, time: i64) -> Option<Offset> {
 }
 
 #[test]
-pub fn clock_that_jumps_by_a_century_changes_no_age() {
+fn clock_that_jumps_by_a_century_changes_no_age() {
     for jump in [CENTURY, -CENTURY] {
         let mut rig = started(Disk::new(), TODAY);
         write(&mut rig);
@@ -52,7 +52,7 @@ pub fn clock_that_jumps_by_a_century_changes_no_age() {
 }
 
 #[test]
-pub fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
+fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
     let mut rig = started(Disk::new(), TODAY);
     // The batches share a commit, since a block between them would end the point.
     rig.append(P, &body(0, 100)).unwrap();

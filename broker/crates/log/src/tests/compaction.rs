@@ -1,5 +1,6 @@
 //! Key compaction: which records stay, and when tombstones go.
 
+use corelog_base::planted::{self, Bug};
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::ids::Lsn;
 
@@ -32,7 +33,7 @@ fn offsets(rig: &mut Rig) -> Vec<u64> {
 }
 
 #[test]
-pub fn latest_value_of_each_key_stays_at_its_offset() {
+fn latest_value_of_each_key_stays_at_its_offset() {
     // The small table holds three keys.
     for key_table_bytes in [1 << 20, 300] {
         let mut rig = Rig::started(LogConfig { key_table_bytes, ..config() }, Disk::new());
@@ -46,6 +47,14 @@ pub fn latest_value_of_each_key_stays_at_its_offset() {
         assert_eq!(rig.log.common.counters.records_compacted, 89);
         assert_eq!(offsets(&mut Rig::started(config(), rig.shut_down())), expected);
     }
+}
+
+#[test]
+fn compaction_of_the_latest_value_is_caught() {
+    let scenario = latest_value_of_each_key_stays_at_its_offset;
+    assert!(
+        planted::with(Bug::LatestValueCompacted, || std::panic::catch_unwind(scenario)).is_err()
+    );
 }
 
 #[test]
@@ -77,7 +86,7 @@ fn partition_is_compacted_again_once_its_dirty_ratio_is_reached() {
 }
 
 #[test]
-pub fn records_younger_than_the_least_lag_supersede_nothing() {
+fn records_younger_than_the_least_lag_supersede_nothing() {
     let mut rig = Rig::fresh();
     rig.log.set_thinning(
         P,
@@ -95,7 +104,7 @@ pub fn records_younger_than_the_least_lag_supersede_nothing() {
 }
 
 #[test]
-pub fn tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over() {
+fn tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over() {
     let mut rig = leader(1);
     rig.log.set_thinning(P, Some(Thinning::ByKey(STRICT)));
     put(&mut rig, 1, Some(b"stays"));

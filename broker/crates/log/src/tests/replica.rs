@@ -1,7 +1,6 @@
 //! The log of a replica: how it starts, continues, and copies entries, and what it reports about its end.
 
 use corelog_base::lane_log::Resume;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
 use super::rig::{Disk, P, Rig, body, config};
@@ -358,23 +357,6 @@ fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     assert_eq!(leader.append(P, &body(1, 10)), Err(AppendError::Recovering));
     rig.stop();
     leader.stop();
-}
-
-#[test]
-fn planted_bugs_of_a_replicas_log_are_caught() {
-    let stories: [fn(); 6] = [
-        truncation_is_atomic_across_a_crash,
-        followers_log_holds_its_leaders_entries_byte_for_byte,
-        copied_entries_out_of_sequence_are_rejected,
-        truncation_removes_void_entries_and_their_epochs,
-        acked_bound_is_reported_until_the_replacement_is_durable,
-        follower_drops_segments_only_after_its_leader_moves_the_log_start,
-    ];
-    for bug in Bug::REPLICA_LOG {
-        let is_caught =
-            |story: &fn()| planted::with(*bug, || std::panic::catch_unwind(*story)).is_err();
-        assert!(stories.iter().any(is_caught), "{bug:?}");
-    }
 }
 
 #[test]

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use corelog_base::io::bucket::BucketErrorKind;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::{Tiering, UploadFailure, rewind};
@@ -29,13 +28,13 @@ pub struct BucketNeeds<'a> {
 impl BucketNeeds<'_> {
     /// While this holds, no purge may end.
     pub fn is_uploading(&self) -> bool {
-        self.is_uploading && !is_planted(Bug::PurgeIgnoresBucket)
+        self.is_uploading
     }
 
     /// Whether the bucket has records of this transaction, and not yet its marker. A catalog gets the range with the marker.
     pub fn needs_range(&self, range: &StoredRange) -> bool {
         let end = self.image.map_or(Offset(0), |image| image.partition(range.partition).end);
-        range.first < end && end <= range.last && !is_planted(Bug::PurgeIgnoresBucket)
+        range.first < end && end <= range.last
     }
 
     /// Whether the tombstones of a partition below this offset must stay.
@@ -44,13 +43,11 @@ impl BucketNeeds<'_> {
         let listed = image.partition(partition.id);
 
         // The history is never compacted, so it may have any older value.
-        if listed.history_end > partition.log_start && !is_planted(Bug::TombstoneAboveBucket) {
+        if listed.history_end > partition.log_start {
             return true;
         }
         let is_backed_up = listed.end.max(partition.log_start) >= end && image.renewal.is_none();
-        self.may_write
-            && (self.is_uploading || !is_backed_up)
-            && !is_planted(Bug::PurgeIgnoresBucket)
+        self.may_write && (self.is_uploading || !is_backed_up)
     }
 }
 
@@ -92,10 +89,7 @@ impl Log {
         for partition in self.partitions.list.iter().filter(|partition| !partition.deleted) {
             let Tiering::Evicted { age_ms, bytes } = partition.tiering else { continue };
             let listed = image.partition(partition.id);
-            let limit = match is_planted(Bug::EvictsBeforeRoot) {
-                true => partition.committed_end,
-                false => listed.history_end.min(self.tail.transactions.stable_end(partition)),
-            };
+            let limit = listed.history_end.min(self.tail.transactions.stable_end(partition));
             let start = listed.local_start.max(partition.log_start);
             if limit <= start {
                 continue;

@@ -3,7 +3,6 @@
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Monotonic;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_history::{Expiring, Job, find_log_starts};
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -79,8 +78,8 @@ impl Log {
 fn expiring(partition: &Partition) -> Option<Expiring> {
     let retention = partition.retention.filter(|_| partition.has_evicted())?;
 
-    let counted_twice = if is_planted(Bug::BytesCountedTwice) { partition.bytes } else { 0 };
-    let bytes = retention.bytes.map(|kept| kept.saturating_sub(counted_twice));
-    let (log_start, age_ms) = (partition.log_start, retention.age_ms);
+    let log_start = partition.log_start;
+    let age_ms = retention.age_ms;
+    let bytes = retention.bytes;
     age_ms.or(bytes).map(|_| Expiring { partition: partition.id, log_start, age_ms, bytes })
 }

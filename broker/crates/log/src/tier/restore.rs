@@ -16,7 +16,6 @@ use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_history::point::LanePoint;
 use corelog_history::{Bucket, Catalog, LaneFolder, ObjectKind, Root, entries};
 use corelog_protocol::batch::{BatchFlags, BatchHeader};
@@ -256,10 +255,8 @@ impl LaneRestore {
         state.upkeep.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
 
         // The backup has brought back values that the lane had purged. Their tombstones must outlast them again.
-        if !is_planted(Bug::RestoreDropsTombstonesEarly) {
-            for point in &mut state.upkeep.compactions {
-                (point.tombstone_end, point.tombstones) = (0, Tombstones::None);
-            }
+        for point in &mut state.upkeep.compactions {
+            (point.tombstone_end, point.tombstones) = (0, Tombstones::None);
         }
 
         self.push(

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_history::{Bucket, Extent, Index, Job, Permit, entries, try_join_all};
 use corelog_protocol::batch::{BatchFlags, BatchHeader};
 use corelog_protocol::entry::ENTRY_HEADER_BYTES;
@@ -149,16 +148,11 @@ impl Log {
 
         let shelf = &mut self.tier.shelf;
         let Some(chunk) = shelf.take_up(id, offset, now) else {
-            return match shelf.failures.get(&(id, offset)).copied() {
-                Some(_) if is_planted(Bug::BucketErrorIsCorruption) => {
-                    Read::Corrupt { from: offset, to: offset.next() }
-                }
-                Some(_) => Read::Failed,
-                None => match self.begin_load(now, at, offset, LOAD_BYTES_MIN) {
-                    true => Read::Busy,
-                    false => Read::Failed,
-                },
-            };
+            if shelf.failures.contains_key(&(id, offset)) {
+                return Read::Failed;
+            }
+            let has_begun = self.begin_load(now, at, offset, LOAD_BYTES_MIN);
+            return if has_begun { Read::Busy } else { Read::Failed };
         };
 
         let was_begun = chunk.progress == Progress::Begun;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use corelog_base::account::{Account, share};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::PartitionId;
 
 use crate::Log;
@@ -63,9 +62,6 @@ impl Log {
         let owners = &self.transactions().items.owners;
         let capacity = self.common.config.transaction_items_max;
         let held = self.transactions().item_count();
-        if is_planted(Bug::TransactionShareIgnored) {
-            return held + count <= capacity;
-        }
 
         let held_by_tenant = owners.held_by_tenant(&owner.tenant());
         let held_by_other_tenants = held.saturating_sub(held_by_tenant);

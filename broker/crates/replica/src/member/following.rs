@@ -91,9 +91,7 @@ impl Replica {
 
     /// The leader has sent a gap in place of entries that its cleaner has removed.
     pub fn on_gap_appended(&mut self, now: Monotonic) {
-        if let ReplicaRole::Following(follower) = &mut self.role
-            && !is_planted(Bug::ReadInsideGap)
-        {
+        if let ReplicaRole::Following(follower) = &mut self.role {
             follower.on_gap(now);
         }
     }

@@ -7,7 +7,6 @@ use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::LaneLog;
 use corelog_base::limits::{QUORUM_LOST_AFTER_NS, REPLICATION_STALL_NS};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 
 use super::{Replica, ReplicaRole};
@@ -70,7 +69,7 @@ impl Replica {
     pub(super) fn advance_commit(&mut self, log: &impl LaneLog) {
         let obeyed_epoch = self.obeyed_epoch();
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
-        if leader.epoch != obeyed_epoch && !is_planted(Bug::FencedLeaderCounts) {
+        if leader.epoch != obeyed_epoch {
             return;
         }
 

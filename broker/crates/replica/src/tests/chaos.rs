@@ -143,8 +143,7 @@ fn random_faults_lose_no_committed_entry_and_lane_recovers() {
 
 #[test]
 fn planted_bugs_are_caught() {
-    // `OlderEpochCommitted` needs a longer sequence of events: see `stories.rs`.
-    for &bug in Bug::REPLICA.iter().filter(|bug| **bug != Bug::OlderEpochCommitted) {
+    for &bug in Bug::REPLICA {
         let is_caught = |seed: &u64| {
             planted::with(bug, || catch_unwind(AssertUnwindSafe(|| live(*seed))).is_err())
         };

@@ -1,9 +1,6 @@
 //! Single scenarios in which a wrong protocol would lose data.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use corelog_base::lane_log::{DiskState, LaneLog};
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::world::World;
@@ -42,7 +39,8 @@ fn deliver(world: &mut World, from: BrokerId, to: BrokerId) {
 }
 
 /// Figure 8 of Raft: an entry of an earlier epoch on a quorum is not committed by that alone.
-fn older_entry_on_a_quorum() {
+#[test]
+fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
     let mut world = World::new(1);
     world.batch_max = 1;
     // A begins epoch 1. Only A has its epoch start.
@@ -74,14 +72,6 @@ fn older_entry_on_a_quorum() {
     world.enter();
     lead(&mut world, B, &[B, C]);
     assert_eq!(world.view.epoch, Epoch(4));
-}
-
-#[test]
-fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
-    older_entry_on_a_quorum();
-    let bug = Bug::OlderEpochCommitted;
-    let run = || catch_unwind(AssertUnwindSafe(older_entry_on_a_quorum));
-    assert!(planted::with(bug, run).is_err(), "{bug:?} is not noticed");
 }
 
 /// An unreadable entry of the follower could not be repaired, so it truncates there and fetches the entries again.

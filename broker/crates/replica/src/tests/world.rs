@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::LaneLog;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Position};
 
 use super::disk::{Disk, Entry};
@@ -149,12 +148,7 @@ impl World {
             let Some(replica) = &mut node.replica else { return };
             let Some(order) = replica.poll() else { break };
             match order {
-                Order::StoreVote(vote) => {
-                    node.disk.storing = Some(vote);
-                    if is_planted(Bug::PromiseNotDurable) {
-                        replica.on_stored(&node.disk, now);
-                    }
-                }
+                Order::StoreVote(vote) => node.disk.storing = Some(vote),
                 Order::ResumeLog(resume) | Order::TruncateLog(resume) => {
                     node.disk.opening = Some(resume);
                     self.totals.reopened += 1;

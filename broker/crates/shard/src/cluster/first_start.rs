@@ -16,7 +16,6 @@ use corelog_api::Caller;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::REDIAL_MS_MAX;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::Change;
 use corelog_controller::admission::{AdmissionWait, is_every_copy_at_hand};
 use corelog_protocol::ids::BrokerId;
@@ -66,10 +65,7 @@ impl FirstStart {
 
     /// True if all founders agree to start a new cluster.
     fn is_agreed(&self) -> bool {
-        self.founders.as_ref().is_some_and(|founders| {
-            let is_hasty = is_planted(Bug::EmptyDisksStartAfresh) && !self.agreed.is_empty();
-            founders.is_subset(&self.agreed) || is_hasty
-        })
+        self.founders.as_ref().is_some_and(|founders| founders.is_subset(&self.agreed))
     }
 }
 

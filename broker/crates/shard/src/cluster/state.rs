@@ -6,7 +6,6 @@
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::GROUP_TICK_MS;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::membership::{Facts, MembershipStep, broker_of, member_id, next_step};
 use corelog_controller::metadata::Metadata;
 use corelog_controller::raft::{
@@ -233,7 +232,7 @@ impl Controller {
                 "the metadata of this broker is lost or corrupt: it does not vote until the other \
                  brokers have sent theirs"
             );
-            self.rejoin = (!is_planted(Bug::LostMetadataVotes)).then(Rejoin::default);
+            self.rejoin = Some(Rejoin::default());
             return self.group.start(RaftNode::join(node, random));
         }
         if is_corrupt || is_incomplete {

@@ -6,7 +6,6 @@ use std::mem::take;
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::time::Monotonic;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{Appended, KnownBatch};
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
@@ -78,7 +77,7 @@ impl ProduceHandler<'_> {
             return self.await_ack_level(cx, lane, new, pending);
         }
         let log = self.lanes[lane].log_mut();
-        if level.is_durable() && !is_committed && !is_planted(Bug::DuplicateAckedEarly) {
+        if level.is_durable() && !is_committed {
             if log.failure().is_some() {
                 return self.connections.refuse(cx, new.caller, STORAGE_FAILED);
             }
@@ -253,7 +252,7 @@ fn ack_of(pending: &PendingAck, level: Durability, stages: StageTimes) -> Reply 
         append_time: pending.append_time,
         partition: pending.partition,
         record_count: pending.record_count,
-        level: if is_planted(Bug::LevelOverstated) { Durability::QuorumDurable } else { level },
+        level,
         stages: pending.want_stages.then_some(stages),
     })
 }

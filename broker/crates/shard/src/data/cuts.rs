@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_history::cut::{CutAddress, CutMessage, CutStep};
 use corelog_log::CutProgress;
 use corelog_protocol::ids::{Epoch, LaneId};
@@ -84,10 +83,7 @@ impl Cuts {
             CutStep::Take if is_new && !log.take_cut(&mut cx.io()) => Some(CutMessage::Void),
             CutStep::Hold | CutStep::Take => Some(CutMessage::Done(step)),
             CutStep::Store => {
-                if is_new
-                    && cut.journal_records != coordinators.journal_records(log)
-                    && !is_planted(Bug::JournalChangeIgnored)
-                {
+                if is_new && cut.journal_records != coordinators.journal_records(log) {
                     log.abandon_point();
                 }
                 coordinators.hold_journals(index, now);

@@ -9,7 +9,6 @@ use corelog_api::{Callers, Reply};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::RECEIVE_BYTES;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::journal::{Journal, JournalRecord};
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -33,8 +32,6 @@ pub trait StateMachine: Default {
 
     /// Names the state in log lines.
     const NAME: &'static str;
-    /// The planted bug with which the host sends replies before their commit.
-    const REPLY_BEFORE_COMMIT: Bug;
 
     /// Applies a committed record of the object with this name.
     fn replay(&mut self, cx: &Cx<'_>, name: &str, record: Self::Record);
@@ -177,8 +174,7 @@ impl<M: StateMachine> Host<M> {
     pub fn send_replies(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &Lane) {
         let committed_end = self.committed_end(lane);
         while let Some(oldest) = self.replies.oldest() {
-            let is_committed =
-                oldest.is_committed(committed_end) || is_planted(M::REPLY_BEFORE_COMMIT);
+            let is_committed = oldest.is_committed(committed_end);
             if !is_committed && !oldest.is_overdue(cx.now.monotonic) {
                 break;
             }

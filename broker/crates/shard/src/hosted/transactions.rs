@@ -11,7 +11,6 @@ use corelog_api::{Caller, Callers, Refusal, Reply, Rights, Subject};
 use corelog_base::account::{Charge, Use};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::Bug;
 use corelog_controller::view::View;
 use corelog_coordinator::group::WallWatch;
 use corelog_coordinator::transaction::{Answer, Context, Coordinator, Counts, Journal, Record};
@@ -56,7 +55,6 @@ impl StateMachine for Coordinator {
     type Reply = TransactionReply;
 
     const NAME: &'static str = "transactions";
-    const REPLY_BEFORE_COMMIT: Bug = Bug::EndAnsweredBeforeCommit;
 
     fn replay(&mut self, _: &Cx<'_>, name: &str, record: Record) {
         self.apply_committed(name, record);

@@ -42,8 +42,7 @@ impl Parts {
         caller: Caller,
         request: Allowed,
     ) {
-        let needs_view = matches!(&*request, Request::Admin(request) if freshness::needs_confirmed_view(cx, request))
-            && !is_planted(Bug::ViewNotConfirmed);
+        let needs_view = matches!(&*request, Request::Admin(request) if freshness::needs_confirmed_view(cx, request));
         if !needs_view && self.lanes_to_confirm(&request).is_empty() {
             return self.execute(cx, caller, request);
         }

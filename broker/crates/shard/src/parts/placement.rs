@@ -11,7 +11,6 @@ use std::sync::Arc;
 use corelog_base::io::disk::{DirectoryId, DiskDone};
 use corelog_base::io::random::Random;
 use corelog_base::limits::{CLUSTER_VERSION, PAGED_FOOTERS_VERSION, REPLICA_TICK_MS};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::{LaneRecord, Placement};
 use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
@@ -51,9 +50,7 @@ impl PlacementState {
 
 /// Whether the view may decide where lanes are opened.
 fn may_open_lanes(cx: &Cx<'_>) -> bool {
-    let is_current = !cx.view.may_have_stale_placement()
-        || cx.is_view_caught_up()
-        || is_planted(Bug::LanesOpenedByOldView);
+    let is_current = !cx.view.may_have_stale_placement() || cx.is_view_caught_up();
     is_current
         && !cx.view.state().lanes().is_empty()
         && cx.view.state().settings().version <= CLUSTER_VERSION
@@ -61,16 +58,6 @@ fn may_open_lanes(cx: &Cx<'_>) -> bool {
 
 pub(super) fn allows_paged_footers(cx: &Cx<'_>) -> bool {
     cx.view.state().settings().version >= PAGED_FOOTERS_VERSION
-}
-
-fn placement_here(cx: &Cx<'_>, record: &LaneRecord) -> Option<Placement> {
-    let mut placement = record.placement(cx.config.broker)?;
-    if is_planted(Bug::SingleCopyDespiteReplicas)
-        && record.previous_replicas.as_ref().is_some_and(|set| set.len() == 1)
-    {
-        placement.is_replicated &= record.preferred_leader() != cx.config.broker;
-    }
-    Some(placement)
 }
 
 /// Whether the replicas of this lane are being copied or erased.
@@ -154,7 +141,7 @@ impl Parts {
             placement.directory == replica.log().config().directory
                 && placement.is_replicated == replica.is_replicated()
         };
-        let Some(placement) = placement_here(cx, record).filter(is_as_opened) else {
+        let Some(placement) = record.placement(cx.config.broker).filter(is_as_opened) else {
             tracing::info!(
                 lane = record.id.0,
                 "closing a replica: it has left this broker or disk, or its number of copies changes"
@@ -187,7 +174,8 @@ impl Parts {
 
     /// Opens the lane's replica here, unless it has to wait. True if it was opened.
     fn open_lane(&mut self, cx: &mut Cx<'_>, record: &LaneRecord) -> bool {
-        let Some(Placement { directory, is_replicated, disk_move }) = placement_here(cx, record)
+        let Some(Placement { directory, is_replicated, disk_move }) =
+            record.placement(cx.config.broker)
         else {
             return false;
         };
@@ -362,13 +350,11 @@ fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
     let is_intact = |lane: LaneIndex| {
         lanes[lane].log().is_recovered() && lanes[lane].log().lost_file().is_none()
     };
-    let is_switching = placement.disk_move.is_some() && is_planted(Bug::SourceFreedBeforeSwitch);
-    if placement.directory == folder.directory && !is_switching {
+    if placement.directory == folder.directory {
         return Disposal::Keep;
     }
     // An earlier attempt has left a part of a copy.
-    if is_switching || placement.disk_move.is_some_and(|disk_move| disk_move.to == folder.directory)
-    {
+    if placement.disk_move.is_some_and(|disk_move| disk_move.to == folder.directory) {
         return Disposal::DeleteNow;
     }
     // The old files of a move stay until the new ones have proved to be intact.

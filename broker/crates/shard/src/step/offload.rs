@@ -7,7 +7,6 @@ use corelog_base::account::{Account, Charge, FairQueue, Use};
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::limits::SLICE_WORK;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::Effort;
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
@@ -40,10 +39,7 @@ pub(crate) enum TaskOwner {
 impl Cx<'_> {
     /// The work that a handler may spend on opening batches, within this step.
     pub fn batch_effort(&self) -> Effort {
-        match is_planted(Bug::CostlyBatchOpenedInStep) {
-            true => Effort::unlimited(),
-            false => Effort::up_to(self.config.batch_work_max),
-        }
+        Effort::up_to(self.config.batch_work_max)
     }
 
     /// Whether an account may add an input of this size. One large input that waits is enough to keep the thread busy.

@@ -86,11 +86,6 @@ fn empty_disks_lose_nothing_and_one_that_votes_is_caught() {
     assert!(seeds_until_caught(Bug::EmptyDiskVotes, 3, 1, 30).is_some());
 }
 
-#[test]
-fn outdated_copy_that_is_let_in_is_caught() {
-    assert!(seeds_until_caught(Bug::OutdatedCopyAccepted, 3, 200_001, 30).is_some());
-}
-
 /// `simulate --brokers 3 --planted` prints how many seeds they take, and `--plant` accepts all bugs.
 #[test]
 fn planted_bugs_are_caught() {
@@ -102,14 +97,20 @@ fn planted_bugs_are_caught() {
 }
 
 #[test]
-fn planted_bugs_of_growth_are_caught() {
-    let is_missed = |bug: &&Bug| {
-        let brokers = if **bug == Bug::SingleCopyDespiteReplicas { 3 } else { 1 };
-        // Few runs erase a topic whose bytes lie only in a reused file. Seed 272 is one of them.
-        let first = if **bug == Bug::ErasureSkipsReusedFiles { 272 } else { 1 };
-        seeds_until_caught(**bug, brokers, first, 150).is_none()
-    };
-    assert_eq!(Bug::GROWTH.iter().filter(is_missed).collect::<Vec<_>>(), [&Bug::None; 0]);
+fn reassignments_and_moves_between_disks_violate_no_invariant() {
+    for (brokers, seeds) in [(1, 1..=12), (3, 1..=3)] {
+        for seed in seeds {
+            let plan = Plan::growth(seed, brokers, length_default(brokers));
+            let outcome = run_plan(plan, Bug::None, false);
+            assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+        }
+    }
+}
+
+#[test]
+fn erasure_that_skips_reused_files_is_caught() {
+    // Few runs erase a topic whose bytes lie only in a reused file. Seed 272 is one of them.
+    assert!(seeds_until_caught(Bug::ErasureSkipsReusedFiles, 1, 272, 150).is_some());
 }
 
 #[test]

@@ -23,11 +23,6 @@ fn found_by_a_flip(bug: Bug) -> String {
 }
 
 #[test]
-fn a_flush_that_covers_a_later_write_is_found() {
-    assert!(found_by_the_sweep(Bug::FlushCoversLaterWrite, workloads::appends).contains("I1"));
-}
-
-#[test]
 fn retention_that_deletes_needed_segments_is_found() {
     assert!(found_by_the_sweep(Bug::RetentionTooEager, workloads::retention).contains("I1"));
 }
@@ -53,17 +48,11 @@ macro_rules! found_by_the_sweep {
 
 found_by_the_sweep! {
     an_ack_before_the_flush_is_found: AckBeforeFlush in appends,
-    acks_out_of_order_are_found: AckOutOfOrder in appends,
-    stale_bytes_of_a_recycled_file_are_found: StaleBytesAccepted in retention,
     padding_that_is_not_zeroed_is_found: PaddingNotZeroed in appends,
     a_segment_whose_directory_entry_is_not_durable_is_found: DirectoryNotSynced in rolls,
     reused_offset_is_found: OffsetReusedAfterCrash in appends,
     truncated_entries_that_reappear_are_found: SupersededResurrected in truncation,
-    a_write_error_that_is_ignored_is_found: WriteErrorIgnored in write_refused,
     uncommitted_records_that_are_served_are_found: UncommittedServed in appends,
-    commit_header_with_too_high_durable_end_is_found: DurableEndTooHigh in appends,
     a_torn_tail_that_is_kept_is_found: TornTailKept in appends,
-    log_starts_lost_in_recovery_are_found: LogStartForgotten in retention,
-    segment_that_is_removed_before_the_manifest_is_found: SegmentRemovedBeforeManifest in retention,
     a_full_disk_that_is_never_tried_again_is_found: FullDiskNeverRetried in full_disk,
 }

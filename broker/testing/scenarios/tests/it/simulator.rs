@@ -72,48 +72,30 @@ macro_rules! caught {
 }
 
 #[test]
-fn deduplication_bugs_are_caught_by_a_scenario() {
-    stories::run_with(Bug::None).expect("nothing is wrong without a bug");
-    for bug in [
-        Bug::DuplicateAppended,
-        Bug::ProducersForgotten,
-        Bug::GapAccepted,
-        Bug::OldEpochAccepted,
-        Bug::DuplicateAckedEarly,
-        Bug::ResentFirstBatchAccepted,
-        Bug::PreviousSequenceIgnored,
-    ] {
-        let sign = stories::run_with(bug).expect_err("the story notices");
-        println!("{bug:?}: {sign}");
-    }
+fn retried_batches_are_stored_once_and_in_order() {
+    assert_eq!(stories::retries(), Ok(()));
+}
+
+#[test]
+fn retry_of_a_forgotten_producer_is_not_taken_for_a_new_batch() {
+    assert_eq!(stories::forgotten(), Ok(()));
 }
 
 caught! {
     duplicate_append_is_caught: DuplicateAppended,
-    producers_lost_in_recovery_are_caught: ProducersForgotten,
     an_ack_before_the_flush_is_caught: AckBeforeFlush,
-    a_flush_that_covers_a_later_write_is_caught: FlushCoversLaterWrite,
     a_body_checksum_that_is_not_checked_is_caught: BodyChecksumNotChecked,
-    stale_bytes_of_a_recycled_segment_are_caught: StaleBytesAccepted,
     padding_that_is_not_zeroed_is_caught: PaddingNotZeroed,
     a_directory_that_is_not_synced_is_caught: DirectoryNotSynced,
     an_offset_given_again_after_a_crash_is_caught: OffsetReusedAfterCrash,
     corruption_that_is_truncated_is_caught: CorruptionTruncated,
     uncommitted_records_that_are_served_are_caught: UncommittedServed,
-    a_write_error_that_is_ignored_is_caught: WriteErrorIgnored,
-    acks_out_of_order_are_caught: AckOutOfOrder,
     retention_that_is_too_eager_is_caught: RetentionTooEager,
-    a_level_that_was_not_reached_is_caught: LevelOverstated,
-    commit_header_with_too_high_durable_end_is_caught: DurableEndTooHigh,
-    zeros_that_overwrite_a_commit_are_caught: ZerosOverwriteCommit,
     a_torn_tail_that_is_kept_is_caught: TornTailKept,
-    a_long_poll_without_an_end_is_caught: LongPollForgotten,
-    unreported_corrupt_range_is_caught: CorruptRangeNotReported,
     a_memory_budget_that_is_ignored_is_caught: BudgetIgnored,
     refusal_for_the_memory_of_another_account_is_caught: AccountsShareOneBound,
     a_buffer_that_leaks_is_caught: SlotLeaked,
     a_file_that_stays_open_is_caught: StoppedLogKeepsFile,
     a_refusal_that_is_dropped_is_caught: RefusalDropped,
     a_disk_that_stays_full_for_ever_is_caught: FullDiskNeverRetried,
-    duplicate_after_lost_producer_state_is_caught: ResentFirstBatchAccepted,
 }

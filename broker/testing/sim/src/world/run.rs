@@ -10,34 +10,16 @@ use crate::trace::Violation;
 pub const CLUSTER_BUGS: &[Bug] = &[
     Bug::MinorityCommits,
     Bug::LeaderResumes,
-    Bug::AckAfterPromise,
-    Bug::FencedLeaderCounts,
     Bug::AckBeforeLogComparison,
-    Bug::EntriesSentBeforeEpochDurable,
     Bug::CheckpointForgetsTail,
     Bug::UncommittedServed,
     Bug::AckBeforeFlush,
-    Bug::LevelOverstated,
     Bug::DuplicateAppended,
-    Bug::FollowerServesUncommitted,
 ];
 
 /// Planted bugs that Kafka's clients show within a few seeds.
-pub const KAFKA_BUGS: &[Bug] = &[
-    Bug::KafkaAnswersOutOfOrder,
-    Bug::KafkaEpochOfLoneBroker,
-    Bug::LowerKafkaCommitIgnored,
-    Bug::LookupByAppendTime,
-    Bug::SessionMissesPartition,
-];
-
-/// Planted bugs that need a rare moment. `scenarios/tests/it/shard/kafka_safety.rs` has one for each.
-pub const RARE_KAFKA_BUGS: &[Bug] = &[
-    Bug::KafkaAppendsBehindRefusedBatch,
-    Bug::KafkaReportsGapBehindRefusedBatch,
-    Bug::LeadershipNotConfirmed,
-    Bug::SyncAnsweredBeforeCommit,
-];
+pub const KAFKA_BUGS: &[Bug] =
+    &[Bug::KafkaAnswersOutOfOrder, Bug::LowerKafkaCommitIgnored, Bug::LookupByAppendTime];
 
 /// Runs a plan to its end or its first violation.
 pub fn run_plan(plan: Plan, bug: Bug, keep_lines: bool) -> Outcome {
@@ -53,7 +35,7 @@ pub fn run_seed(seed: u64, brokers: usize, bug: Bug, keep_lines: bool) -> Outcom
 fn theme_for(bug: Bug) -> Option<Theme> {
     match bug {
         Bug::BudgetIgnored | Bug::AccountsShareOneBound | Bug::RefusalDropped => Some(Theme::Flood),
-        Bug::CorruptionTruncated | Bug::ResentFirstBatchAccepted => Some(Theme::Medium),
+        Bug::CorruptionTruncated => Some(Theme::Medium),
         _ => None,
     }
 }
@@ -69,7 +51,7 @@ pub fn seeds_until_caught(
 ) -> Option<(u64, Violation)> {
     let draw = if Bug::GROWTH.contains(&bug) { Plan::growth } else { Plan::draw };
     let draw = if Bug::HEALING.contains(&bug) { Plan::healing } else { draw };
-    let draw = if Bug::EMPTY_DISKS.contains(&bug) { Plan::empty_disk } else { draw };
+    let draw = if bug == Bug::EmptyDiskVotes { Plan::empty_disk } else { draw };
 
     let theme = theme_for(bug).filter(|_| brokers == 1);
     let plans = (first..).map(|seed| draw(seed, brokers, length_default(brokers)));

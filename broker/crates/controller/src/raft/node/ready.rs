@@ -107,21 +107,19 @@ impl RaftNode {
         // true only once that entry is durable.
         let last = self.disk.next_record - 1;
         let mut waiting = InFlight { number: last, ready: number, messages, snapshot };
-        self.apply_planted_bugs(&mut waiting);
+        if is_planted(Bug::VoteBeforeDurable) {
+            self.send_votes_early(&mut waiting);
+        }
         self.disk.in_flight.push_back(waiting);
         self.apply(&committed);
     }
 
-    /// Sends messages too early if a planted bug asks for it.
-    fn apply_planted_bugs(&mut self, waiting: &mut InFlight) {
-        let is_early = |message: &PeerMessage| match message.body {
-            PeerBody::VoteReply { .. } | PeerBody::VoteRequest { .. } => {
-                is_planted(Bug::VoteBeforeDurable)
-            }
-            PeerBody::AppendReply { .. } => is_planted(Bug::EntriesAckedBeforeDurable),
-            _ => false,
+    /// Sends votes before they are durable. Only a planted bug does that.
+    fn send_votes_early(&mut self, waiting: &mut InFlight) {
+        let is_vote = |message: &mut PeerMessage| {
+            matches!(message.body, PeerBody::VoteReply { .. } | PeerBody::VoteRequest { .. })
         };
-        for message in waiting.messages.extract_if(.., |message| is_early(message)) {
+        for message in waiting.messages.extract_if(.., is_vote) {
             self.outputs.push_back(Output::Send(message));
         }
     }

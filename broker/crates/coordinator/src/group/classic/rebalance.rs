@@ -14,7 +14,6 @@ use std::sync::Arc;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, Opaque};
 use corelog_base::invariant;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 
 use super::{Answer, Classic, ClassicHandler, ClassicRecord, Member, Phase, Step};
 use crate::group::record::Record;
@@ -58,10 +57,8 @@ impl ClassicHandler<'_> {
             return;
         }
         classic.reserved_ids.retain(|_, deadline| *deadline > now);
-        let is_expired = |member: &Member| {
-            member.deadline().is_some_and(|deadline| deadline <= now)
-                && !is_planted(Bug::SessionNeverExpires)
-        };
+        let is_expired =
+            |member: &Member| member.deadline().is_some_and(|deadline| deadline <= now);
         for id in classic.ids_where(is_expired) {
             let is_session_over = self.group.classic.member(&id).session_deadline <= now;
             self.remove(

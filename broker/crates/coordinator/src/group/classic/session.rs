@@ -6,7 +6,6 @@ use corelog_api::Caller;
 use corelog_api::kafka_group::classic::{
     ClassicError, ClassicReply, MemberData, MemberName, Membership, SyncAssignments, Synced,
 };
-use corelog_base::planted::{Bug, is_planted};
 
 use super::{Answer, Classic, ClassicHandler, Phase, Step};
 use crate::group::setbacks::Removal;
@@ -103,9 +102,6 @@ impl ClassicHandler<'_> {
     /// Checks that a member may commit offsets, for any partition: the coordinator cannot know the owners. A member may
     /// still commit while the group waits for it to join again.
     pub fn admit_commit(&mut self, membership: &Membership) -> Result<(), ClassicError> {
-        if is_planted(Bug::FencedMemberCommits) {
-            return Ok(());
-        }
         let id = self.group.classic.check_membership(membership)?;
         if self.group.classic.phase == Phase::Completing {
             return Err(ClassicError::RebalanceInProgress);

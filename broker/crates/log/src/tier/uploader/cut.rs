@@ -1,6 +1,5 @@
 //! The steps of a restore point, in their order. A step that fails, and the end of the leadership, abandon the point.
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_history::point::LanePoint;
 
 use super::{Cut, Point, Stage};
@@ -34,9 +33,7 @@ impl Log {
         else {
             return false;
         };
-        !excludes_cut
-            && (image.backup.generation == generation || is_planted(Bug::PointAfterDrop))
-            && !self.is_behind(access)
+        !excludes_cut && image.backup.generation == generation && !self.is_behind(access)
     }
 
     /// Takes the cut at the end of the log. Returns false if the point is abandoned.

@@ -174,7 +174,6 @@ impl Uploader {
     /// Whether a cut waits for its upload. Until then, all that is in the log counts as alive.
     fn keeps_all(&self) -> bool {
         matches!(self.point, Point::Taken { .. } | Point::Storing(_))
-            && !is_planted(Bug::GapNewerThanPoint)
     }
 }
 
@@ -334,8 +333,7 @@ impl Log {
             return Some(Task::Extend);
         }
 
-        let is_backup_valid =
-            image.backup.generation == generation || is_planted(Bug::PointAfterDrop);
+        let is_backup_valid = image.backup.generation == generation;
         // A renewal or a repack would hold up the cut. Only a backup of another generation must be renewed first.
         if matches!(uploader.point, Point::Preparing) && is_backup_valid {
             return None;
@@ -535,7 +533,6 @@ impl Log {
 
         if let Point::Storing(cut) = &self.tier.uploader.point
             && !self.has_segments(&cut.segments)
-            && !is_planted(Bug::GapNewerThanPoint)
         {
             self.abandon_point();
         }

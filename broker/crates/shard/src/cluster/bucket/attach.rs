@@ -2,7 +2,6 @@
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::bucket::{BucketChange, BucketRecord, BucketRole, Consent};
 use corelog_history::claim::{self, Claim};
 use corelog_history::point::{self, PointId};
@@ -222,7 +221,7 @@ impl Claimant {
         if is_last_writer && newest.attempt == *attempt {
             // An earlier controller leader has got this far.
             Ok(newest)
-        } else if is_last_writer || is_planted(Bug::EmptyClusterAdoptsBucket) {
+        } else if is_last_writer {
             Ok(own)
         } else if newest.founder != record.founder || !has_claimed {
             Err(IS_FOREIGN)

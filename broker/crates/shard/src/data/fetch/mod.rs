@@ -28,7 +28,6 @@ use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FETCHES_MAX;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{PartitionBounds, Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -394,9 +393,6 @@ impl FetchHandler<'_> {
                 let code = code_for(role, ErrorCode::OffsetOutOfRange);
                 self.add_error(id, partition, code, bounds, None);
             }
-            Read::Corrupt { .. } if is_planted(Bug::CorruptRangeNotReported) => {
-                self.add_result(id, partition, Ok(bounds), 0, None);
-            }
             Read::Corrupt { from, to } => {
                 let lane = self.partitions.get(partition)?.lane();
                 if !self.lanes[lane].is_replicated() {
@@ -530,9 +526,7 @@ impl FetchHandler<'_> {
         job.waiting = FetchWait::Commit;
         let deadline = job.deadline;
         let waiter = Waiter { fetch: id, wait_number: job.wait_number };
-        if !is_planted(Bug::LongPollForgotten) {
-            self.fetches.deadlines.insert((deadline, id));
-        }
+        self.fetches.deadlines.insert((deadline, id));
 
         let fetches = &self.fetches.jobs;
         let waits = |known: Waiter| {

@@ -2,7 +2,6 @@
 
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Refusal, Subject};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{AppendError, LaneTransaction, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -104,11 +103,7 @@ impl ParticipantHandler<'_> {
                 torn.push((producer, number));
             }
         }
-        let outcome = if is_planted(Bug::TornTransactionCommitted) {
-            TransactionOutcome::Commit
-        } else {
-            TransactionOutcome::Abort
-        };
+        let outcome = TransactionOutcome::Abort;
         for (producer, number) in torn {
             let end = TransactionEntry::End { producer, number, outcome, decided_end: Offset(0) };
             if append_entry(cx, &mut self.lanes[lane], &end).is_ok() {
@@ -153,7 +148,7 @@ impl ParticipantHandler<'_> {
         let has_end = transaction.is_some_and(|found| found.outcome.is_some());
 
         // Rule 2: a deposed leader may see nothing open although its successor has records. Only a commit shows that it leads.
-        if !has_end && (is_here || !is_planted(Bug::ConfirmedWithoutEnd)) {
+        if !has_end {
             append_entry(
                 cx,
                 lane,

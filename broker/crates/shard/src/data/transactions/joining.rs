@@ -9,7 +9,6 @@ use corelog_api::transaction::{Admission, CommitMessage};
 use corelog_api::{Dialect, Refusal, Subject};
 use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::{ProducerEpoch, is_foreign, is_proved};
 use corelog_coordinator::transaction::join_refusal;
 use corelog_log::{TransactionEntry, TransactionNumber};
@@ -294,8 +293,7 @@ impl Participant {
         }
 
         // Rule 1: the transaction may have ended since this answer, and would then never end here.
-        let is_current = journal_end >= transactions.decided_end(producer.id)
-            || is_planted(Bug::LateJoinAnswerAccepted);
+        let is_current = journal_end >= transactions.decided_end(producer.id);
         let deadline = Wall(cx.now.wall.0.saturating_add(remaining_ms.into()));
         let join = TransactionEntry::Join {
             producer,

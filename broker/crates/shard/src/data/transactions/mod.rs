@@ -24,7 +24,6 @@ use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_health::report::Fault;
 use corelog_log::{AppendError, LaneTransaction, Log, TransactionEntry, TransactionNumber};
@@ -346,8 +345,7 @@ impl ParticipantHandler<'_> {
         // The answers are held in the order of the log. An overdue confirmation is dropped, since the coordinator
         // repeats its decision.
         let committed_end = self.lanes[lane].log().committed_end();
-        let is_committed =
-            |held: &Held| held.end <= committed_end || is_planted(Bug::ConfirmedBeforeDone);
+        let is_committed = |held: &Held| held.end <= committed_end;
         while let Some(held) = participant
             .held
             .pop_front_if(|held| is_committed(held) || held.until <= cx.now.monotonic)

@@ -9,7 +9,6 @@
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
 use corelog_api::{Caller, Dialect, Refusal, Subject};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{AtomicHistory, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -274,12 +273,8 @@ impl ParticipantHandler<'_> {
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
                     let sender = join_request.sender.account();
                     match log.atomic_history(producer.id, number, partition, sent_before, &sender) {
-                        AtomicHistory::Ended(TransactionOutcome::Abort)
-                            if !is_planted(Bug::RetryOfAbortedAcknowledged) =>
-                        {
-                            return Ok(Err(ABORTED));
-                        }
-                        AtomicHistory::Ended(_) => return Ok(Ok(())),
+                        AtomicHistory::Ended(TransactionOutcome::Abort) => return Ok(Err(ABORTED)),
+                        AtomicHistory::Ended(TransactionOutcome::Commit) => return Ok(Ok(())),
                         AtomicHistory::Forgotten => return Ok(Err(FORGOTTEN)),
                         AtomicHistory::Superseded if sent_before => return Ok(Err(FORGOTTEN)),
                         AtomicHistory::Superseded => return Ok(Err(SUPERSEDED)),

@@ -11,7 +11,6 @@ use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::Account;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::QUORUM_LOST_AFTER_NS;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::group::{Answer, Context, Coordinator, GroupError, Journal, Record};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
@@ -41,7 +40,6 @@ impl StateMachine for Coordinator {
     type Reply = Reply;
 
     const NAME: &'static str = "consumer groups";
-    const REPLY_BEFORE_COMMIT: Bug = Bug::GroupAnswerBeforeCommit;
 
     fn replay(&mut self, cx: &Cx<'_>, name: &str, record: Record) {
         self.apply_committed(&cx.ledgers.stored, name, &record);
@@ -217,7 +215,7 @@ fn execute_classic(
         reply,
         ClassicReply::Alive | ClassicReply::Failed(ClassicError::RebalanceInProgress)
     );
-    if needs_no_commit || is_sync_with_planted_bug(&reply) {
+    if needs_no_commit {
         return Ok(Some(KafkaGroupReply::Classic(reply).into()));
     }
     hold(cx, replies, journal, caller, Ok(KafkaGroupReply::Classic(reply).into())).map(|()| None)
@@ -237,18 +235,11 @@ pub fn hold_answers(
         if !parked.remove(&caller) {
             continue;
         }
-        let is_sent_early = is_sync_with_planted_bug(&reply);
         let result = KafkaGroupReply::Classic(reply).into();
-        if is_sent_early {
-            connections.reply(cx, caller, Ok(result));
-        } else if let Err(refusal) = hold(cx, replies, journal, caller, Ok(result)) {
+        if let Err(refusal) = hold(cx, replies, journal, caller, Ok(result)) {
             connections.refuse(cx, caller, refusal);
         }
     }
-}
-
-fn is_sync_with_planted_bug(reply: &ClassicReply) -> bool {
-    matches!(reply, ClassicReply::Synced(_)) && is_planted(Bug::SyncAnsweredBeforeCommit)
 }
 
 /// Ends a home. Its held replies fail, and the members with a parked request look for the next coordinator.

@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::Wall;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_coordinator::queue::{Context, Oversized, Queue};
 use corelog_log::Log;
 use corelog_protocol::batch::{BatchFlags, BatchView};
@@ -75,9 +74,7 @@ pub fn feed(
             aborted_at_read.binary_search(&entry.base_offset).is_ok()
                 || log.aborted_range(context.partition, entry.base_offset, body).is_some()
         };
-        if (BatchFlags::of(body).is_control() || is_aborted())
-            && !is_planted(Bug::MarkerDeliveredAsJob)
-        {
+        if BatchFlags::of(body).is_control() || is_aborted() {
             queue.on_void_batch(context, covered, entry.base_offset, Wall(entry.append_time));
             continue;
         }

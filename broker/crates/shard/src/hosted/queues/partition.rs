@@ -7,7 +7,6 @@ use corelog_api::{Refusal, Reply, Rights, Subject, queue_reply_bytes};
 use corelog_base::account::{Account, Charge, Use};
 use corelog_base::io::task::Pending;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
-use corelog_base::planted::Bug;
 use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
     Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
@@ -148,7 +147,6 @@ impl StateMachine for PartitionQueues {
     type Reply = PendingReply;
 
     const NAME: &'static str = "work queues";
-    const REPLY_BEFORE_COMMIT: Bug = Bug::QueueAnswerBeforeCommit;
 
     fn replay(&mut self, _: &Cx<'_>, name: &str, record: Record) {
         self.replayed.apply(name, record);

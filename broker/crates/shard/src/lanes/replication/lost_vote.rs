@@ -13,7 +13,6 @@
 //! Two kinds of logs get a vote this way without having lost one. A log that has come from another disk has made its last
 //! promise before the metadata switched to it. A log that had one copy has numbered its epochs itself, perhaps beyond the metadata.
 
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::LaneRecord;
 use corelog_protocol::ids::{Epoch, Lsn};
 use corelog_replica::{Replica, Vote};
@@ -40,9 +39,7 @@ impl Lane {
             && !cx.is_inherited(self.id);
         match *stored {
             StoredVote::Pending => context.vote.retry_creation(cx),
-            StoredVote::Read(vote)
-                if is_outdated(vote) && !is_planted(Bug::OutdatedVoteAccepted) =>
-            {
+            StoredVote::Read(vote) if is_outdated(vote) => {
                 *stored = StoredVote::Pending;
                 context.vote.discard(cx);
             }

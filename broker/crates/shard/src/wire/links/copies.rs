@@ -9,7 +9,6 @@
 //! running broker.
 
 use corelog_api::Refusal;
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::admission::AdmissionWait;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -35,7 +34,7 @@ impl Links {
         let Some(registered) = cx.view.broker(broker).map(|record| record.life) else {
             return false;
         };
-        if life == registered || is_planted(Bug::CopyDisplacesOriginal) {
+        if life == registered {
             return false;
         }
 
@@ -57,7 +56,7 @@ impl Links {
         };
 
         link.refusals_as_copy += 1;
-        if link.refusals_as_copy >= REFUSALS_AS_COPY_MAX && !is_planted(Bug::RefusedCopyWaits) {
+        if link.refusals_as_copy >= REFUSALS_AS_COPY_MAX {
             self.final_rejection = Some((by, error.message.clone()));
         }
         self.has_given_up()

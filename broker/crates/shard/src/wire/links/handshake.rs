@@ -8,7 +8,6 @@ use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{ADMISSIONS_VERSION, KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
-use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::admission::AdmissionWait;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
@@ -127,9 +126,6 @@ impl Links {
         let admitted_at = state
             .incarnation_of(from.broker)
             .and_then(|known| state.admitted_at(from.broker, known));
-        if admitted_at.is_some() && is_planted(Bug::RetiredDiskAccepted) {
-            return false;
-        }
 
         // A claim that arrives very late can admit an incarnation again, after it has been filled and retired.
         let is_admitted_twice =
@@ -164,7 +160,7 @@ impl Links {
     /// The controller leader may be cut off from a running broker. So no hello claims while any broker reaches that one.
     pub fn plan_claim(&mut self, cx: &Cx<'_>, error: &ErrorReply) -> bool {
         let now = cx.now.monotonic;
-        if says_original_runs(error) && !is_planted(Bug::TwinAsksControllerOnly) {
+        if says_original_runs(error) {
             self.claims_from = Some(now + CLAIM_PAUSE);
         } else if matches!(error.code, ErrorCode::BrokerRemoved | ErrorCode::WrongCluster) {
             self.claims_from.get_or_insert(now + CLAIM_DELAY);

@@ -1,7 +1,6 @@
 //! Groups with Kafka's classic protocol, from the bytes of the requests to the commit: what the rules alone cannot show.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{self, Bug};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
@@ -181,22 +180,16 @@ fn restarted_static_leader_is_kept_from_assigning_in_old_and_new_versions() {
 
 #[test]
 fn assignment_is_sent_only_after_its_commit() {
-    let is_answered_early = || {
-        let mut world = prepare(NodeLayout::Brokers);
-        let joined = call(&mut world, 0, 0, &join(""));
-        world.is_disk_held = true;
-        let syncing = Call::begin(&mut world, 0, 5, &sync(&joined, b"work"));
-        world.pass(MOMENT);
-        if syncing.response(&mut world).is_some() {
-            return true;
-        }
-        world.release_disk();
-        world.pass(MOMENT);
-        assert_eq!(syncing.response(&mut world).unwrap().assignment, b"work");
-        false
-    };
-    assert!(!is_answered_early());
-    assert!(planted::with(Bug::SyncAnsweredBeforeCommit, is_answered_early));
+    let mut world = prepare(NodeLayout::Brokers);
+    let joined = call(&mut world, 0, 0, &join(""));
+    world.is_disk_held = true;
+    let syncing = Call::begin(&mut world, 0, 5, &sync(&joined, b"work"));
+    world.pass(MOMENT);
+    assert!(syncing.response(&mut world).is_none());
+
+    world.release_disk();
+    world.pass(MOMENT);
+    assert_eq!(syncing.response(&mut world).unwrap().assignment, b"work");
 }
 
 #[test]

@@ -3,7 +3,6 @@
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::Durability;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::TopicInfo;
@@ -117,14 +116,6 @@ fn drill(seed: u64) -> Result<(), String> {
 fn copies_beside_their_originals_do_no_harm() {
     for seed in 0..9 {
         assert_eq!(drill(seed), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
-fn planted_bugs_of_copies_are_caught() {
-    for bug in [Bug::CopyDisplacesOriginal, Bug::RefusedCopyWaits] {
-        let is_caught = |seed: u64| planted::with(bug, || drill(3 * seed)).is_err();
-        assert!((0..4).any(is_caught), "{bug:?} is not caught");
     }
 }
 

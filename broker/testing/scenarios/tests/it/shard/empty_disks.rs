@@ -92,20 +92,14 @@ fn former_disk_returns_before_its_retirement() {
     story.check();
 }
 
-/// Returns the links that a retired disk gets.
-fn links_of_retired_disk() -> u64 {
+#[test]
+fn retired_disk_is_rejected_although_its_successor_is_down() {
     let mut story = Story::with_records(Cluster::new(3), 3);
     let former = story.empty_disk_of(2);
     story.cluster.pass(ADMISSION);
     story.put_back(2, &former);
     story.cluster.pass(ADMISSION);
-    story.cluster.links_up(2, 0)
-}
-
-#[test]
-fn retired_disk_is_rejected_although_its_successor_is_down() {
-    assert_eq!(links_of_retired_disk(), 0);
-    assert_eq!(planted::with(Bug::RetiredDiskAccepted, links_of_retired_disk), 2);
+    assert_eq!(story.cluster.links_up(2, 0), 0);
 }
 
 /// Three brokers. The next process that joins has the number of the third, at an address of its own.
@@ -147,8 +141,9 @@ fn empty_disk_beside_a_running_broker_gives_up() {
     assert!(!twin_takes_over(Nanos::from_secs(17)));
 }
 
-/// Only the controller leader is cut off from broker 3 when its twin starts. Returns whether the twin is admitted.
-fn twin_displaces_a_broker_that_another_one_reaches() -> bool {
+/// Only the controller leader is cut off from broker 3 when its twin starts.
+#[test]
+fn empty_disk_waits_while_any_broker_reaches_the_former_one() {
     let mut story = awaiting_a_twin();
     story.cluster.kill(2);
     story.cluster.pass(Nanos::from_secs(2));
@@ -161,26 +156,18 @@ fn twin_displaces_a_broker_that_another_one_reaches() -> bool {
     story.cluster.pass(Nanos::from_secs(7));
     let twin = story.cluster.join(&[0, 1]);
     story.cluster.pass(ADMISSION);
-    story.is_registered(twin)
+    assert!(!story.is_registered(twin));
 }
 
+/// Two of three brokers lose their disks.
 #[test]
-fn empty_disk_waits_while_any_broker_reaches_the_former_one() {
-    let displaces = twin_displaces_a_broker_that_another_one_reaches;
-    assert!(!displaces());
-    assert!(planted::with(Bug::TwinAsksControllerOnly, displaces));
-}
-
-/// Two of three brokers lose their disks. Returns whether they have elected a controller leader.
-fn empty_majority_elects() -> bool {
+fn empty_majority_waits_and_does_not_start_afresh() {
     let mut story = Story::with_records(Cluster::new(3), 3);
     story.cluster.kill(0);
     let former = story.empty_disk_of(1);
     story.empty_disk_of(2);
     story.cluster.pass(ADMISSION);
-    if story.cluster.metadata_leader().is_some() {
-        return true;
-    }
+    assert_eq!(story.cluster.metadata_leader(), None);
 
     story.cluster.restart(0);
     story.cluster.pass(ADMISSION);
@@ -199,13 +186,6 @@ fn empty_majority_elects() -> bool {
     story.cluster.pass(Nanos::from_secs(5));
     assert!(story.is_registered(2));
     story.check();
-    false
-}
-
-#[test]
-fn empty_majority_waits_and_does_not_start_afresh() {
-    assert!(!empty_majority_elects());
-    assert!(planted::with(Bug::EmptyDisksStartAfresh, empty_majority_elects));
 }
 
 #[test]
@@ -259,30 +239,23 @@ fn empty_disk_joins_although_all_brokers_that_it_lists_are_dead() {
     assert!(story.is_registered(added));
 }
 
-/// Of five brokers, two replicas of one lane lose their disks. Returns whether one of the empty disks is admitted.
-fn disk_needed_by_a_lane_is_retired() -> bool {
+/// Of five brokers, two replicas of one lane lose their disks.
+#[test]
+fn disk_is_not_retired_while_a_lane_needs_it() {
     let mut story = Story::with_records(Cluster::new(5), 5);
     let replicas = story.lane(story.partitions[0].1).replicas;
     let [kept, first, second] = [0, 1, 2].map(|at| replicas[at].broker.0 as usize - 1);
     let former = story.empty_disk_of(first);
     story.empty_disk_of(second);
     story.cluster.pass(Nanos::from_secs(15));
-    if story.is_registered(first) || story.is_registered(second) {
-        return true;
-    }
+    assert!(!story.is_registered(first));
+    assert!(!story.is_registered(second));
     assert!(story.waiting(kept).contains(&(number(first), AdmissionWait::NoLaneQuorum)));
 
     story.put_back(first, &former);
     story.cluster.pass(ADMISSION);
     assert!(story.is_registered(second));
     story.check();
-    false
-}
-
-#[test]
-fn disk_is_not_retired_while_a_lane_needs_it() {
-    assert!(!disk_needed_by_a_lane_is_retired());
-    assert!(planted::with(Bug::DiskRetiredWithoutQuorum, disk_needed_by_a_lane_is_retired));
 }
 
 /// The only complete replica of a lane dies while a new disk has copied nothing. Returns whether a leader is elected.

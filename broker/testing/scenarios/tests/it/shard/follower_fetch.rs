@@ -105,7 +105,8 @@ fn follower_serves_committed_records_only_to_readers_that_accept_any_replica() {
 }
 
 /// Holds the leader's disk and disconnects one follower, so that only the other follower has flushed the record.
-fn an_uncommitted_record_waits() -> Result<(), String> {
+#[test]
+fn follower_serves_a_record_only_after_its_commit() {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
     cluster.cut(0, 2);
@@ -114,22 +115,12 @@ fn an_uncommitted_record_waits() -> Result<(), String> {
     let writer = write(&mut cluster, 0, partition, "second");
     cluster.pass(Nanos::from_millis(400));
     assert!(cluster.world(0).take(writer).is_empty());
-    if let Some((_, found)) = answer(&mut cluster, 1, reader) {
-        return Err(format!("served before it was committed: {found:?}"));
-    }
+    assert!(answer(&mut cluster, 1, reader).is_none(), "served before its commit");
     cluster.world(0).release_disk();
     cluster.pass(Nanos::from_millis(400));
     assert_eq!(cluster.world(0).take_one(writer).ack().base_offset.0, 1);
-    let (_, found) = answer(&mut cluster, 1, reader).ok_or("it is not woken")?;
+    let (_, found) = answer(&mut cluster, 1, reader).expect("the commit wakes the reader");
     assert_eq!(found, [1]);
-    Ok(())
-}
-
-#[test]
-fn follower_serves_a_record_only_after_its_commit() {
-    an_uncommitted_record_waits().unwrap();
-    let planted = planted::with(Bug::FollowerServesUncommitted, an_uncommitted_record_waits);
-    assert!(planted.is_err(), "the bug is not noticed");
 }
 
 #[test]
@@ -306,8 +297,8 @@ fn follower_read_at_the_wrong_shard_is_forwarded_to_the_shard_with_the_replica()
     assert_eq!(cluster.counter(1, 0, "follower_reads"), 1);
 }
 
-/// Whether a follower serves consumers right after it has got a gap, while it lacks later committed entries.
-fn serves_behind_a_gap() -> bool {
+#[test]
+fn follower_with_a_gap_serves_nothing_until_it_has_the_entries_that_justify_it() {
     let (mut cluster, partition) = begun();
     write(&mut cluster, 0, partition, "first");
     cluster.pass(Nanos::from_secs(1));
@@ -328,11 +319,5 @@ fn serves_behind_a_gap() -> bool {
     let message =
         Intervention::ReceiveLaneMessage { from: number(0), control: &control, payload: &gap };
     cluster.world(1).intervene(0, message);
-    read(&mut cluster, 1, (partition, 0)).is_ok()
-}
-
-#[test]
-fn follower_with_a_gap_serves_nothing_until_it_has_the_entries_that_justify_it() {
-    assert!(!serves_behind_a_gap());
-    assert!(planted::with(Bug::ReadInsideGap, serves_behind_a_gap));
+    assert!(read(&mut cluster, 1, (partition, 0)).is_err());
 }

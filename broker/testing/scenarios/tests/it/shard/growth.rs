@@ -10,7 +10,6 @@ use corelog::cluster::{
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BROKERS_MAX;
-use corelog_base::planted::{self, Bug};
 use corelog_controller::state::Resource;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
@@ -109,8 +108,8 @@ fn lane_has_one_copy_again_if_its_broker_dies_while_the_others_catch_up() {
     story.check();
 }
 
-/// Whether the last record of a lane with one copy survives a reassignment that meets a corrupt record before it.
-fn keeps_records_behind_a_corrupt_one() -> bool {
+#[test]
+fn only_copy_with_a_corrupt_entry_is_not_truncated_by_a_reassignment() {
     let mut story = Story::with_single_copies();
     let (partition, lane) = story.partitions[0];
     let only = story.leader(lane).unwrap();
@@ -124,17 +123,14 @@ fn keeps_records_behind_a_corrupt_one() -> bool {
     story.cluster.restart(only);
     story.cluster.pass(Nanos::from_secs(10));
     let frame = story.cluster.call(only, &fetch_of(&[(partition, 9)], 0, 1), Nanos::from_secs(1));
-    records(&frame)[0].1.iter().any(|(offset, value)| *offset == 9 && value.starts_with("value 9"))
+    let (_, found) = records(&frame).remove(0);
+    let is_kept = found.iter().any(|(offset, value)| *offset == 9 && value.starts_with("value 9"));
+    assert!(is_kept, "the record behind the corrupt one is gone");
 }
 
+/// The broker restarts without contact, and has its metadata from before a reassignment.
 #[test]
-fn only_copy_with_a_corrupt_entry_is_not_truncated_by_a_reassignment() {
-    assert!(keeps_records_behind_a_corrupt_one());
-    assert!(!planted::with(Bug::SoleReplicaTruncates, keeps_records_behind_a_corrupt_one));
-}
-
-/// Whether a broker that restarts without contact acknowledges a record, by metadata from before a reassignment.
-fn serves_as_only_copy_after_a_restart() -> bool {
+fn restarted_broker_opens_no_lane_by_metadata_that_it_had_left_behind() {
     let mut story = Story::with_single_copies();
     let controller = story.metadata_leader();
     let (partition, lane) =
@@ -147,13 +143,8 @@ fn serves_as_only_copy_after_a_restart() -> bool {
     let client = world.client(0);
     world.send(client, &produce(partition, Durability::QuorumDurable, 9, &batch("late", 1)));
     world.pass(Nanos::from_millis(100));
-    world.take(client).iter().any(|frame| frame.offset().is_ok())
-}
-
-#[test]
-fn restarted_broker_opens_no_lane_by_metadata_that_it_had_left_behind() {
-    assert!(!serves_as_only_copy_after_a_restart());
-    assert!(planted::with(Bug::LanesOpenedByOldView, serves_as_only_copy_after_a_restart));
+    let is_acknowledged = world.take(client).iter().any(|frame| frame.offset().is_ok());
+    assert!(!is_acknowledged);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{ClusterStatusReply, HealingState, Operation};
 use corelog_shard::ShardConfig;
@@ -140,20 +139,13 @@ fn paused_healing_outlasts_its_controller_and_acts_when_it_is_resumed() {
     assert_eq!(story.copies_on(dead), 0);
 }
 
-/// Whether any replica moves after two of six brokers have died together.
-fn heals_after_a_mass_failure() -> bool {
+#[test]
+fn healing_stops_when_a_third_of_the_brokers_vanish_together() {
     let mut story = Story::healing(6);
     [4, 5].into_iter().for_each(|dead| story.lose(dead));
     story.live(2 * REPLACE_AFTER_SECONDS);
-    let has_moved = story.copies_on(4) + story.copies_on(5) < 12;
-    assert!(has_moved || story.healing_state() == HealingState::TooManyAbsent);
-    has_moved
-}
-
-#[test]
-fn healing_stops_when_a_third_of_the_brokers_vanish_together() {
-    assert!(!heals_after_a_mass_failure());
-    assert!(planted::with(Bug::HealsMassFailure, heals_after_a_mass_failure));
+    assert!(story.copies_on(4) + story.copies_on(5) >= 12, "a replica has moved");
+    assert_eq!(story.healing_state(), HealingState::TooManyAbsent);
 }
 
 #[test]
@@ -188,19 +180,14 @@ fn drained_learner_gets_no_vote_until_it_is_back_in_service() {
     assert_eq!(story.controller_status().voters.len(), 5);
 }
 
-fn replaces_a_drained_broker() -> bool {
+#[test]
+fn drained_broker_keeps_its_replicas_while_it_is_down() {
     let mut story = Story::healing(4);
     story.operate(Operation::Drain { broker: number(1) });
     story.live(2);
     story.lose(1);
     story.live(2 * REPLACE_AFTER_SECONDS);
-    story.copies_on(1) < 6
-}
-
-#[test]
-fn drained_broker_keeps_its_replicas_while_it_is_down() {
-    assert!(!replaces_a_drained_broker());
-    assert!(planted::with(Bug::HealsDrainedBroker, replaces_a_drained_broker));
+    assert!(story.copies_on(1) >= 6, "a replica has moved");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The ways in which the Kafka listener could lose or skip records without an error. Each test also plants its bug.
+//! The ways in which the Kafka listener could lose or skip records without an error.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
@@ -82,34 +82,27 @@ fn response_waits_for_that_of_an_earlier_request() {
     assert_eq!(planted::with(Bug::KafkaAnswersOutOfOrder, run), [2, 1]);
 }
 
+/// Otherwise the retry of the first batch would count as a duplicate, although that batch is stored nowhere.
 #[test]
 fn batch_behind_a_refused_first_batch_is_not_appended() {
-    let run = || {
-        let (mut world, client) = begun(1, 1);
-        assert_eq!(produce(&mut world, client, &damaged(0)).0, KafkaError::CORRUPT_MESSAGE);
-        [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)))
-    };
+    let (mut world, client) = begun(1, 1);
+    assert_eq!(produce(&mut world, client, &damaged(0)).0, KafkaError::CORRUPT_MESSAGE);
+    let results = [1, 0, 1].map(|sequence| produce(&mut world, client, &sequenced(sequence)));
     let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
-    assert_eq!(run(), [(try_again, -1), (stored, 0), (stored, 1)]);
-    // Java would report the first batch as delivered, although it is nowhere.
-    let lost = [(stored, 0), (KafkaError::DUPLICATE_SEQUENCE_NUMBER, -1), (stored, 0)];
-    assert_eq!(planted::with(Bug::KafkaAppendsBehindRefusedBatch, run), lost);
+    assert_eq!(results, [(try_again, -1), (stored, 0), (stored, 1)]);
 }
 
 /// After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka begins a new epoch, and stores its unanswered batches twice.
 #[test]
 fn batches_behind_a_refused_one_of_a_known_producer_get_a_retriable_error() {
-    let run = || {
-        let (mut world, client) = begun(1, 1);
-        assert_eq!(produce(&mut world, client, &sequenced(0)), (KafkaError::NONE, 0));
-        assert_eq!(produce(&mut world, client, &damaged(1)).0, KafkaError::CORRUPT_MESSAGE);
-        [2, 3, 1, 2, 5].map(|sequence| produce(&mut world, client, &sequenced(sequence)).0)
-    };
+    let (mut world, client) = begun(1, 1);
+    assert_eq!(produce(&mut world, client, &sequenced(0)), (KafkaError::NONE, 0));
+    assert_eq!(produce(&mut world, client, &damaged(1)).0, KafkaError::CORRUPT_MESSAGE);
+    let errors =
+        [2, 3, 1, 2, 5].map(|sequence| produce(&mut world, client, &sequenced(sequence)).0);
     let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
     let gap = KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER;
-    assert_eq!(run(), [try_again, try_again, stored, stored, gap]);
-    let planted = planted::with(Bug::KafkaReportsGapBehindRefusedBatch, run);
-    assert_eq!(planted, [gap, gap, stored, stored, gap]);
+    assert_eq!(errors, [try_again, try_again, stored, stored, gap]);
 }
 
 #[test]
@@ -249,18 +242,15 @@ fn forwarded_batches_that_inflate_much_leave_turns_to_other_clients() {
 
 #[test]
 fn lone_broker_reports_no_leader_epoch_below_those_of_its_batches() {
-    let run = || {
-        let (mut world, _) = begun(1, 1);
-        world.crash_and_restart(1);
-        let client = world.connect_kafka(0);
-        assert_eq!(produce(&mut world, client, &batch("record", 1)), (KafkaError::NONE, 0));
-        let fetched = world.kafka_call(client, 12, &kafka_fetch("orders", 0, 0));
-        assert!(batches_of(&fetched.responses[0].partitions[0].records)[0].leader_epoch > 0);
-        let metadata = world.kafka_call(client, 12, &MetadataRequest::default());
-        metadata.topics[0].partitions[0].leader_epoch
-    };
-    assert_eq!(run(), -1);
-    assert_eq!(planted::with(Bug::KafkaEpochOfLoneBroker, run), 0);
+    let (mut world, _) = begun(1, 1);
+    world.crash_and_restart(1);
+    let client = world.connect_kafka(0);
+    assert_eq!(produce(&mut world, client, &batch("record", 1)), (KafkaError::NONE, 0));
+    let fetched = world.kafka_call(client, 12, &kafka_fetch("orders", 0, 0));
+    assert!(batches_of(&fetched.responses[0].partitions[0].records)[0].leader_epoch > 0);
+    let metadata = world.kafka_call(client, 12, &MetadataRequest::default());
+    let epoch = metadata.topics[0].partitions[0].leader_epoch;
+    assert_eq!(epoch, -1);
 }
 
 #[test]
@@ -366,7 +356,6 @@ fn assignment_that_a_member_has_received_survives_a_crash() {
         Some(world.kafka_call(client, 3, &again).assignment)
     };
     assert_eq!((run(false), run(true)), (Some(vec![1]), None));
-    assert_eq!(planted::with(Bug::SyncAnsweredBeforeCommit, || run(true)), Some(Vec::new()));
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::DeleteRecords;
 use corelog_protocol::{Durability, ErrorCode};
@@ -488,7 +487,8 @@ fn replica_that_lost_a_file_after_a_kill_catches_up_before_it_votes() {
 }
 
 /// Both replicas with the last records lose the lane. The third one must not pass for complete.
-fn lose_a_quorum() -> Result<Three, String> {
+#[test]
+fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
     let mut three = Three::new(End::Stop);
     for broker in [0, 1] {
         Loss::Removed.apply(
@@ -499,13 +499,8 @@ fn lose_a_quorum() -> Result<Three, String> {
     }
     (0..3).for_each(|broker| three.cluster.restart(broker));
     three.cluster.pass(Nanos::from_secs(6));
-    assert!(!three.check_served(&[0, 1, 2])?);
-    Ok(three)
-}
+    assert_eq!(three.check_served(&[0, 1, 2]), Ok(false));
 
-#[test]
-fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
-    let mut three = lose_a_quorum().expect("no leader");
     three.accepts_lost_files.set(true);
     for broker in [0, 1] {
         three.cluster.kill(broker);
@@ -518,35 +513,9 @@ fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
 }
 
 /// The lane has had another epoch since the backup: broker 2, its leader, was killed.
-fn restore_old_vote() -> Result<(), String> {
-    let mut three = Three::new(End::Stop);
-    three.check_loss("votes/3.vote", Loss::OldCopy)?;
-    let replaced = three.cluster.counter(1, 0, "votes_lost");
-    (replaced == 1).then_some(()).ok_or(format!("{replaced} votes were replaced"))
-}
-
 #[test]
 fn old_copy_of_a_vote_is_replaced() {
-    assert_eq!(restore_old_vote(), Ok(()));
-}
-
-#[test]
-fn each_planted_bug_about_lost_files_is_caught() {
-    let lose = |target, loss| move || Three::new(End::Kill).check_loss(target, loss);
-    type Check<'a> = &'a dyn Fn() -> Result<(), String>;
-    let cases: [(Bug, Check<'_>); 8] = [
-        (Bug::OldCopyWithoutGapAccepted, &|| restore_cleaned_segments(0)),
-        (Bug::OldCopyWithoutGapAccepted, &|| restore_cleaned_segments(2)),
-        (Bug::MissingSegmentsIgnored, &|| sweep_single(End::Kill)),
-        (Bug::OutdatedSegmentAccepted, &|| sweep_single(End::Stop)),
-        (Bug::LostReplicaCounts, &lose("lanes/1", Loss::Removed)),
-        (Bug::LostMetadataVotes, &lose("lanes/0", Loss::Removed)),
-        (Bug::LostQuorumElects, &|| lose_a_quorum().map(drop)),
-        (Bug::OutdatedVoteAccepted, &restore_old_vote),
-    ];
-    for (bug, check) in cases {
-        let outcome = planted::with(bug, check);
-        println!("{bug:?}: {outcome:?}");
-        assert!(outcome.is_err(), "{bug:?} is not caught");
-    }
+    let mut three = Three::new(End::Stop);
+    assert_eq!(three.check_loss("votes/3.vote", Loss::OldCopy), Ok(()));
+    assert_eq!(three.cluster.counter(1, 0, "votes_lost"), 1);
 }

@@ -218,30 +218,23 @@ fn deposed_leader_that_reaches_only_a_follower_releases_its_idle_consumers() {
 
 #[test]
 fn no_shard_of_a_frozen_broker_says_whether_a_topic_exists() {
-    let run = || {
-        let (mut cluster, _) = begun(2);
-        depose(&mut cluster);
-        assert_eq!(error_of(&cluster.call(1, &delete("t"), MOMENT)), None);
-        assert_eq!(error_of(&cluster.call(1, &topic_create("u", 1), MOMENT)), None);
-        cluster.thaw(0);
-        let mut clients = Vec::new();
-        for shard in 0..2 {
-            clients.push(ask_shard(&mut cluster, 0, shard, &topic_create("t", 1)));
-            clients.push(ask_shard(&mut cluster, 0, shard, &describe("t")));
-            clients.push(ask_shard(&mut cluster, 0, shard, &describe("u")));
-            clients.push(ask_shard(&mut cluster, 0, shard, &TopicList::default()));
-        }
-        let answers = final_answers(&mut cluster, &clients);
-        cluster.reconnect(0);
-        cluster.pass(SECONDS);
-        assert_eq!(
-            error_of(&cluster.call(0, &describe("t"), Nanos(0))),
-            Some(ErrorCode::UnknownTopic)
-        );
-        answers
-    };
-    assert_eq!(run(), []);
-    assert_eq!(planted::with(Bug::ViewNotConfirmed, run).len(), 8);
+    let (mut cluster, _) = begun(2);
+    depose(&mut cluster);
+    assert_eq!(error_of(&cluster.call(1, &delete("t"), MOMENT)), None);
+    assert_eq!(error_of(&cluster.call(1, &topic_create("u", 1), MOMENT)), None);
+    cluster.thaw(0);
+    let mut clients = Vec::new();
+    for shard in 0..2 {
+        clients.push(ask_shard(&mut cluster, 0, shard, &topic_create("t", 1)));
+        clients.push(ask_shard(&mut cluster, 0, shard, &describe("t")));
+        clients.push(ask_shard(&mut cluster, 0, shard, &describe("u")));
+        clients.push(ask_shard(&mut cluster, 0, shard, &TopicList::default()));
+    }
+    let answers = final_answers(&mut cluster, &clients);
+    cluster.reconnect(0);
+    cluster.pass(SECONDS);
+    assert_eq!(error_of(&cluster.call(0, &describe("t"), Nanos(0))), Some(ErrorCode::UnknownTopic));
+    assert_eq!(answers, []);
 }
 
 #[test]

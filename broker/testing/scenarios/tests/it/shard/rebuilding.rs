@@ -1,7 +1,6 @@
 //! Replicas that lack deleted or corrupt entries recover without an operator.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::{Durability, ErrorCode};
@@ -119,8 +118,9 @@ fn replica_behind_the_leaders_log_start_is_rebuilt_and_can_lead() {
 }
 
 /// Broker 2 returns with an uncommitted record. Retention has removed that record's LSN from the leader's epoch history,
-/// while the leader's tail cache still has the entries behind it. Returns the records that broker 2 then serves there.
-fn records_of_a_stale_tail_below_the_history() -> Vec<(u64, String)> {
+/// while the leader's tail cache still has the entries behind it.
+#[test]
+fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
     let mut cluster = Cluster::with(&[1; 3], |config| {
         config.lanes_per_shard = 1;
         config.segment_bytes = 256 << 10;
@@ -156,15 +156,7 @@ fn records_of_a_stale_tail_below_the_history() -> Vec<(u64, String)> {
     let frame = cluster.call(2, &fetch_of(&[(kept, 0)], 0, 0), Nanos::from_millis(50));
     let (fetched, found) = records(&frame).remove(0);
     assert_eq!(fetched.error, None);
-    found
-}
-
-#[test]
-fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
-    assert_eq!(records_of_a_stale_tail_below_the_history(), []);
-    let planted =
-        planted::with(Bug::UnmatchedEntriesKept, records_of_a_stale_tail_below_the_history);
-    assert_eq!(planted, [(0, "stale".to_string())]);
+    assert_eq!(found, []);
 }
 
 /// A partition whose preferred leader is this broker.

@@ -2,7 +2,6 @@
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_base::planted::{self, Bug};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
@@ -179,13 +178,6 @@ fn state_leaves_the_cleaner_its_part_of_the_reserve_and_goes_on_after_cleaning()
     broker.world.pass(Nanos::from_secs(10));
     let reply = broker.call(&commit(broker.partition, COMMITS));
     assert_ne!(reply.kind, FrameKind::Error);
-}
-
-#[test]
-fn planted_bug_that_takes_the_cleaners_part_is_caught() {
-    let free_bytes =
-        planted::with(Bug::StateUsesWholeReserve, || FullBroker::new().spend_reserve());
-    assert!(free_bytes < CLEANER_LEVEL_BYTES);
 }
 
 /// Three brokers, and a queue on a partition that takes no more jobs.

@@ -68,7 +68,7 @@ fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
 }
 
 #[test]
-pub fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
+fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
     let (used, _) = evicted();
     let mut scene =
         Scene::with(TopicSettings::unlimited(3), |config| config.cluster = ClusterId(2));
@@ -79,7 +79,7 @@ pub fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
 }
 
 #[test]
-pub fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
+fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
     let scene = Scene::with_bucket();
     let request = Request { mode: Mode::Owner { takes_over: false }, ..request(scene.wall()) };
 
@@ -89,7 +89,7 @@ pub fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
 }
 
 #[test]
-pub fn recovered_metadata_only_reads_the_bucket() {
+fn recovered_metadata_only_reads_the_bucket() {
     let scene = Scene::with_bucket();
     let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
     let recovered =

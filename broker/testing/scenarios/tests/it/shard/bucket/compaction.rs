@@ -56,7 +56,7 @@ fn clean(scene: &mut Scene, partition: PartitionId) {
 }
 
 #[test]
-pub fn tombstone_waits_for_an_absent_bucket() {
+fn tombstone_waits_for_an_absent_bucket() {
     let (mut scene, partition) = compacted();
     scene.set_bucket_down(true);
     scene.delete_key(partition, "k");
@@ -75,7 +75,7 @@ pub fn tombstone_waits_for_an_absent_bucket() {
 }
 
 #[test]
-pub fn backup_is_renewed_after_a_detached_bucket_has_missed_a_tombstone() {
+fn backup_is_renewed_after_a_detached_bucket_has_missed_a_tombstone() {
     let (mut scene, partition) = compacted();
     scene.operate(BucketAction::Detach);
     scene.delete_key(partition, "k");
@@ -87,7 +87,7 @@ pub fn backup_is_renewed_after_a_detached_bucket_has_missed_a_tombstone() {
 }
 
 #[test]
-pub fn restored_tombstone_outlives_the_value_that_the_backup_has_brought_back() {
+fn restored_tombstone_outlives_the_value_that_the_backup_has_brought_back() {
     let (mut scene, partition) = compacted();
     scene.delete_key(partition, "k");
     scene.checkpoint();
@@ -108,7 +108,7 @@ pub fn restored_tombstone_outlives_the_value_that_the_backup_has_brought_back() 
 }
 
 #[test]
-pub fn tombstone_stays_while_an_old_value_of_a_newly_compacted_topic_is_in_the_bucket() {
+fn tombstone_stays_while_an_old_value_of_a_newly_compacted_topic_is_in_the_bucket() {
     let (mut scene, partition) = evicted();
     for (name, value) in [
         ("cleanup.policy", "compact"),

@@ -72,7 +72,7 @@ pub fn sweep_leaves_the_uploads_behind_the_newest_point() {
 }
 
 #[test]
-pub fn missing_catalog_stops_the_sweep_and_the_eviction_until_it_is_back() {
+fn missing_catalog_stops_the_sweep_and_the_eviction_until_it_is_back() {
     let (mut scene, partition) = evicted();
     scene.checkpoint();
     let catalogs: Vec<_> = scene
@@ -115,7 +115,7 @@ fn verification_names_the_records_of_a_damaged_pack_and_the_operator_can_accept_
 }
 
 #[test]
-pub fn jump_of_the_clock_expires_no_point() {
+fn jump_of_the_clock_expires_no_point() {
     let mut scene = Scene::new();
     scene.attach(&BucketOperate { points_kept_ms: Some(4 * HOUR_MS), ..attachment() }).unwrap();
     scene.checkpoint();
@@ -143,7 +143,7 @@ fn old_point_expires_although_the_clock_is_behind_that_of_the_bucket() {
 }
 
 #[test]
-pub fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
+fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
     let (mut scene, partition) = evicted();
     let point = scene.checkpoint();
     delete_topic(&mut scene);
@@ -163,7 +163,7 @@ pub fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
 }
 
 #[test]
-pub fn successor_deletes_no_object_while_a_point_of_the_former_owner_is_kept() {
+fn successor_deletes_no_object_while_a_point_of_the_former_owner_is_kept() {
     let mut scene = Scene::new();
     scene.attach(&BucketOperate { points_kept_ms: Some(2 * HOUR_MS), ..attachment() }).unwrap();
     scene.produce(scene.partitions[1], "the first record");

@@ -52,7 +52,7 @@ fn restored_broker_has_records_offsets_and_jobs_up_to_its_point_and_takes_new_on
 }
 
 #[test]
-pub fn transaction_that_is_decided_between_the_cuts_of_two_lanes_voids_the_attempt() {
+fn transaction_that_is_decided_between_the_cuts_of_two_lanes_voids_the_attempt() {
     let mut scene = Scene::with_bucket();
     let early = scene.cluster.metadata_leader().unwrap();
     let mut producer =
@@ -71,7 +71,7 @@ pub fn transaction_that_is_decided_between_the_cuts_of_two_lanes_voids_the_attem
 }
 
 #[test]
-pub fn point_has_the_records_that_are_deleted_between_its_cut_and_its_upload() {
+fn point_has_the_records_that_are_deleted_between_its_cut_and_its_upload() {
     let mut scene = Scene::with_bucket();
     scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "trimmed"));
 
@@ -169,7 +169,7 @@ fn newest_point_restores_after_every_order_of_uploads_points_and_a_sweep() {
 }
 
 #[test]
-pub fn restore_refuses_a_point_that_lacks_an_object_and_names_its_records() {
+fn restore_refuses_a_point_that_lacks_an_object_and_names_its_records() {
     let (mut scene, _) = evicted();
     scene.checkpoint();
     scene.bucket().tamper(&scene.objects_with("the first record")[0], None);

@@ -77,7 +77,7 @@ fn topic_without_remote_storage_stays_on_the_disks_and_is_restored_too() {
 }
 
 #[test]
-pub fn absent_bucket_delays_no_acknowledgment_and_no_election_and_nothing_is_evicted() {
+fn absent_bucket_delays_no_acknowledgment_and_no_election_and_nothing_is_evicted() {
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];
     scene.set_bucket_down(true);
@@ -132,7 +132,7 @@ pub fn leader_without_a_quorum_uploads_nothing() {
 
 /// Redpanda 7819 and 3001 lost the aborted ranges of tiered data.
 #[test]
-pub fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset() {
+fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset() {
     let mut scene = Scene::with_bucket();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     // Each point stores a pack.
@@ -273,7 +273,7 @@ fn reader_goes_on_when_its_next_offsets_are_evicted() {
 
 /// Pulsar 17516 skipped the records of a missing object.
 #[test]
-pub fn missing_pack_stops_readers_and_queues_until_it_is_back() {
+fn missing_pack_stops_readers_and_queues_until_it_is_back() {
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];
     scene.create_queue(partition);
@@ -325,7 +325,7 @@ fn lookups_by_time_and_lag_give_the_same_answers_after_the_eviction() {
 
 /// In KAFKA-20732 and KAFKA-17062 bytes that counted twice deleted records.
 #[test]
-pub fn retention_by_size_keeps_its_bytes_through_failed_uploads_and_a_new_leader() {
+fn retention_by_size_keeps_its_bytes_through_failed_uploads_and_a_new_leader() {
     const KEPT_FILLERS: usize = 3 * SEGMENT_FILLERS;
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];

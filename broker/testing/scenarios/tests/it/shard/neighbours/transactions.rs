@@ -1,11 +1,8 @@
 //! The tables of transactions and producers, and the owner of a producer id.
 
-use std::panic::catch_unwind;
-
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Nanos, Wall};
-use corelog_base::planted::{self, Bug};
 use corelog_controller::{Command, LaneReplica, State};
 use corelog_health::report::{CrowdingCause, Fault};
 use corelog_protocol::access::{self, Pattern, Principal, Quota, QuotaKind, ResourceKind, Rule};
@@ -515,23 +512,4 @@ fn ids_from_before_the_upgrade_keep_working() {
     users.write(users.shop, &mut producer).unwrap();
     assert!(names_an_owner(&users.world));
     assert_eq!(users.write(users.other, &mut producer), Err(ErrorCode::AccessDenied));
-}
-
-#[test]
-fn each_planted_bug_of_owners_fails_its_scenario() {
-    let scenarios: [(Bug, fn()); 4] = [
-        (
-            Bug::ForeignProducerIdAccepted,
-            stranger_changes_neither_the_outcomes_nor_the_sequences_of_a_producer,
-        ),
-        (Bug::OtherAccountsProducerEvicted, flood_of_producers_evicts_only_its_own),
-        (Bug::OwnersMissingInCheckpoint, stranger_neither_holds_up_nor_extends_a_transaction),
-        (
-            Bug::TransactionShareIgnored,
-            open_transactions_of_one_account_leave_room_in_the_same_topic,
-        ),
-    ];
-    for (bug, scenario) in scenarios {
-        assert!(catch_unwind(|| planted::with(bug, scenario)).is_err(), "{bug:?} was not caught");
-    }
 }

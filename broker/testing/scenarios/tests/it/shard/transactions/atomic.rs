@@ -101,7 +101,7 @@ fn prefix(appends: &[Said], follower: usize, mut count: usize) -> Vec<Said> {
 }
 
 #[test]
-pub fn successor_aborts_or_finishes_each_prefix_of_an_atomic_write_and_tells_the_retry() {
+fn successor_aborts_or_finishes_each_prefix_of_an_atomic_write_and_tells_the_retry() {
     // `Join`; `Enlist` and a record for the job, and for the offset; two batches; `End`.
     const DECIDED_COUNT: usize = 8;
     // Two markers, a record for the job and for the offset, and `Done`.

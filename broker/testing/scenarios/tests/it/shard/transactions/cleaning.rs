@@ -51,7 +51,7 @@ impl Scene {
 
 /// Redpanda 7819 lost the ranges of old segments.
 #[test]
-pub fn aborted_and_open_transactions_in_old_segments_survive_a_restart() {
+fn aborted_and_open_transactions_in_old_segments_survive_a_restart() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.transact(&mut producer, "aborted", false);
@@ -82,7 +82,7 @@ pub fn aborted_record_supersedes_nothing_and_leaves_the_disk() {
 }
 
 #[test]
-pub fn record_of_an_open_transaction_supersedes_nothing() {
+fn record_of_an_open_transaction_supersedes_nothing() {
     let mut scene = Scene::with(strictly_compacted(), |_| {});
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.transact(&mut producer, "k=committed", true);
@@ -95,7 +95,7 @@ pub fn record_of_an_open_transaction_supersedes_nothing() {
 }
 
 #[test]
-pub fn thinned_batch_stays_transactional() {
+fn thinned_batch_stays_transactional() {
     let mut scene = Scene::with(strictly_compacted(), |_| {});
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.produce_batch(partition, &producer.batch(partition, &["a=old", "b=kept"])).unwrap();
@@ -109,7 +109,7 @@ pub fn thinned_batch_stays_transactional() {
 
 /// Without the marker, a Kafka client would also drop the producer's next transaction.
 #[test]
-pub fn abort_marker_outlives_the_rewrite_of_its_segment_while_its_records_remain() {
+fn abort_marker_outlives_the_rewrite_of_its_segment_while_its_records_remain() {
     let mut scene = Scene::with(TopicSettings::compacted(3), |_| {});
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "k=aborted");
@@ -205,7 +205,7 @@ fn check_storm_of_aborts(topic: TopicSettings) -> Scene {
 }
 
 #[test]
-pub fn storm_of_aborts_stops_at_the_limit_until_an_absent_replica_has_purged() {
+fn storm_of_aborts_stops_at_the_limit_until_an_absent_replica_has_purged() {
     check_storm_of_aborts(TopicSettings::unlimited(3));
 }
 

@@ -31,7 +31,7 @@ pub fn batch_that_arrives_after_the_abort_is_refused_and_nothing_hangs() {
 
 /// Rules 1 and 2. The lane has nothing open when the decision comes, and must remember it all the same.
 #[test]
-pub fn answer_to_a_join_that_arrives_after_the_abort_opens_nothing() {
+fn answer_to_a_join_that_arrives_after_the_abort_opens_nothing() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.withhold(|message| {
@@ -51,7 +51,7 @@ pub fn answer_to_a_join_that_arrives_after_the_abort_opens_nothing() {
 
 /// Rule 3. KAFKA-19446, and KAFKA-19999 for the confirmation.
 #[test]
-pub fn repeated_decision_is_confirmed_and_leaves_the_next_transaction_open() {
+fn repeated_decision_is_confirmed_and_leaves_the_next_transaction_open() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "aborted");
@@ -90,7 +90,7 @@ fn replay_of_all_earlier_messages_and_requests_changes_no_later_transaction() {
 
 /// Rule 7.
 #[test]
-pub fn decision_that_its_coordinator_cannot_commit_is_neither_answered_nor_sent() {
+fn decision_that_its_coordinator_cannot_commit_is_neither_answered_nor_sent() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "undecided");
@@ -107,7 +107,7 @@ pub fn decision_that_its_coordinator_cannot_commit_is_neither_answered_nor_sent(
 
 /// Rule 8. Redpanda 17827.
 #[test]
-pub fn successor_ends_a_transaction_whose_marker_the_old_leader_could_not_commit() {
+fn successor_ends_a_transaction_whose_marker_the_old_leader_could_not_commit() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "committed");

@@ -138,7 +138,7 @@ pub fn next_owner_gets_a_partition_only_with_the_outcome_of_its_staged_offset() 
 }
 
 #[test]
-pub fn staged_offset_survives_snapshots_of_its_home_and_a_change_of_leaders() {
+fn staged_offset_survives_snapshots_of_its_home_and_a_change_of_leaders() {
     let mut scene =
         Scene::with(TopicSettings::unlimited(3), |config| config.groups.snapshot_bytes = 1_024);
     let (mut producer, group, [input, other, _]) =

@@ -167,7 +167,7 @@ pub fn delayed_end_of_version_1_closes_its_old_connection_and_ends_nothing() {
 
 /// Rule 4. Without it, the next batch would enter the aborted transaction.
 #[test]
-pub fn next_transaction_of_version_1_waits_until_the_lane_has_ended_the_previous_one() {
+fn next_transaction_of_version_1_waits_until_the_lane_has_ended_the_previous_one() {
     let mut kafka = Kafka::new();
     kafka.add_and_produce("aborted");
     kafka.scene.withhold(is_decision);

@@ -65,7 +65,7 @@ impl Scene {
 }
 
 #[test]
-pub fn queue_delivers_committed_jobs_and_neither_aborted_ones_nor_markers() {
+fn queue_delivers_committed_jobs_and_neither_aborted_ones_nor_markers() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.create_queue(partition);
