@@ -1,7 +1,7 @@
 //! Tests the driver's handling of invalid input over real sockets, while a normal client is served. Invalid input that
 //! concerns only the shard is tested there.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -24,13 +24,22 @@ fn start(change: impl Fn(&mut Config)) -> Option<(tempfile::TempDir, Broker)> {
     Some((directory, Broker::start(config).expect("it starts")))
 }
 
+/// Waits for the end of the connection. A reset counts as the end, and a timeout of the read does not.
 fn is_ended(stream: &mut TcpStream) -> bool {
-    matches!(stream.read(&mut [0; 64]), Ok(0) | Err(_))
+    match stream.read(&mut [0; 64]) {
+        Ok(count) => count == 0,
+        Err(error) => error.kind() != ErrorKind::WouldBlock,
+    }
 }
 
 #[test]
-fn invalid_connections_are_closed_quickly_while_clients_are_served() {
-    let Some((_directory, broker)) = start(|_| {}) else { return };
+fn invalid_connections_are_closed_before_any_deadline_while_clients_are_served() {
+    const PREAMBLE_MS_MAX: u64 = 60_000;
+    let Some((_directory, broker)) =
+        start(|config| config.network.preamble_ms_max = PREAMBLE_MS_MAX)
+    else {
+        return;
+    };
     let address = broker.address();
     let client = Client::builder().address(address).connect().expect("a client");
     client.admin().create_topic("orders", 1).expect("created");
@@ -60,14 +69,18 @@ fn invalid_connections_are_closed_quickly_while_clients_are_served() {
         ),
     ];
     for (what, bytes, code) in table {
-        let begin = Instant::now();
+        // Both reads together give up before the deadline of the preamble.
         let mut stream = connect(address);
+        let read_time_max = Duration::from_millis(PREAMBLE_MS_MAX / 3);
+        stream.set_read_timeout(Some(read_time_max)).expect("a socket");
+
         stream.write_all(&bytes).expect("sent");
         let answer = read_frame(&mut stream);
         let answered = answer.map(|(_, control)| ErrorReply::decode(&control).expect("an error"));
         assert_eq!(answered.map(|error| error.code), code, "{what}");
         assert!(is_ended(&mut stream), "{what}");
-        assert!(begin.elapsed() < Duration::from_secs(4), "{what}: before any deadline");
+        assert_eq!(broker.counters().total("connections_timed_out"), 0, "{what}");
+
         let record = Record::to("orders").value(what);
         let delivery = producer.send(&record).expect("accepted");
         delivery.wait().expect("served");
@@ -126,13 +139,14 @@ fn connections_without_a_preamble_are_limited_and_closed_at_their_deadline() {
 }
 
 #[test]
-fn connection_without_hello_is_closed_after_five_seconds() {
+fn connection_without_hello_is_closed_at_its_deadline() {
     let Some((_directory, broker)) = start(|_| {}) else { return };
     let begin = Instant::now();
     let mut stream = connect(broker.address());
     stream.write_all(&preamble()).expect("sent");
     assert!(is_ended(&mut stream));
     let waited = begin.elapsed();
-    assert!((4..15).contains(&waited.as_secs()), "{waited:?}");
+    assert!(waited >= Duration::from_secs(4), "{waited:?}");
+    assert_eq!(broker.counters().total("connections_timed_out"), 1);
     broker.stop();
 }

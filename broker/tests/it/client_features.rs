@@ -448,8 +448,8 @@ fn latency_objective_is_reported_as_met_or_missed() {
         let producer = client.producer();
         producer.send(&Record::to("t").value("v")).expect("accepted").wait().expect("stored");
     };
-    // A goal of 5 s for a disk flush: every machine meets it.
-    let client = host.builder().objective(Duration::from_secs(5)).connect().expect("a client");
+    // A goal of an hour for a disk flush: every machine meets it.
+    let client = host.builder().objective(Duration::from_secs(3_600)).connect().expect("a client");
     assert_eq!(client.objective().map(|report| report.state), Some(ObjectiveState::Measuring));
     while client.objective().is_some_and(|report| report.state == ObjectiveState::Measuring) {
         send(&client);

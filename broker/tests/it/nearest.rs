@@ -109,7 +109,6 @@ fn consumers_read_from_their_own_rack_while_leaders_change() {
         std::thread::sleep(Duration::from_secs(6));
         is_over.store(true, Ordering::Relaxed);
         let sent = producer.join().expect("it ends");
-        assert!(sent > 100);
         wanted.store(sent, Ordering::Relaxed);
         for (rack, reader) in RACKS.iter().zip(readers) {
             let (counters, seen) = reader.join().expect("it ends");

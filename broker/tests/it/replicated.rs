@@ -307,13 +307,21 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
         .map(|&partition| {
             let (client, is_over) = (client.clone(), Arc::clone(&is_over));
             std::thread::spawn(move || {
-                let (producer, mut sent) = (client.producer(), 0);
+                // The producer waits only at the end, so that its load does not depend on the time of a flush.
+                let producer = client.producer();
+                let padding = "k".repeat(2_000);
+                let to = Record::to("t").partition(partition).key(&padding);
+                let mut deliveries = Vec::new();
+                let mut sent = 0;
                 while !is_over.load(Ordering::Relaxed) {
                     sent += 1;
                     let value = format!("record {}", 10 * sent + u64::from(partition));
-                    let record = Record::to("t").partition(partition).value(value.as_bytes());
-                    producer.send(&record).expect("room").wait().expect("acknowledged");
+                    deliveries.push(producer.send(&to.value(&value)).expect("room"));
                     std::thread::sleep(Duration::from_millis(2));
+                }
+
+                for delivery in deliveries {
+                    delivery.wait().expect("acknowledged");
                 }
                 sent
             })

@@ -350,11 +350,11 @@ fn each_failure_has_an_exit_code_and_advice() {
 
     let address = CLOSED_ADDRESS;
     let begun = Instant::now();
-    let ran = feed(command(&["topic", "list", "--broker", address]), b"");
+    let ran = feed(command(&["topic", "list", "--broker", address, "--timeout", "5m"]), b"");
     assert_eq!(ran.code, Some(3));
     assert!(ran.stderr.contains(&format!("cannot reach a broker at {address}")), "{}", ran.stderr);
     assert!(ran.stderr.contains("CORELOG_BROKER"), "{}", ran.stderr);
-    assert!(begun.elapsed() < Duration::from_secs(5), "no wait until the delivery deadline");
+    assert!(begun.elapsed() < PATIENCE, "the command has waited for its timeout");
 }
 
 #[test]
