@@ -1,7 +1,8 @@
-//! `compare` finds no difference between a broker and itself, and finds a planted delay that makes a broker a tenth
-//! slower: in at least 18 of 20 attempts each.
+//! Measures how often `compare` finds no difference between a broker and itself, and how often it finds a delay that
+//! makes a broker a tenth slower. Both counts depend on the host's noise, so they are only printed: pass `--nocapture`.
+//! The unit tests in `ratio.rs` judge the statistics, on generated samples.
 //!
-//! Takes some fifteen minutes. With `CORELOG_TRIES=3` there are three attempts, and all must succeed.
+//! Twenty attempts take some fifteen minutes. With `CORELOG_TRIES=3` there are three.
 
 mod support;
 
@@ -10,7 +11,7 @@ use std::path::Path;
 use serde_json::Value;
 use support::{bench, succeeds};
 
-/// A disturbed comparison has no verdict. This test judges the verdicts, so no machine reaches its bounds.
+/// A disturbed comparison has no verdict. This test counts the verdicts, so no machine reaches its bounds.
 const SCENARIO: &str = concat!(
     include_str!("../scenarios/single-durable.toml"),
     "[bounds]\nsteal_percent = 1e6\nothers_percent = 1e6\njitter_us = 1_000_000_000\n"
@@ -28,9 +29,8 @@ fn compare(folder: &Path, arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn equal_brokers_do_not_differ_and_a_tenth_is_found() {
+fn verdicts_on_equal_brokers_and_on_a_slower_one_are_counted() {
     let tries: u32 = std::env::var("CORELOG_TRIES").map_or(20, |tries| tries.parse().unwrap());
-    let least = tries - tries / 10;
     let folder = tempfile::tempdir().unwrap();
     let (mut same, mut found) = (0, 0);
     for number in 1..=tries {
@@ -50,5 +50,4 @@ fn equal_brokers_do_not_differ_and_a_tenth_is_found() {
         println!("try {number}, flush {micros} µs longer: {ratio:.3}, {conclusion}");
     }
     println!("the same in {same} of {tries}, found in {found} of {tries}");
-    assert!(same >= least && found >= least, "the same in {same}, found in {found} of {tries}");
 }

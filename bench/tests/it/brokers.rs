@@ -164,9 +164,16 @@ fn frozen_follower_does_not_stop_acknowledgments() {
 
     let scenario = scenario(folder.path(), &format!("{fault}[broker]\ncount = 3\n"));
     let result = verified(&[&scenario], &out);
-    // Five sixths of the messages are due during the freeze. If they waited for its end, the p50 would be 1.5 s.
-    let p50_ns = result["figures"]["response"]["p50"].as_f64().unwrap();
-    assert!(p50_ns < 0.5e9, "p50 {p50_ns} ns");
+
+    // The follower continues at 3.5 s at the earliest. Messages that were due during its freeze are acknowledged before that.
+    let start = |interval: &Value| interval["at_seconds"].as_f64().unwrap();
+    let intervals = result["intervals"].as_array().unwrap();
+    let is_served_during_freeze = intervals.windows(2).any(|pair| {
+        let Some(p50_ns) = pair[0]["response"]["p50"].as_f64() else { return false };
+        start(&pair[0]) >= 1.0 && start(&pair[1]) + p50_ns / 1e9 < 3.5
+    });
+    assert!(is_served_during_freeze, "{intervals:?}");
+
     let page = std::fs::read_to_string(out.join("report.html")).unwrap();
     assert!(page.contains(">follower frozen<"));
 }

@@ -1,4 +1,4 @@
-//! Keeps the load of other tests away from the tests that assert times. Every test that starts a broker holds one of
+//! Keeps the load of other tests away from the tests that inject delays. Every test that starts a broker holds one of
 //! these guards. Each comes with a folder for the test, or is `None` if the test is skipped.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
