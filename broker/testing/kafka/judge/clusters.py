@@ -121,9 +121,6 @@ class Cluster:
     def pid(self, number):
         return self._processes[number].pid()
 
-    def processor_seconds(self):
-        return sum(process.processor_seconds() for process in self._processes.values())
-
 
 class Corelog(Cluster):
     def __init__(self, name, folder, layout, corelogd):

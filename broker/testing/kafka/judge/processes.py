@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import time
-from pathlib import Path
 
 _started = []
 
@@ -80,11 +79,6 @@ class Process:
 
     def output(self):
         return self.log.read_text(errors="replace")
-
-    def processor_seconds(self):
-        fields = Path(f"/proc/{self._child.pid}/stat").read_text().rpartition(")")[2].split()
-        user_ticks, system_ticks = int(fields[11]), int(fields[12])
-        return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
     def wait(self, seconds):
         """Returns the exit code. A process that takes longer is killed."""

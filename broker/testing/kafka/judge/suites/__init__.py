@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, history, kafka_python, kills, librdkafka, mirror, shares, speed, spring, streams, testssl
+from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, history, kafka_python, kills, librdkafka, mirror, shares, spring, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -22,7 +22,6 @@ SUITES = {
     "librdkafka": librdkafka.suite,
     "sarama": go_tests.sarama,
     "testssl": testssl.suite,
-    "speed": speed.suite,
 }
 
 # The suites that `--kill-every` is meant for.

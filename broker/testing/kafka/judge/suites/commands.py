@@ -151,7 +151,7 @@ def test_share_group(trial, commands):
 
 def open_transaction(trial, cluster, name):
     """Leaves a transaction with one record open in the topic "payments"."""
-    command = java.command("Transactions", cluster.bootstrap, "payments", name, "open", class_path=downloads.transactions())
+    command = java.command("Transactions", cluster.bootstrap, "payments", name, class_path=downloads.transactions())
     producer = Process(command, trial.folder / f"{name}.log")
     wait_until(lambda: "open" in producer.output().splitlines(), 120, f"the transaction of {name} is open")
     producer.kill()
