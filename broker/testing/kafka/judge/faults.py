@@ -1,4 +1,4 @@
-"""Faults for a cluster of three brokers, of Corelog or of Kafka. Each function returns when its fault is repaired."""
+"""Faults for a cluster of Corelog or of Kafka. Most need three brokers. Each function returns when its fault is repaired."""
 
 import ctypes
 import os
@@ -27,7 +27,7 @@ def private_network():
 
 
 class Faults:
-    """The cluster must run in a private network, with `Layout.own_groups`. `await_progress` returns when all clients have gone on."""
+    """For cuts, the cluster must run in a private network, with `Layout.own_groups`. `await_progress` returns when all clients have gone on."""
 
     def __init__(self, cluster, chance, renewed_topics, partitions, await_progress):
         self._await_progress = await_progress
@@ -48,31 +48,31 @@ class Faults:
         """Some faults end before the brokers have noticed them, and most after a failover."""
         time.sleep(self._chance.uniform(0.5, 6))
 
-    def _restart(self, numbers, end_broker):
+    def _restart(self, numbers, end_broker, wait):
         for number in numbers:
             end_broker(number)
-        self._let_it_last()
+        wait()
         for number in numbers:
             self._cluster.start_broker(number)
         self._cluster.wait_until_complete()
 
     def kill(self):
-        self._restart(self._choose(1), self._cluster.kill_broker)
+        self._restart(self._choose(1), self._cluster.kill_broker, self._let_it_last)
 
     def kill_for_long(self):
         """The broker returns only after all clients have gone on without it."""
         self._cluster.wait_until_complete()
-        (number,) = self._choose(1)
-        self._cluster.kill_broker(number)
-        self._await_progress()
-        self._cluster.start_broker(number)
-        self._cluster.wait_until_complete()
+        self._restart(self._choose(1), self._cluster.kill_broker, self._await_progress)
+
+    def kill_briefly(self):
+        """The broker is started again at once."""
+        self._restart(self._choose(1), self._cluster.kill_broker, lambda: None)
 
     def kill_two(self):
-        self._restart(self._choose(2), self._cluster.kill_broker)
+        self._restart(self._choose(2), self._cluster.kill_broker, self._let_it_last)
 
     def stop(self):
-        self._restart(self._choose(1), self._cluster.stop_broker)
+        self._restart(self._choose(1), self._cluster.stop_broker, self._let_it_last)
 
     def _pause(self, numbers):
         for number in numbers:

@@ -35,26 +35,20 @@ PROGRESS = (
 class Events:
     """Follows the output of a running program."""
 
-    def __init__(self, log):
-        self._log = log
-        self._bytes_read = 0
+    def __init__(self, process):
+        self._process = process
         self._numbers = defaultdict(list)
         self._highest = defaultdict(lambda: [-1] * PARTITIONS)
 
     def update(self):
         """Reads the new lines. Fails if a client has died."""
-        with open(self._log, "rb") as file:
-            file.seek(self._bytes_read)
-            for line in file:
-                if not line.endswith(b"\n"):
-                    break
-                self._bytes_read += len(line)
-                if line.startswith(b"event "):
-                    self._add(*line.decode().split(maxsplit=3)[1:])
+        for line in self._process.new_lines():
+            if line.startswith(b"event "):
+                self._add(*line.decode().split(maxsplit=3)[1:])
 
     def _add(self, role, kind, value):
         if kind == "fatal":
-            raise Failure(f"{self._log.stem}: the role {role} has died of {value}")
+            raise Failure(f"{self._process.log.stem}: the role {role} has died of {value}")
         number = int(value)
         self._numbers[role, kind].append(number)
         highest = self._highest[role, kind]
@@ -88,7 +82,8 @@ class History:
 
     def check(self):
         for topic, numbers in self.stored.items():
-            self._check_topic(topic, numbers)
+            partitions = [[number for number in numbers if number % PARTITIONS == partition] for partition in range(PARTITIONS)]
+            check_topic(topic, partitions, self.events[topic, "acknowledged"])
         expect(self.events["numbers", "failed"], [], "numbers that the producer has given up")
         self._check_transactions()
 
@@ -96,13 +91,6 @@ class History:
         expect(sorted(numbers - set(self.stored["copies"])), [], "numbers that the copier has skipped")
         for role in READERS:
             self._check_reader(role, numbers)
-
-    def _check_topic(self, topic, numbers):
-        expect([number for number, count in Counter(numbers).items() if count > 1], [], f"numbers that {topic} has twice")
-        expect(sorted(set(self.events[topic, "acknowledged"]) - set(numbers)), [], f"acknowledged numbers that {topic} has lost")
-        for partition in range(PARTITIONS):
-            own = [number for number in numbers if number % PARTITIONS == partition]
-            expect([later for earlier, later in zip(own, own[1:]) if later < earlier], [], f"numbers out of order in {topic}")
 
     def _check_transactions(self):
         stored = set(self.stored["transactions"])
@@ -131,6 +119,15 @@ class History:
         for role in READERS:
             read = [number for number in self.events[role, "read"] if number != last]
             yield f"{role} has skipped", History(self.events | {(role, "read"): read}, self.stored)
+
+
+def check_topic(topic, partitions, acknowledged):
+    """Checks a topic whose producer sends rising numbers. `partitions` has the stored numbers of each partition, in their order."""
+    counts = Counter(number for numbers in partitions for number in numbers)
+    expect([number for number, count in counts.items() if count > 1], [], f"numbers that {topic} has twice")
+    expect(sorted(set(acknowledged) - counts.keys()), [], f"acknowledged numbers that {topic} has lost")
+    for numbers in partitions:
+        expect([later for earlier, later in zip(numbers, numbers[1:]) if later < earlier], [], f"numbers out of order in {topic}")
 
 
 def owed_to(role, numbers, read):

@@ -65,6 +65,7 @@ class Process:
 
     def __init__(self, command, log, env=None, cwd=None):
         self.log = log
+        self._bytes_read = 0
         with open(log, "ab") as file:
             self._child = _spawn(command, env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT)
 
@@ -79,6 +80,16 @@ class Process:
 
     def output(self):
         return self.log.read_text(errors="replace")
+
+    def new_lines(self):
+        """Yields the complete lines of the output that no earlier call has yielded, as bytes."""
+        with open(self.log, "rb") as file:
+            file.seek(self._bytes_read)
+            for line in file:
+                if not line.endswith(b"\n"):
+                    break
+                self._bytes_read += len(line)
+                yield line
 
     def wait(self, seconds):
         """Returns the exit code. A process that takes longer is killed."""

@@ -36,7 +36,7 @@ class Applications:
 
         command, env = program
         self._process = Process([*command, cluster.bootstrap, name, folder], folder / f"{name}.log", env)
-        self.events = Events(self._process.log)
+        self.events = Events(self._process)
 
     def update(self):
         self.events.update()

@@ -9,6 +9,8 @@ import time
 from collections import Counter
 
 from .. import downloads, java
+from ..faults import Faults
+from ..history import check_topic
 from ..processes import Failure, Process, expect, kill_all, wait_until
 from ..trial import needs
 from .clients import kcat
@@ -25,17 +27,9 @@ class Client:
     def __init__(self, command, log):
         self.process = Process(command, log)
         self._events = []
-        self._bytes_read = 0
 
     def events(self, *names):
-        with open(self.process.log, "rb") as file:
-            file.seek(self._bytes_read)
-            for line in file:
-                if not line.endswith(b"\n"):
-                    break
-                self._bytes_read += len(line)
-                if line.startswith(b"{"):
-                    self._events.append(json.loads(line))
+        self._events += [json.loads(line) for line in self.process.new_lines() if line.startswith(b"{")]
         return [event for event in self._events if event["name"] in names]
 
 
@@ -71,7 +65,7 @@ class Workload:
 
     def kill_in_turn(self, victims, chance):
         """Kills and replaces a random "broker" or "consumer" for each of `victims`."""
-        cluster = self._cluster
+        faults = Faults(self._cluster, chance, [], PARTITIONS, self.wait_for_progress)
         self.wait_for_progress()
         for victim in victims:
             time.sleep(chance.uniform(0, 0.5))
@@ -81,12 +75,10 @@ class Workload:
                 self._consumers[index].process.kill()
                 self._consumers[index] = self._add_consumer()
                 continue
-            number = chance.choice(cluster.numbers)
-            cluster.kill_broker(number)
-            if cluster.replicas > 1 and chance.random() < 0.5:
-                self.wait_for_progress()
-            cluster.start_broker(number)
-            cluster.wait_until_complete()
+            if self._cluster.replicas > 1 and chance.random() < 0.5:
+                faults.kill_for_long()
+            else:
+                faults.kill_briefly()
             self.wait_for_progress()
         self.wait_for_progress()
 
@@ -138,11 +130,12 @@ def place(event):
 def check_producer(workload, stored):
     acknowledged = workload.producer.events("producer_send_success")
     expect(workload.producer.events("producer_send_error"), [], "failed sends")
-    expect([event for event in acknowledged if stored.get(place(event)) != event["value"]], [], "lost records")
-    expect([value for value, count in Counter(stored.values()).items() if count > 1], [], "records that are stored twice")
-    for partition in range(PARTITIONS):
-        values = [int(value) for (owner, _), value in sorted(stored.items()) if owner == partition]
-        expect(values, sorted(values), f"order of partition {partition}")
+
+    partitions = [[] for _ in range(PARTITIONS)]
+    for (partition, _), value in sorted(stored.items()):
+        partitions[partition].append(int(value))
+    check_topic(workload.name, partitions, [int(event["value"]) for event in acknowledged])
+    expect([event for event in acknowledged if stored.get(place(event)) != event["value"]], [], "records that are not at their acknowledged offset")
 
 
 def check_consumers(workload, stored):
