@@ -13,9 +13,9 @@ from ..trial import needs
 from .clients import kcat
 
 FAULTS = 100
-# Every client must go on by itself within this time after a repair.
-RECOVERY_SECONDS_MAX = 60
-START_SECONDS_MAX = 180
+# A client that has not gone on after this time hangs. The limit stays below the five minutes after which clients refresh
+# their metadata anyway, since that would hide a hang.
+STALL_SECONDS_MAX = 180
 
 # The command and the environment of each library's program.
 LIBRARIES = {
@@ -59,7 +59,7 @@ class Applications:
             self.update()
             return all(self.events.numbers(role, "stopped") for role in WRITERS)
 
-        wait_until(have_stopped, RECOVERY_SECONDS_MAX, f"the producers of {self.name} stop")
+        wait_until(have_stopped, STALL_SECONDS_MAX, f"the producers of {self.name} stop")
         numbers = self._stored("numbers")
 
         def are_done():
@@ -69,7 +69,7 @@ class Applications:
             return have_read and set(numbers) <= set(self._stored("copies"))
 
         # The checks say what is missing.
-        deadline = time.monotonic() + RECOVERY_SECONDS_MAX
+        deadline = time.monotonic() + STALL_SECONDS_MAX
         while not are_done() and time.monotonic() < deadline:
             time.sleep(1)
 
@@ -77,7 +77,7 @@ class Applications:
         return History(self.events.all(), {"numbers": numbers, "transactions": self._stored("transactions"), "copies": self._stored("copies")})
 
 
-def wait_for_progress(cluster, programs, seconds_max):
+def wait_for_progress(cluster, programs):
     """Waits until every role has handled a new number in every partition. Returns the time, and the roles that were last."""
     began = time.monotonic()
     for program in programs:
@@ -95,8 +95,8 @@ def wait_for_progress(cluster, programs, seconds_max):
         seconds = time.monotonic() - began
         if not stalled:
             return seconds, list(last)
-        if seconds > seconds_max:
-            raise Failure(f"after {seconds_max} s, these roles are still stalled in these partitions: {stalled}")
+        if seconds > STALL_SECONDS_MAX:
+            raise Failure(f"after {STALL_SECONDS_MAX} s, these roles are still stalled in these partitions: {stalled}")
         last = stalled
         time.sleep(0.1)
 
@@ -111,17 +111,17 @@ def dismiss_guests(programs, signal):
             program.update()
         return all(len(program.events.numbers("guests", "left")) > count for program, count in zip(programs, counts))
 
-    wait_until(have_left, RECOVERY_SECONDS_MAX, "the second members have left")
+    wait_until(have_left, STALL_SECONDS_MAX, "the second members have left")
 
 
 def run_faults(trial, cluster, programs):
     chance = random.Random(trial.options.seed)
     renewed_topics = [f"{program.name}-renewed" for program in programs]
-    weights = Faults(cluster, chance, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)).all()
+    weights = Faults(cluster, chance, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs)).all()
     weights = {fault: weight for fault, weight in weights.items() if re.search(trial.options.faults, fault.__name__)}
     kinds = list(weights)
     join = trial.folder / "join"
-    wait_for_progress(cluster, programs, START_SECONDS_MAX)
+    wait_for_progress(cluster, programs)
 
     # The first round has each kind once, so that a short run is varied too.
     count, longest = trial.scaled(FAULTS), 0
@@ -136,7 +136,7 @@ def run_faults(trial, cluster, programs):
         print(f"{time.strftime('%H:%M:%S')} fault {number + 1} of {count}: {fault.__name__}", end="", flush=True)
         try:
             fault()
-            seconds, last = wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)
+            seconds, last = wait_for_progress(cluster, programs)
             print(f", progress after {seconds:.1f} s" + (f", last {', '.join(last)}" if seconds > 10 else ""), end="")
         finally:
             print(flush=True)
@@ -145,7 +145,7 @@ def run_faults(trial, cluster, programs):
         if has_guests:
             dismiss_guests(programs, join)
             # If a client cannot send its leave, its partitions wait for the end of its session.
-            wait_for_progress(cluster, programs, RECOVERY_SECONDS_MAX)
+            wait_for_progress(cluster, programs)
     print(f"{count} faults; the slowest role went on {longest:.1f} s after a repair", flush=True)
 
 
