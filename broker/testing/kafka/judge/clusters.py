@@ -20,6 +20,7 @@ class Layout:
     first_port: int
     secure: bool = False  # only for Corelog, whose admin port is then open too
     own_groups: bool = False  # each broker runs with a group id of its own, by which a firewall can tell its packets; needs root
+    keeps_leaders: bool = False  # no balancing of leaders, and no failover at a pause of a busy host
     default_partitions: int = 1
     auto_create_topics: bool = True
     session_timeout_ms: int = 45_000  # of members with the protocol `consumer`; classic members choose their own
@@ -182,6 +183,8 @@ class Corelog(Cluster):
                 "cluster.brokers": [f"{other}@127.0.0.1:{self.inner_port(other)}" for other in self.numbers],
                 "cluster.detect_ms": 2000,  # brokers and clients share the cores, so pauses are normal
             }
+            if layout.keeps_leaders:
+                settings |= {"cluster.balance_leaders": False, "cluster.detect_ms": 10_000}
         self.settings_file(number).write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))
 
     def command(self, number):
@@ -240,6 +243,7 @@ class Kafka(Cluster):
             "controller.listener.names": "CONTROLLER",
             "inter.broker.listener.name": "INNER",
             "auto.create.topics.enable": layout.auto_create_topics,
+            "auto.leader.rebalance.enable": not layout.keeps_leaders,
             "num.partitions": layout.default_partitions,
             "default.replication.factor": self.replicas,
             "min.insync.replicas": self.replicas // 2 + 1,

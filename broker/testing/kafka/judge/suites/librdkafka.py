@@ -5,7 +5,7 @@ import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 from .. import downloads, java
-from ..processes import Process
+from ..processes import Process, expect
 from ..results import FAILED, PASSED, SKIPPED
 from ..trial import needs
 
@@ -13,6 +13,11 @@ from ..trial import needs
 TESTS_AT_ONCE = 8
 # The runner enforces the limit of each test. The slow test 0174 allows itself 1500 s, which test.conf doubles.
 SECONDS_PER_TEST_MAX = 3000
+# This test counts the records with a delivery count of 1. After a leadership transfer, the records that consumers hold come
+# again with that count, in Kafka too. So the test gets a cluster of its own, whose leaders stay in place.
+SHARE_CONCURRENCY = "0174_share_consumer_concurrency"
+# These long tests end at their first failure, so each of their parts runs alone. The patterns match the names of the parts.
+TESTS_IN_PARTS = {"0081_admin": r"[A-Z]\w+", SHARE_CONCURRENCY: r"\w+"}
 SCRIPTS = {"kafka-topics.sh": "TopicCommand", "kafka-configs.sh": "ConfigCommand", "kafka-acls.sh": "AclCommand"}
 
 
@@ -23,10 +28,14 @@ def read_tests(source):
         name = entry.partition(",")[0].strip()
         if not re.search("TEST_F_(LOCAL|MANUAL)", entry) and not name.endswith("_mock"):
             tests[name] = "noautocreate" if '"noautocreate"' in entry else "default"
-    # This test covers all of administration and ends at its first failure, so each part runs alone.
-    scenario = tests.pop("0081_admin")
-    parts = re.findall(r"^ +do_test_([A-Z]\w+)\(", (source / "0081-admin.c").read_text(), re.MULTILINE)
-    return tests | {f"0081_admin.{part}": scenario for part in sorted(set(parts))}
+
+    for test, pattern in TESTS_IN_PARTS.items():
+        scenario = tests.pop(test)
+        (file,) = source.glob(f"{test[:4]}-*.c")
+        parts = re.findall(rf"^ +do_test_({pattern})\(", file.read_text(), re.MULTILINE)
+        expect(bool(parts), True, f"{file.name} has parts")
+        tests |= {f"{test}.{part}": scenario for part in sorted(set(parts))}
+    return tests
 
 
 def write_scripts(folder):
@@ -81,15 +90,19 @@ def suite(trial):
     names = [f"{test}/classic" for test in scenarios] + [f"{test}/consumer" for test in scenarios if uses_groups(source, test)]
     runs = [name.split("/") for name in trial.results.select(names, trial.options.only)]
     write_scripts(trial.folder)
-    for scenario in sorted({scenarios[test] for test, _ in runs}):
-        with trial.cluster(default_partitions=4, auto_create_topics=scenario == "default") as cluster:
+
+    setups = {test: (scenarios[test], test.startswith(SHARE_CONCURRENCY)) for test, _ in runs}
+    for setup in sorted(set(setups.values())):
+        scenario, is_share_concurrency = setup
+        with trial.cluster(default_partitions=4, auto_create_topics=scenario == "default", keeps_leaders=is_share_concurrency) as cluster:
             (trial.folder / "test.conf").write_text(f"bootstrap.servers={cluster.bootstrap}\ntest.timeout.multiplier=2\n")
-            pool = ThreadPoolExecutor(TESTS_AT_ONCE)
+            # A part of 0174 runs up to twenty clients against a deadline of its own.
+            pool = ThreadPoolExecutor(1 if is_share_concurrency else TESTS_AT_ONCE)
             try:
                 futures = {
                     f"{test}/{protocol}": pool.submit(run_test, trial, cluster, test, scenario, protocol)
                     for test, protocol in runs
-                    if scenarios[test] == scenario
+                    if setups[test] == setup
                 }
                 for name, future in futures.items():
                     trial.results.add(name, *future.result())
