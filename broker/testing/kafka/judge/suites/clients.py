@@ -1,5 +1,7 @@
 """Suites in which our own small programs drive other projects' clients."""
 
+import json
+
 from .. import PROGRAMS, downloads, processes
 from ..clusters import Corelog
 from ..processes import expect
@@ -88,11 +90,24 @@ def test_transactions(trial, cluster):
             expect_lines(cluster.native("consume", topic, "--with", "key"))
 
 
+def test_routing(trial, cluster):
+    with trial.test("with a node for each shard, no request is forwarded"):
+        cluster.create_topic("routed", PARTITIONS)
+        kcat_produce(cluster, "routed", "none")
+        expect_lines(kcat_consume(cluster, "routed"))
+
+        for number in cluster.numbers:
+            shards = json.loads(cluster.native("status", "--json", number=number))["shards"]
+            expect({shard["counters"]["requests_forwarded"] for shard in shards}, {0}, f"requests that broker {number} has forwarded")
+
+
 @needs(downloads.kcat, downloads.kafkajs, downloads.kafka_python)
 def short(trial):
     """kcat with all codecs, transactions, kafkajs in a group, and a part of kafka-python's tests"""
     trial.results.read_known("kafka-python")
     with trial.cluster(default_partitions=PARTITIONS) as cluster:
+        if isinstance(cluster, Corelog) and trial.options.nodes == "shards":
+            test_routing(trial, cluster)
         test_kcat(trial, cluster)
         test_transactions(trial, cluster)
         with trial.test("kafkajs with unordered timestamps, in a group"):
