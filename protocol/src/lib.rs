@@ -11,8 +11,8 @@
 //!   of it holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
 //! - A login uses a mechanism of [`sasl`], usually [`scram`].
 //!
-//! Broker and client also share the terms of [`access`] control, each [`plan`] that moves replicas, the types of [`time`]
-//! and the generator of [`random`] numbers.
+//! Broker and client also share the terms of [`access`] control, each [`plan`] that moves replicas, the types of [`time`],
+//! the [`backoff`] after failures, and the generator of [`random`] numbers.
 //!
 //! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
 //! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
@@ -39,6 +39,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+pub mod backoff;
 pub mod batch;
 pub mod checksum;
 pub mod compression;

@@ -71,6 +71,12 @@ impl Nanos {
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000_000
     }
+
+    /// Converts to the type of the standard library.
+    #[must_use]
+    pub const fn as_duration(self) -> Duration {
+        Duration::from_nanos(self.0)
+    }
 }
 
 impl Monotonic {

@@ -10,6 +10,7 @@ mod invariant;
 pub mod io;
 pub mod lane_log;
 pub mod limits;
+pub mod log_limit;
 pub mod offset_set;
 pub mod planted;
 pub mod producer;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 use corelog_replica::{FenceAnswer, LaneLoad, LaneProgress};
 
@@ -19,8 +20,11 @@ pub(super) const FENCE_RETRY_AFTER: Nanos = Nanos::from_secs(1);
 /// A reachable leader that does not report for so long that it serves is replaced: it cannot begin, or one of its
 /// shards hangs.
 pub(super) const SERVE_TIMEOUT: Nanos = Nanos::from_secs(3);
-/// Both delays double with each failure in a row, at most so many times.
-const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+/// Both delays double with each failure in a row, at most four times.
+const FENCE_BACKOFF: Backoff =
+    Backoff { first: FENCE_RETRY_AFTER, longest: Nanos(16 * FENCE_RETRY_AFTER.0) };
+const SERVE_BACKOFF: Backoff =
+    Backoff { first: SERVE_TIMEOUT, longest: Nanos(16 * SERVE_TIMEOUT.0) };
 /// A transfer that takes longer is cancelled. The lane takes no appends meanwhile.
 const TRANSFER_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// Delay after a cancelled transfer of a lane before the next one.
@@ -265,7 +269,7 @@ impl LaneSupervision {
             return Check::propose(fence_next_epoch(lane), round.now);
         }
         self.failures.elections = 0;
-        let must_serve_by = served_at + backoff(SERVE_TIMEOUT, self.failures.leaderships);
+        let must_serve_by = served_at + SERVE_BACKOFF.pause(self.failures.leaderships);
         if round.now >= must_serve_by {
             self.failures.leaderships = self.failures.leaderships.saturating_add(1);
             return Check::propose(fence_next_epoch(lane), round.now);
@@ -411,7 +415,7 @@ impl LaneSupervision {
         if fence.epoch() != lane.epoch || !fence.has_quorum(lane) {
             return Check::wait(wait_until);
         }
-        let retry_at = fence.changed_at() + backoff(FENCE_RETRY_AFTER, self.failures.elections);
+        let retry_at = fence.changed_at() + FENCE_BACKOFF.pause(self.failures.elections);
         if round.now < retry_at {
             return Check::wait(wait_until.min(retry_at));
         }
@@ -430,10 +434,6 @@ impl LaneSupervision {
     pub fn failed_leaders(&self) -> &[BrokerId] {
         &self.failures.leaders
     }
-}
-
-fn backoff(delay: Nanos, failures: u32) -> Nanos {
-    Nanos(delay.0 << failures.min(BACKOFF_DOUBLINGS_MAX))
 }
 
 fn fence_next_epoch(lane: &LaneRecord) -> Command {

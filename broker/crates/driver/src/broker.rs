@@ -20,6 +20,7 @@ use corelog_controller::BrokerOptions;
 use corelog_controller::admission::FOUNDING_DELAY;
 use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{ClusterId, ShardId};
 use corelog_shard::{Shard, ShardConfig, Volume};
 use corelog_tuning::Sizing;
@@ -58,10 +59,9 @@ use crate::process::{security, watchdog};
 
 /// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
 /// unnoticed.
-const AGE_INTERVAL: Duration = Duration::from_secs(600);
-/// First interval for checking whether the cluster has registered the current age. It doubles after each check without
-/// success.
-const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const AGE_INTERVAL: Nanos = Nanos::from_secs(600);
+/// Pauses between the checks whether the cluster has registered the current age.
+const AGE_CHECKS: Backoff = Backoff { first: Nanos::from_secs(2), longest: AGE_INTERVAL };
 
 /// How long [`Driver::counters`] waits for a shard.
 const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -281,23 +281,24 @@ impl Driver {
             return Ok(None);
         }
         let (first, mut identity) = (self.shards[0].handle.clone(), self.identity);
-        let mut pause = AGE_CHECK_INTERVAL;
-        PeriodicThread::start("corelog-age", pause, move || {
+        let mut pause = AGE_CHECKS.first;
+        PeriodicThread::start("corelog-age", pause.as_duration(), move || {
             let (sender, counters) = mpsc::channel();
             first.send(Command::Counters(sender));
-            let counters = counters.recv_timeout(AGE_CHECK_INTERVAL).unwrap_or_default();
+            let counters =
+                counters.recv_timeout(AGE_CHECKS.first.as_duration()).unwrap_or_default();
             if number.is_some() && counters.get("age_registered") != u64::from(identity.age) {
                 // The cluster may never register it, so checks become rarer.
-                pause = (pause * 2).min(AGE_INTERVAL);
-                return pause;
+                pause = AGE_CHECKS.next_pause(pause);
+                return pause.as_duration();
             }
-            pause = AGE_CHECK_INTERVAL;
+            pause = AGE_CHECKS.first;
             let number = number.unwrap_or(identity.number);
             match identity::increase_age(&directories, &mut identity, number) {
                 Ok(()) => first.send(Command::Aged(identity.age)),
                 Err(error) => tracing::warn!("{error}"),
             }
-            AGE_INTERVAL
+            AGE_INTERVAL.as_duration()
         })
         .map(Some)
     }

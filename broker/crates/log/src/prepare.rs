@@ -12,6 +12,7 @@ use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use super::config::LogConfig;
@@ -27,9 +28,8 @@ const SPARES_MAX: usize = 2;
 /// A new segment takes at most this part of the free space above the reserve, unless it has the smallest size. Otherwise
 /// the active and prepared segments of a few lanes would fill a small disk.
 const FREE_SPACE_SHARES: u64 = 16;
-const BACKOFF_MIN: Nanos = Nanos::from_millis(100);
-/// Longest time between two attempts while the disk is full.
-const BACKOFF_MAX: Nanos = Nanos::from_secs(2);
+/// Pauses between the attempts while the disk is full.
+const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(2) };
 /// A segment in reserved disk space is removed again if it is not taken within this time. It must be longer than the
 /// two seconds between two requests for it.
 const RESERVED_TIME_MAX: Nanos = Nanos::from_secs(5);
@@ -162,7 +162,7 @@ impl Preparer {
             reserve: ReserveRequest::default(),
             spares: Vec::new(),
             was_full: false,
-            backoff: BACKOFF_MIN,
+            backoff: BACKOFF.first,
             discard_at: Monotonic(0),
         }
     }
@@ -493,7 +493,7 @@ impl Preparer {
 
     fn on_ready(&mut self, counters: &mut LogCounters, now: Monotonic) {
         self.stage = Stage::Ready;
-        self.backoff = BACKOFF_MIN;
+        self.backoff = BACKOFF.first;
         if self.next.is_reserved {
             self.was_full = true;
             self.discard_at = now + RESERVED_TIME_MAX;
@@ -519,7 +519,7 @@ impl Preparer {
         } else {
             now + self.backoff
         };
-        self.backoff = Nanos((self.backoff.0 * 2).min(BACKOFF_MAX.0));
+        self.backoff = BACKOFF.next_pause(self.backoff);
         until
     }
 }

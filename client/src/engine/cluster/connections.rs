@@ -7,7 +7,9 @@ use std::net::SocketAddr;
 use std::ops::{Index, IndexMut};
 
 use corelog_protocol::ErrorCode;
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{BrokerId, Incarnation, ShardId};
+use corelog_protocol::time::Nanos;
 
 use super::addresses::{RESOLVE_NANOS_MIN, Route};
 use super::brokers::{BOOTSTRAP, Cluster};
@@ -265,8 +267,11 @@ impl Context {
         connections.lost_links += 1;
         let at = &mut connections.list[connection];
         at.failures = at.failures.saturating_add(1);
-        let doubled = config.reconnect_nanos_min << (at.failures - 1).min(20);
-        let mut wait = doubled.min(config.reconnect_nanos_max);
+        let backoff = Backoff {
+            first: Nanos(config.reconnect_nanos_min),
+            longest: Nanos(config.reconnect_nanos_max),
+        };
+        let mut wait = backoff.pause(at.failures - 1).0;
         if self.requests.is_coordinator_awaited() {
             wait = wait.min(RECONNECT_NANOS_OF_MEMBER);
         }

@@ -4,11 +4,13 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TransactionMessage, TransactionReply, transaction_home,
 };
+use corelog_protocol::time::Nanos;
 
 use super::{Driver, Identity};
 use crate::engine::{AdminReply, AdminRequest, Monotonic, Wall};
@@ -17,9 +19,9 @@ use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// First and longest pause between two attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pauses between the attempts.
+const BACKOFF: Backoff =
+    Backoff { first: Nanos::from_millis(10), longest: Nanos::from_millis(500) };
 
 /// A partition whose leader gets a request.
 #[derive(Clone, Debug)]
@@ -90,7 +92,7 @@ impl<D: Driver> Requests<D> {
 
     /// Waits before another attempt. Returns false if the deadline or the end of the client allows none.
     pub async fn pause(&self, attempts: u32) -> bool {
-        let pause = (PAUSE_MIN * (1 << attempts.min(8))).min(PAUSE_MAX);
+        let pause = BACKOFF.pause(attempts).as_duration();
         2 * pause < self.time_left()
             && self.driver.request(AdminRequest::Sleep, pause).await.is_ok()
     }

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use corelog_api::Subject;
 use corelog_base::account::Account;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::Offset;
 
 use super::leases::Leases;
@@ -36,9 +37,8 @@ const LAST_HEAD_START: Nanos = Nanos::from_secs(600);
 
 /// A worker pauses once it has failed so many different records in a row.
 const PAUSED_FROM_RECORDS: u32 = 3;
-/// The first pause. It grows only beside a healthy worker: otherwise a run of bad records would hold up the good ones.
-const PAUSE_MIN: Nanos = Nanos::from_millis(100);
-const PAUSE_MAX: Nanos = Nanos::from_secs(10);
+/// A worker's pause grows only beside a healthy worker: otherwise a run of bad records would hold up the good ones.
+const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(10) };
 /// A worker counts as broken from so many pauses on. With one record at a time, that is its eighth failure in a row.
 const BROKEN_FROM_PAUSES: u32 = 6;
 /// The health names a broken worker for this time after its last failure.
@@ -178,11 +178,11 @@ impl Roster {
 
         // Records that fail together, as in one batch, cause only one pause.
         if !failure.is_postponement && streak.records >= PAUSED_FROM_RECORDS {
-            if streak.paused_at + PAUSE_MIN <= now {
+            if streak.paused_at + BACKOFF.first <= now {
                 streak.pause_count = streak.pause_count.saturating_add(1);
             }
             if streak.paused_at + streak.pause <= now {
-                streak.pause = Nanos(2 * streak.pause.0).clamp(PAUSE_MIN, PAUSE_MAX);
+                streak.pause = BACKOFF.next_pause(streak.pause);
             }
             streak.paused_at = now;
         }
@@ -235,7 +235,7 @@ impl Roster {
 
         let records_max = if streak.records < PAUSED_FROM_RECORDS {
             u32::MAX
-        } else if now < streak.paused_at + PAUSE_MIN {
+        } else if now < streak.paused_at + BACKOFF.first {
             0
         } else if has_worker_better_than(Standing::New.rank() + 1) {
             // Beside a healthy worker, one record after each pause shows whether this worker is mended.

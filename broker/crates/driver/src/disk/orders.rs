@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use corelog_base::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
 use corelog_base::io::time::Monotonic;
+use corelog_base::log_limit::OncePerSecond;
 use corelog_runtime::{Buffer, DirectFile};
 
 use super::commit_ring::CommitRing;
@@ -16,7 +17,7 @@ use super::file_watch::NamedFile;
 use super::read_limit::ReadLimit;
 use super::reclaim::Reclaimer;
 use crate::config::FlushMethod;
-use crate::net::log_limit::LogLimit;
+use crate::executor::clock;
 
 /// Files that one check of names takes besides the written ones: 10,000 files have their turn within two minutes.
 const FILES_PER_CHECK: usize = 256;
@@ -59,7 +60,7 @@ pub struct Disks {
     /// The last file or folder that could not be opened or read.
     pub unreadable: Option<PathBuf>,
     pub reclaimer: Reclaimer,
-    failure_log: LogLimit,
+    failure_log: OncePerSecond,
 }
 
 impl Disks {
@@ -83,7 +84,7 @@ impl Disks {
             zeros: None,
             unreadable: None,
             reclaimer,
-            failure_log: LogLimit::default(),
+            failure_log: OncePerSecond::default(),
         }
     }
 
@@ -148,7 +149,7 @@ impl Disks {
             DiskOrder::Remove { place } => ("remove", self.path(place)),
             DiskOrder::Space { directory } => ("measure", self.directory(*directory)),
         };
-        if let Some(left_out) = self.failure_log.pass() {
+        if let Some(left_out) = self.failure_log.pass(clock::monotonic()) {
             tracing::error!(
                 left_out,
                 "cannot {action} {}: check the disk and the permissions",

@@ -12,6 +12,11 @@ fn start() -> Instant {
     *START.get_or_init(Instant::now)
 }
 
+/// Reads the monotonic time outside of a step, on any thread.
+pub fn monotonic() -> Monotonic {
+    since(start())
+}
+
 /// One shard's clock.
 #[derive(Debug)]
 pub struct Clock {

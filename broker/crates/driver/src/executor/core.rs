@@ -20,6 +20,7 @@ use corelog_base::io::task::Task;
 use corelog_base::io::time::Now;
 use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_base::log_limit::OncePerSecond;
 use corelog_runtime::{IoBackend, backend, yield_now};
 use corelog_shard::Shard;
 use corelog_shard::effect::{Effect, Effects};
@@ -40,7 +41,6 @@ use crate::net::connections::{Closing, Connection, Connections, Reading};
 use crate::net::dial_queue::{Dial, DialQueue};
 use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
-use crate::net::log_limit::LogLimit;
 use crate::net::preambles::PendingPreambles;
 use crate::net::readiness::{MAILBOX, Readiness};
 use crate::net::tls::CIPHERTEXT_BYTES;
@@ -90,7 +90,7 @@ pub struct Inner {
     pub listeners: Vec<std::net::TcpListener>,
     pub listener_names: ListenerNames,
     /// Limits log lines about rejected connections.
-    pub rejection_log: LogLimit,
+    pub rejection_log: OncePerSecond,
     pub schedule: Schedule,
     pub counters: DriverCounters,
     lifecycle: Lifecycle,
@@ -146,7 +146,7 @@ impl Core {
                 preambles: PendingPreambles::default(),
                 listeners: Vec::new(),
                 listener_names: ListenerNames::default(),
-                rejection_log: LogLimit::default(),
+                rejection_log: OncePerSecond::default(),
                 schedule: Schedule::new(),
                 counters: DriverCounters {
                     io_threads: backend() == IoBackend::Threads,

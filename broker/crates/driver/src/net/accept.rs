@@ -18,6 +18,7 @@ use socket2::{SockRef, TcpKeepalive};
 use super::gate::{Arrival, GateHandle};
 use super::open_files::ConnectionLimits;
 use crate::config::Config;
+use crate::executor::clock;
 use crate::executor::core::{Core, Inner, Life};
 use crate::executor::mail::Mail;
 
@@ -158,7 +159,7 @@ pub async fn accept_loop(
 
 /// Waits before the next attempt to accept, since descriptors or memory may have run out.
 async fn pause_after(core: &Core, error: &std::io::Error) {
-    if let Some(left_out) = core.with(|inner| inner.rejection_log.pass()) {
+    if let Some(left_out) = core.with(|inner| inner.rejection_log.pass(clock::monotonic())) {
         tracing::warn!(%error, left_out, "cannot accept a connection");
     }
     sleep(SHORTAGE_PAUSE).await;
@@ -275,7 +276,7 @@ fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
 fn refuse(core: &Core, peer: SocketAddr, reason: &str) {
     let pass = core.with(|inner| {
         inner.counters.preambles_refused += 1;
-        inner.rejection_log.pass()
+        inner.rejection_log.pass(clock::monotonic())
     });
     if let Some(left_out) = pass {
         tracing::warn!(%peer, reason, left_out, "connection rejected");

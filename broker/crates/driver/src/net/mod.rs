@@ -10,7 +10,6 @@ pub(crate) mod dial_queue;
 pub(crate) mod further_ports;
 pub(crate) mod gate;
 pub(crate) mod kafka_ports;
-pub(crate) mod log_limit;
 pub(crate) mod name_resolution;
 pub(crate) mod open_files;
 pub(crate) mod port;

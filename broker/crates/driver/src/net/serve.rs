@@ -19,6 +19,7 @@ use corelog_shard::event::Event;
 use super::accept::Protocol;
 use super::connections::{Closing, Connection, Flushed, Reading, Received, Stream};
 use super::tls::is_still_trusted;
+use crate::executor::clock;
 use crate::executor::core::{Core, Inner, Life};
 
 /// Full reads of one connection in a row. 4 x 64 KiB is about 0.1 ms of copying, the longest delay for other
@@ -76,7 +77,7 @@ impl Core {
                 inner.readiness.watch(inner.connections.get(conn)?.socket.as_fd(), conn)
             {
                 inner.connections.remove(conn);
-                if let Some(left_out) = inner.rejection_log.pass() {
+                if let Some(left_out) = inner.rejection_log.pass(clock::monotonic()) {
                     tracing::warn!(left_out, %error, "connection rejected: cannot watch its \
                         socket; check fs.epoll.max_user_watches");
                 }

@@ -54,4 +54,3 @@ pub(crate) use native::Input;
 pub(crate) use receive::{Flow, Frame, NextFrame, Unparsed};
 pub(crate) use replies::PartResult;
 pub(crate) use session::Wait;
-pub(crate) use warnings::Warning;

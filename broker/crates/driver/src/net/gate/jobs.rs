@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_base::io::time::Wall;
 use corelog_base::io::verify::{Credential, Verdict};
+use corelog_base::log_limit::OncePerSecond;
 use corelog_keys::{Keyring, TrustVersions};
 use corelog_protocol::secret::ExposeSecret;
 use rustix::event::Timespec;
@@ -22,10 +23,10 @@ use super::handshake::{Admitted, Inbound, Outbound, Progress, Rejection};
 use super::passwords::KnownPasswords;
 use super::turns::{BySource, Source, Turns};
 use super::{Arrival, GateConfig};
+use crate::executor::clock;
 use crate::executor::command::{Command, ShardHandle};
 use crate::net::connections::Stream;
 use crate::net::dial_queue::Dial;
-use crate::net::log_limit::LogLimit;
 
 /// Interval at which the gate looks for changes of the keyring, and reports its rejections to the counters.
 const TICK: Duration = Duration::from_millis(250);
@@ -76,8 +77,8 @@ pub struct Jobs {
     trust_versions: TrustVersions,
     /// Connections rejected since the last tick.
     rejections: u64,
-    rejection_log: LogLimit,
-    dial_log: LogLimit,
+    rejection_log: OncePerSecond,
+    dial_log: OncePerSecond,
 }
 
 impl Jobs {
@@ -103,8 +104,8 @@ impl Jobs {
             passwords: KnownPasswords::new(),
             next_tick: Instant::now(),
             rejections: 0,
-            rejection_log: LogLimit::default(),
-            dial_log: LogLimit::default(),
+            rejection_log: OncePerSecond::default(),
+            dial_log: OncePerSecond::default(),
         })
     }
 
@@ -267,14 +268,14 @@ impl Jobs {
 
     fn reject(&mut self, peer: SocketAddr, reason: &str) {
         self.rejections += 1;
-        if let Some(left_out) = self.rejection_log.pass() {
+        if let Some(left_out) = self.rejection_log.pass(clock::monotonic()) {
             tracing::warn!(%peer, reason, left_out, "connection rejected");
         }
     }
 
     fn report_dial(&mut self, shard: usize, dial: Dial, result: Result<Stream, Rejection>) {
         if let Err(Rejection::Because(reason)) = &result
-            && let Some(left_out) = self.dial_log.pass()
+            && let Some(left_out) = self.dial_log.pass(clock::monotonic())
         {
             tracing::warn!(
                 broker = %dial.broker, address = %dial.address, reason, left_out,

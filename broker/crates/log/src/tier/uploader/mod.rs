@@ -23,6 +23,7 @@ use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_history::point::LanePoint;
 use corelog_history::{Job, LogStarts, Permit, Repacked, Upload, repack};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{Epoch, Lsn};
 pub use cut::CutProgress;
 
@@ -593,8 +594,8 @@ impl Log {
             uploader.point = Point::None;
         }
 
-        uploader.look_at =
-            now + config.ticks((1 << uploader.failure_count.min(8)).min(PAUSE_TICKS_MAX));
+        let backoff = Backoff { first: config.ticks(1), longest: config.ticks(PAUSE_TICKS_MAX) };
+        uploader.look_at = now + backoff.pause(uploader.failure_count);
         uploader.failure_count += 1;
         self.common.counters.uploads_failed += 1;
         Stage::Idle

@@ -12,22 +12,22 @@ use corelog_controller::State;
 use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, InspectionResult};
 use corelog_history::Job;
 use corelog_history::inspection::{Controls, Defect, Inspection, Report};
+use corelog_protocol::backoff::Backoff;
 
-use super::backoff::Backoff;
+use super::retry::Retry;
 use super::{Proposal, Run, recorded_text};
 
 /// Inspections in the time for which points are kept. So an unused object stays an eighth longer than it has to.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
 /// Longest time in ms until a damaged bucket is inspected again. An operator may have brought the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
-/// Pause after an inspection that the bucket has not served. It doubles up to the second value.
-const PAUSE_MIN: Nanos = Nanos::from_secs(1);
-const PAUSE_MAX: Nanos = Nanos::from_secs(300);
+/// Pause after an inspection that the bucket has not served.
+const BACKOFF: Backoff = Backoff { first: Nanos::from_secs(1), longest: Nanos::from_secs(300) };
 
 #[derive(Debug, Default)]
 pub(super) struct Inspections {
     stage: Stage,
-    backoff: Backoff,
+    retry: Retry,
     verification: Option<Verification>,
 }
 
@@ -48,7 +48,7 @@ struct Verification {
     stage: VerificationStage,
     /// Shared by all attempts.
     controls: Rc<Controls>,
-    backoff: Backoff,
+    retry: Retry,
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ enum VerificationStage {
 
 impl Inspections {
     pub fn failure(&self) -> Option<&str> {
-        self.backoff.failure().or_else(|| self.verification.as_ref()?.failure())
+        self.retry.failure().or_else(|| self.verification.as_ref()?.failure())
     }
 
     pub fn progress(&self) -> Option<(u64, u64)> {
@@ -83,7 +83,7 @@ impl Inspections {
         self.advance_verification(run);
         let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
         if matches!(self.stage, Stage::Waiting)
-            && self.backoff.is_over(run.now())
+            && self.retry.is_over(run.now())
             && (is_verified || is_due(record, run.cx.now.wall))
         {
             self.stage = self.begin(run);
@@ -98,7 +98,7 @@ impl Inspections {
                 None => {}
                 Some(Ok(report)) => self.on_ended(run, report, verified_at),
                 Some(Err(error)) => {
-                    on_failed(&mut self.backoff, run.now(), &error);
+                    on_failed(&mut self.retry, run.now(), &error);
                     self.stage = Stage::Waiting;
                 }
             }
@@ -148,7 +148,7 @@ impl Inspections {
         let result = InspectionResult { condition, ended_at, verified_at, erased: report.erased };
         let change = BucketChange::Inspected { generation: run.record.generation, result };
         self.stage = Stage::Recording(ended_at, Proposal::new(change));
-        self.backoff = Backoff::default();
+        self.retry = Retry::default();
     }
 }
 
@@ -158,12 +158,12 @@ impl Verification {
             version,
             stage: VerificationStage::Waiting,
             controls: Rc::default(),
-            backoff: Backoff::default(),
+            retry: Retry::default(),
         }
     }
 
     fn advance(&mut self, run: &Run<'_, '_>) {
-        if matches!(self.stage, VerificationStage::Waiting) && self.backoff.is_over(run.now()) {
+        if matches!(self.stage, VerificationStage::Waiting) && self.retry.is_over(run.now()) {
             let thorough = Inspection { is_thorough: true, ..inspection(run, &self.controls) };
             self.stage = VerificationStage::Reading(Job::new(thorough.run()));
         }
@@ -173,7 +173,7 @@ impl Verification {
             None => {}
             Some(Ok(_)) => self.stage = VerificationStage::Ended,
             Some(Err(error)) => {
-                on_failed(&mut self.backoff, run.now(), &error);
+                on_failed(&mut self.retry, run.now(), &error);
                 self.stage = VerificationStage::Waiting;
             }
         }
@@ -181,7 +181,7 @@ impl Verification {
 
     /// A failure is reported only during its pause, since the next attempt may take days.
     fn failure(&self) -> Option<&str> {
-        self.backoff.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
+        self.retry.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
     }
 
     fn has_ended(&self) -> bool {
@@ -189,11 +189,11 @@ impl Verification {
     }
 }
 
-fn on_failed(backoff: &mut Backoff, now: Monotonic, error: &BucketError) {
-    if backoff.failure().is_none() {
+fn on_failed(retry: &mut Retry, now: Monotonic, error: &BucketError) {
+    if retry.failure().is_none() {
         tracing::warn!("an inspection of the bucket has failed, and is repeated: {error}");
     }
-    backoff.on_failed(now, PAUSE_MIN..=PAUSE_MAX, error.to_string());
+    retry.on_failed(now, BACKOFF, error.to_string());
 }
 
 fn is_damaged(record: &BucketRecord) -> bool {

@@ -11,9 +11,9 @@
 //! leadership. The lanes upload by themselves: see `log/src/tier/`.
 
 mod attach;
-mod backoff;
 mod inspections;
 mod points;
+mod retry;
 
 use attach::{Attachment, OwnProbe};
 use corelog_base::io::time::{Monotonic, Nanos};

@@ -15,9 +15,10 @@ use corelog_controller::bucket::{
 use corelog_history::cut::{CutAddress, CutMessage, CutStep};
 use corelog_history::point::{self, LanePoint, PointId, RestorePoint};
 use corelog_history::{Job, claim};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::LaneId;
 
-use super::backoff::Backoff;
+use super::retry::Retry;
 use super::{Proposal, Run};
 
 /// Interval at which a step is sent again.
@@ -27,9 +28,8 @@ const STEP_TIME_MAX: Nanos = Nanos::from_secs(30);
 const STORE_TIME_MAX: Nanos = Nanos::from_secs(300);
 /// Longest time of the first step. A lane may have to finish the repack of a whole catalog in it.
 const PREPARE_TIME_MAX: Nanos = Nanos::from_secs(120);
-/// Pause after a failed attempt. It doubles up to the second value. The lanes do their upkeep only between attempts.
-const PAUSE_MIN: Nanos = Nanos::from_millis(250);
-const PAUSE_MAX: Nanos = Nanos::from_secs(16);
+/// Pause after a failed attempt. The lanes do their upkeep only between attempts.
+const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(250), longest: Nanos::from_secs(16) };
 
 const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket was emptied or replaced. \
      Bring its objects back. If they are lost, `corelog bucket verify --accept-loss` deletes all records that are not on the disks, \
@@ -38,7 +38,7 @@ const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket
 #[derive(Debug, Default)]
 pub(super) struct Points {
     stage: Stage,
-    backoff: Backoff,
+    retry: Retry,
     /// This leadership has seen that the bucket is still its own. Outdated data directories find out at their start.
     is_checked: bool,
 }
@@ -80,7 +80,7 @@ struct Cut {
 
 impl Points {
     pub fn failure(&self) -> Option<&str> {
-        self.backoff.failure()
+        self.retry.failure()
     }
 
     pub fn on_answer(&mut self, address: &CutAddress, message: CutMessage) {
@@ -102,19 +102,17 @@ impl Points {
 
     fn on_failed(&mut self, now: Monotonic, reason: String) {
         // Single attempts fail in ordinary use, as when a leader changes.
-        if self.backoff.pause() == PAUSE_MAX && self.failure() != Some(reason.as_str()) {
+        if self.retry.pause() == BACKOFF.longest && self.failure() != Some(reason.as_str()) {
             tracing::warn!("no restore point can be taken: {reason}");
         }
-        self.backoff.on_failed(now, PAUSE_MIN..=PAUSE_MAX, reason);
+        self.retry.on_failed(now, BACKOFF, reason);
     }
 
     /// `None` while the present stage lasts.
     fn next_stage(&mut self, run: &mut Run<'_, '_>) -> Option<Result<Stage, String>> {
         let (record, generation) = (run.record, run.record.generation);
         Some(match &mut self.stage {
-            Stage::Waiting
-                if !self.backoff.is_over(run.now()) || self.is_checked && !is_due(run) =>
-            {
+            Stage::Waiting if !self.retry.is_over(run.now()) || self.is_checked && !is_due(run) => {
                 return None;
             }
             Stage::Waiting => {
@@ -131,7 +129,7 @@ impl Points {
                     if is_due(run) {
                         return Stage::Cutting(Cut::new(run));
                     }
-                    self.backoff = Backoff::default();
+                    self.retry = Retry::default();
                     Stage::Waiting
                 })
             }
@@ -163,7 +161,7 @@ impl Points {
                     return None;
                 }
                 run.cx.counters.restore_points += 1;
-                self.backoff = Backoff::default();
+                self.retry = Retry::default();
                 Ok(Stage::Waiting)
             }
         })

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RECEIVE_BYTES;
+use corelog_base::log_limit::OncePerMinute;
 use corelog_controller::{Change, GroupConfigEdit, GroupConfigKey, State};
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_protocol::ErrorCode;
@@ -32,7 +33,6 @@ use crate::hosted::appender::Appender;
 use crate::lanes::inspection::storable_bytes_max;
 use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, Contents};
-use crate::wire::Warning;
 
 /// Pause between two requests for a partition of a dead-letter topic.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
@@ -112,7 +112,7 @@ pub struct Stall {
     since: Option<Monotonic>,
     /// The wait has lasted so long that the operator has to act.
     is_reported: bool,
-    warning: Warning,
+    warning: OncePerMinute,
 }
 
 impl Stall {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::BrokerId;
 
 use super::{LinkState, Links, PeerShard};
@@ -12,6 +13,11 @@ use crate::Cx;
 use crate::step::effect::Effect;
 use crate::wire::Connections;
 use crate::wire::session::{Role, Session};
+
+const REDIAL: Backoff = Backoff {
+    first: Nanos::from_millis(REDIAL_MS_MIN),
+    longest: Nanos::from_millis(REDIAL_MS_MAX),
+};
 
 impl Links {
     /// Dials the links that are due.
@@ -41,7 +47,7 @@ impl Links {
         let half = link.backoff.0 / 2;
         let wait = Nanos(half + cx.random.below(half.max(1)));
         let until = cx.now.monotonic + wait;
-        link.backoff = Nanos((2 * link.backoff.0).min(Nanos::from_millis(REDIAL_MS_MAX).0));
+        link.backoff = REDIAL.next_pause(link.backoff);
         link.state = LinkState::Waiting { until };
         self.due_at = self.due_at.min(until);
     }
@@ -52,7 +58,7 @@ impl Links {
         for (_, link) in self.links.iter_mut().filter(|((to, _), _)| *to == broker) {
             if let LinkState::Waiting { until } = &mut link.state {
                 *until = cx.now.monotonic;
-                link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
+                link.backoff = REDIAL.first;
                 self.due_at = cx.now.monotonic;
             }
         }
@@ -96,7 +102,7 @@ impl Links {
                     }
                     LinkState::Up { conn: own, .. } if own == conn => {
                         // The link was working, so the first attempt comes soon.
-                        link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
+                        link.backoff = REDIAL.first;
                         link.was_up = true;
                         self.schedule_redial(cx, place);
                         Some(place)

@@ -1,21 +1,19 @@
 //! The pause before the keeper repeats work that has failed.
 
-use std::ops::RangeInclusive;
-
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::backoff::Backoff;
 
 /// The default has seen no failure.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct Retry {
     retry_at: Monotonic,
     pause: Nanos,
     failure: Option<String>,
 }
 
-impl Backoff {
-    /// Doubles the pause, within these bounds.
-    pub fn on_failed(&mut self, now: Monotonic, pauses: RangeInclusive<Nanos>, failure: String) {
-        self.pause = Nanos(2 * self.pause.0).clamp(*pauses.start(), *pauses.end());
+impl Retry {
+    pub fn on_failed(&mut self, now: Monotonic, backoff: Backoff, failure: String) {
+        self.pause = backoff.next_pause(self.pause);
         self.retry_at = now + self.pause;
         self.failure = Some(failure);
     }
