@@ -139,6 +139,10 @@ pub const KEY_REQUIRED: Refusal = Refusal::new(
 
 pub const RECOVERING: Refusal =
     Refusal::retry_soon(ErrorCode::Recovering, "the lane is being recovered");
+pub const SUBSCRIPTIONS_PENDING: Refusal = Refusal::new(
+    ErrorCode::Recovering,
+    "the coordinator is still looking up the topics of the group's members: try again",
+);
 
 pub const NOT_CAUGHT_UP: Refusal = Refusal {
     message: "this broker has not caught up with the metadata: it is starting, the cluster has no quorum, or the \

@@ -148,10 +148,13 @@ pub const KNOWN_PEERS_MAX: usize = 1024;
 /// Work after which the next account has its turn. A unit of work is about a nanosecond.
 pub const SLICE_WORK: u64 = 250_000;
 
+/// Work on subscriptions and assignments after which the groups of a shard wait for the next turn.
+pub const GROUP_SLICE_WORK: u64 = 4 * SLICE_WORK;
+
 /// Work up to which a batch is opened within a step. That admits 1 MB of records of 100 B, the default batch of librdkafka.
 pub const BATCH_WORK_MAX: u64 = 1_500_000;
 
-/// Work of one step (I25). Only a single request or reply of several megabytes takes more.
+/// Work of one step (I25). Only a single large message, pattern, assignment or queue snapshot takes more.
 pub const STEP_WORK_MAX: u64 = 5_000_000;
 
 /// A shard reads no further requests from a connection with more unsent reply bytes than this.
@@ -274,6 +277,8 @@ const _: () = assert!(REPLICAS_DEFAULT % 2 == 1 && REPLICAS_DEFAULT <= REPLICAS_
 const _: () = assert!(REDIAL_MS_MIN <= REDIAL_MS_MAX);
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
 const _: () = assert!(2 * (SLICE_WORK + BATCH_WORK_MAX) <= STEP_WORK_MAX);
+// In a turn, the waiting groups get a slice, and so do the requests before and after them.
+const _: () = assert!(3 * GROUP_SLICE_WORK <= STEP_WORK_MAX);
 const _: () = assert!(FETCH_BYTES_MAX as usize <= FRAME_BYTES_HARD);
 const _: () = assert!(HELLO_TICKS_MAX < FRAME_TICKS_MAX);
 const _: () = assert!(SHARD_MEMORY_BYTES_MIN >= 2 * SEND_BYTES_MAX);

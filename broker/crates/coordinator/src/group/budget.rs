@@ -1,4 +1,4 @@
-//! [`WorkBudget`]: bounds the work that the groups of a shard do in one step.
+//! [`WorkBudget`]: the groups' part of the counted work of a shard (I25).
 //!
 //! A client chooses its pattern and the size of its subscription, but not how long a step takes. A group that finds the
 //! budget spent continues in a later turn of the shard, and its members keep their partitions meanwhile.
@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Work of one slice. A unit is about a nanosecond in the worst case.
-pub const SLICE_UNITS: usize = 1_000_000;
+use corelog_base::limits::GROUP_SLICE_WORK;
+
 /// Cost of looking up one topic or partition, with its rights.
 pub const ITEM_UNITS: usize = 500;
 /// Cost of passing one entry of a table in memory.
@@ -15,12 +15,19 @@ pub const CHECK_UNITS: usize = 50;
 
 /// Clones draw on the same budget.
 #[derive(Clone, Debug, Default)]
-pub struct WorkBudget(Rc<Cell<Work>>);
+pub struct WorkBudget(Rc<Meter>);
 
-/// The work since the last refill.
+#[derive(Debug, Default)]
+struct Meter {
+    slice_units: Cell<u64>,
+    uncounted: Cell<Work>,
+}
+
+/// Work that the shard has yet to count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Work {
-    units: usize,
+    /// A unit is about a nanosecond in the worst case.
+    pub units: u64,
     /// Topic names that were matched against a pattern.
     pub matches: u64,
     /// Times that the targets of a group were computed.
@@ -31,28 +38,36 @@ impl WorkBudget {
     /// A piece of work may begin unless this holds. So a slice exceeds the budget by one piece at most.
     #[inline]
     pub fn is_spent(&self) -> bool {
-        self.0.get().units >= SLICE_UNITS
+        self.spent_units() >= GROUP_SLICE_WORK
     }
 
-    /// Begins the next slice, and returns the work of the last one.
-    pub fn refill(&self) -> Work {
-        self.0.take()
+    /// Begins the next slice.
+    pub fn refill(&self) {
+        self.0.slice_units.set(0);
+    }
+
+    /// Returns the work since the last call. The slice goes on.
+    pub fn take_work(&self) -> Work {
+        self.0.uncounted.take()
     }
 
     /// The work since the last refill.
-    pub fn spent_units(&self) -> usize {
-        self.0.get().units
+    #[inline]
+    pub(super) fn spent_units(&self) -> u64 {
+        self.0.slice_units.get()
     }
 
     pub(super) fn spend(&self, units: usize) {
-        self.0.update(|work| Work { units: work.units.saturating_add(units), ..work });
+        let units = units as u64;
+        self.0.slice_units.update(|spent| spent + units);
+        self.0.uncounted.update(|work| Work { units: work.units + units, ..work });
     }
 
     pub(super) fn count_match(&self) {
-        self.0.update(|work| Work { matches: work.matches + 1, ..work });
+        self.0.uncounted.update(|work| Work { matches: work.matches + 1, ..work });
     }
 
     pub(super) fn count_assignment(&self) {
-        self.0.update(|work| Work { assignments: work.assignments + 1, ..work });
+        self.0.uncounted.update(|work| Work { assignments: work.assignments + 1, ..work });
     }
 }

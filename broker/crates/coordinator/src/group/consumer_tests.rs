@@ -5,6 +5,7 @@ use corelog_api::kafka_group::{
     KafkaGroupReply, KafkaGroupRequest, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
     PartitionNumber,
 };
+use corelog_base::limits::GROUP_SLICE_WORK;
 use corelog_base::planted;
 use corelog_controller::TopicSettings;
 use corelog_controller::command::Command;
@@ -303,6 +304,28 @@ fn offsets_of_subscribed_topics_are_not_deleted() {
     let reply = scene.ask_consumer(ConsumerRequest::DeleteOffsets(vec![read, unread]));
     assert_eq!(reply, Ok(ConsumerReply::OffsetsChanged { refused: vec![read] }));
     assert_eq!(scene.committed(), [1]);
+}
+
+#[test]
+fn offsets_are_deleted_although_other_groups_have_spent_the_budget() {
+    for has_member in [false, true] {
+        let mut scene = Scene::new();
+        scene.create_topic("u", 1);
+        let unread = scene.metadata.topic("u").unwrap().ranges[0].first;
+        scene.commit(outsider(), unread, 2).unwrap();
+        if has_member {
+            scene.settle([Consumer::new("a")]);
+        }
+
+        let request = ConsumerRequest::DeleteOffsets(vec![unread]);
+        let request = KafkaGroupRequest::Consumer { group: "g".into(), request };
+        let reply = scene.run(|coordinator, cx, journal| {
+            cx.budget.spend(GROUP_SLICE_WORK as usize);
+            coordinator.handle_kafka(cx, journal, request)
+        });
+        assert_eq!(reply.err().map(|error| error.code), None);
+        assert!(scene.committed().is_empty());
+    }
 }
 
 #[test]

@@ -14,15 +14,18 @@ use corelog_api::kafka_group::classic::{MemberName, Membership};
 use corelog_api::kafka_group::{
     ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
+use corelog_api::refusal::SUBSCRIPTIONS_PENDING;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
 use corelog_protocol::message::CommittedOffset;
 
-use super::describe::METADATA_BEHIND;
 use super::handler::{GroupHandler, NOT_EMPTY, STALE_EPOCH, UNKNOWN_GROUP, UNKNOWN_MEMBER};
 use super::record::Record;
 use super::state::{Group, Member};
 use super::{Context, GroupError};
+
+/// So many subscribed topics are collected although the budget is spent. That costs as much as a few requests.
+const CHEAP_TOPICS_MAX: usize = 256;
 
 /// A page of offsets ends when it has reached this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -122,9 +125,12 @@ impl GroupHandler<'_> {
             let existing = names.into_iter().filter_map(|name| self.cx.metadata.topic(name));
             return Ok(existing.map(|topic| topic.id).collect());
         }
-        // A topic that has not been looked up yet may have a subscriber. Collecting the topics is work too.
-        if self.group.pause.is_some() || self.cx.budget.is_spent() {
-            return Err(METADATA_BEHIND);
+
+        // A topic that has not been looked up yet may have a subscriber. Collecting the topics is work too, but
+        // only a large group has to wait for that.
+        let is_costly = self.group.selections.topic_count() > CHEAP_TOPICS_MAX;
+        if self.group.pause.is_some() || is_costly && self.cx.budget.is_spent() {
+            return Err(GroupError::new(SUBSCRIPTIONS_PENDING.code, SUBSCRIPTIONS_PENDING.message));
         }
         Ok(self.group.selections.topics(self.cx))
     }

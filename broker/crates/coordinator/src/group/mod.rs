@@ -376,7 +376,7 @@ impl Coordinator {
                 GroupHandler { group, journal, cx }.rebalance();
             });
 
-            let units = (cx.budget.spent_units() - spent_before) as u64;
+            let units = cx.budget.spent_units() - spent_before;
             self.waiting.spend(&account, units);
             on_work(&account, units);
         }

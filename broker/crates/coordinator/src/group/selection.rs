@@ -162,6 +162,11 @@ impl Selections {
         })
     }
 
+    /// Number of topics that [`Self::topics`] visits. A topic counts once for each selection that has it.
+    pub fn topic_count(&self) -> usize {
+        self.all.values().map(|selection| selection.topics.len()).sum()
+    }
+
     /// The topics that any member reads.
     pub fn topics(&self, cx: &Context<'_>) -> BTreeSet<TopicId> {
         let mut topics = BTreeSet::new();

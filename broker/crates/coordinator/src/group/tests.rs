@@ -77,7 +77,7 @@ impl Scene {
             subject: &self.subject,
         };
         let result = work(&mut self.coordinator, &cx, &mut self.journal);
-        self.work.push(cx.budget.refill());
+        self.work.push(cx.budget.take_work());
         result
     }
 

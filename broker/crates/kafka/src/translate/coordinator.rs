@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
 };
-use corelog_api::refusal::UPGRADE_REQUIRED;
+use corelog_api::refusal::{SUBSCRIPTIONS_PENDING, UPGRADE_REQUIRED};
 use corelog_api::{AdminRequest, Denial, LiveView, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::Node;
@@ -39,6 +39,10 @@ const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 /// An election takes a fraction of this time. Sarama gives up after three errors, which take less.
 const ELECTION_WAIT_MAX: Nanos = Nanos::from_secs(1);
 const ELECTION_POLL_INTERVAL: Nanos = Nanos::from_millis(50);
+
+/// A coordinator usually finds the topics of a group in its next turn.
+const SUBSCRIPTIONS_WAIT_MAX: Nanos = Nanos::from_secs(1);
+const SUBSCRIPTIONS_POLL_INTERVAL: Nanos = Nanos::from_millis(10);
 
 /// A coordinator has answered with a reply of another request's kind. That would be a bug in the broker.
 pub(super) const WRONG_REPLY: Refusal =
@@ -110,6 +114,22 @@ pub(super) async fn ask_coordinator(
             _ => Err(WRONG_REPLY),
         },
         _ => Err(WRONG_REPLY),
+    }
+}
+
+/// Like [`ask_coordinator`], but waits briefly while the coordinator looks up the topics of the group's members.
+pub(super) async fn ask_after_subscriptions(
+    broker: &Broker,
+    group: &str,
+    request: ConsumerRequest,
+) -> Result<ConsumerReply, Refusal> {
+    let deadline = broker.now().monotonic + SUBSCRIPTIONS_WAIT_MAX;
+    loop {
+        let result = ask_coordinator(broker, group, request.clone()).await;
+        if !matches!(result, Err(SUBSCRIPTIONS_PENDING)) || broker.now().monotonic >= deadline {
+            return result;
+        }
+        broker.sleep(SUBSCRIPTIONS_POLL_INTERVAL).await;
     }
 }
 

@@ -22,7 +22,8 @@ use corelog_protocol::message::{
 
 use super::classic_groups;
 use super::coordinator::{
-    WRONG_REPLY, ask_coordinator, confirmed_live_view, coordinator_error, is_group_name,
+    WRONG_REPLY, ask_after_subscriptions, ask_coordinator, confirmed_live_view, coordinator_error,
+    is_group_name,
 };
 use super::leaders::{call_coordinator, has_missed_coordinator};
 use super::repeats::Repeats;
@@ -588,7 +589,8 @@ async fn delete_offsets(
     let mut rest = partitions.into_iter().peekable();
     loop {
         let page = ConsumerRequest::DeleteOffsets(rest.by_ref().take(GROUP_PAGE_MAX).collect());
-        match ask_coordinator(broker, &request.group_id, page).await.map_err(coordinator_error)? {
+        let reply = ask_after_subscriptions(broker, &request.group_id, page).await;
+        match reply.map_err(coordinator_error)? {
             ConsumerReply::OffsetsChanged { refused } => subscribed.extend(refused),
             _ => return Err(coordinator_error(WRONG_REPLY)),
         }

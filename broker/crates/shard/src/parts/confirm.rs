@@ -79,8 +79,14 @@ impl Parts {
                 Ok(true) => {
                     let (caller, request) = waiting.end();
                     self.connections.name_payer(cx, caller, &request, request.subject());
+                    let work_before = cx.work.total();
                     self.execute(cx, caller, request);
                     cx.set_payer(None);
+
+                    // The connection's own turn has ended while the request waited.
+                    if let Some(conn) = caller.conn() {
+                        self.connections.charge_work(cx, conn, cx.work.total() - work_before);
+                    }
                 }
                 Ok(false) => self.unconfirmed.put_back(cx, waiting),
                 Err(refusal) => self.connections.refuse(cx, waiting.caller, refusal),

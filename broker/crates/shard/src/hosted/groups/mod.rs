@@ -131,7 +131,7 @@ impl Groups {
 
     /// Gives one slice of work to the groups that wait. The requests until the next turn then get a budget of their own.
     pub fn on_turn(&mut self, cx: &mut Cx<'_>) {
-        self.refill_budget(cx);
+        self.budget.refill();
         let view = Arc::clone(cx.view);
         let context = self.context(cx, &view);
 
@@ -149,22 +149,28 @@ impl Groups {
             self.is_busy = true;
         }
 
-        self.refill_budget(cx);
+        self.count_work(cx);
+        self.budget.refill();
         self.has_waiting = self.homes.values().any(|home| home.machine().has_waiting());
     }
 
-    /// Charges the sender of a request with the patterns and assignments that it has caused.
-    fn charge_work(&self, cx: &mut Cx<'_>, sender: &Subject, spent_before: usize) {
-        let units = self.budget.spent_units().saturating_sub(spent_before);
-        if units > 0 {
-            cx.work.charge_account(cx.now.monotonic, &sender.account(), units as u64);
+    /// Counts the patterns and assignments that a request has caused.
+    fn count_request(&self, cx: &mut Cx<'_>, caller: Caller, sender: &Subject) {
+        let units = self.count_work(cx);
+
+        // A connection is charged for all work in its turn. A forwarded request has no turn on this shard.
+        if units > 0 && caller.conn().is_none() {
+            cx.work.charge_account(cx.now.monotonic, &sender.account(), units);
         }
     }
 
-    fn refill_budget(&self, cx: &mut Cx<'_>) {
-        let work = self.budget.refill();
+    /// Adds the coordinators' latest work to that of the step (I25), and returns it.
+    fn count_work(&self, cx: &mut Cx<'_>) -> u64 {
+        let work = self.budget.take_work();
+        cx.work.add(work.units);
         cx.counters.group_pattern_matches += work.matches;
         cx.counters.group_assignments += work.assignments;
+        work.units
     }
 
     pub fn usage(&self) -> Usage {
@@ -291,9 +297,8 @@ impl GroupsHandler<'_> {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
 
-        let spent_before = self.groups.budget.spent_units();
         let result = self.execute(cx, caller, subject, request);
-        self.groups.charge_work(cx, subject, spent_before);
+        self.groups.count_request(cx, caller, subject);
         if let Some(result) = result.transpose() {
             self.connections.reply(cx, caller, result.map(Reply::from));
         }
@@ -333,9 +338,8 @@ impl GroupsHandler<'_> {
         subject: &Subject,
         request: KafkaGroupRequest,
     ) {
-        let spent_before = self.groups.budget.spent_units();
         let result = self.execute_kafka(cx, caller, subject, request);
-        self.groups.charge_work(cx, subject, spent_before);
+        self.groups.count_request(cx, caller, subject);
         if let Some(result) = result.transpose() {
             self.connections.reply(cx, caller, result);
         }
@@ -389,6 +393,7 @@ impl GroupsHandler<'_> {
         let result = change(coordinator, &context, journal).map(|()| journal.end());
         home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
         home.advance(cx, self.connections, lane);
+        self.groups.count_work(cx);
         result.map_err(|error| Refusal::new(error.code, error.message))
     }
 
@@ -466,10 +471,11 @@ impl GroupsHandler<'_> {
             home.advance(cx, self.connections, lane);
             step_bytes += home.processed_bytes().saturating_sub(bytes_before);
         }
+        self.groups.count_work(cx);
 
         // A spent budget stays so until the next turn, so that the shard first serves its other clients.
         if !self.groups.budget.is_spent() {
-            self.groups.refill_budget(cx);
+            self.groups.budget.refill();
         }
 
         let homes = self.groups.homes.values();

@@ -1,6 +1,7 @@
 //! Members of consumer groups that die, reconnect, restart or keep failing, with the default settings.
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::{GROUP_SLICE_WORK, STEP_WORK_MAX};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::Offset;
@@ -254,6 +255,7 @@ fn costly_patterns_in_many_homes_are_matched_a_few_names_in_each_turn() {
         world.create_topic(admin, &format!("{number:040}"), 1);
     }
 
+    world.step_work_max = 0;
     for number in 0..8 {
         let mut member = Member::new(&mut world, 0, "a");
         member.heartbeat.group = format!("g{number}");
@@ -266,6 +268,8 @@ fn costly_patterns_in_many_homes_are_matched_a_few_names_in_each_turn() {
     let sum = |world: &World, name| world.counter(0, name) + world.counter(1, name);
     assert_eq!(sum(&world, "group_pattern_matches"), 8 * 41);
     assert!(sum(&world, "group_slices") >= 8 * 8);
+    let step_work = world.step_work_max;
+    assert!((GROUP_SLICE_WORK..=STEP_WORK_MAX).contains(&step_work), "{step_work}");
 
     // Each slice is a millisecond of work, and a report covers at most 10 s.
     let reports = world.nodes.iter().map(|node| node.shard.work().by_account(world.now.monotonic));

@@ -9,7 +9,7 @@ use corelog_kafka::message::{
     DeleteGroupsRequest, FindCoordinatorRequest, MetadataRequest, OffsetCommitRequest,
     OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetDeleteRequest,
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, encode_request,
 };
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{
@@ -211,6 +211,33 @@ fn offsets_of_more_partitions_than_a_page_are_committed_and_fetched() {
     };
     assert_eq!(scene.commit(8, &commit("g", (0..1_100).map(with_text).collect())), [NONE; 1_100]);
     assert!(scene.offsets().into_iter().eq((0..1_100).map(|index| (index, index.into()))));
+}
+
+#[test]
+fn deletion_of_offsets_waits_until_a_costly_pattern_is_matched() {
+    let mut scene = Scene::new(1);
+    let admin = scene.world.client(0);
+    for index in 0..100 {
+        scene.world.create_topic(admin, &format!("{index:040}"), 1);
+    }
+    scene.commit(8, &commit("g", vec![at(0, 1)]));
+
+    // The deletion arrives right behind a join whose pattern takes many turns.
+    let member = ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names: Some(Vec::new()),
+        subscribed_topic_regex: Some("(?:.*){80}7".into()),
+        ..join("a")
+    };
+    let tool = scene.world.connect_kafka(1);
+    scene.world.queue(scene.client, &encode_request(&member, 1, 1, "reader"));
+    let partitions = vec![OffsetDeleteRequestPartition { partition_index: 0 }];
+    let topics = vec![OffsetDeleteRequestTopic { name: "t".into(), partitions }];
+    scene.world.kafka_ask(tool, 0, 1, &OffsetDeleteRequest { group_id: "g".into(), topics });
+    scene.world.pass(MOMENT);
+
+    let (_, response) = scene.world.kafka_take::<OffsetDeleteRequest>(tool, 0).expect("a response");
+    assert_eq!(response.error_code, NONE);
+    assert_eq!(response.topics[0].partitions[0].error_code, NONE);
 }
 
 #[test]
