@@ -43,6 +43,9 @@ pub const SEGMENT_BYTES_MAX: usize = 1 << 30;
 /// Read rate of a shard's scrubber, bytes per second.
 pub const SCRUB_BYTES_DEFAULT: u64 = 8 << 20;
 
+/// Interval at which retention, compaction and the cleaner look for work. Only tests change it.
+pub const RETENTION_EVERY_MS: u64 = 1_000;
+
 /// First segment of a lane. Each further segment doubles in size until the configured size is reached.
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 

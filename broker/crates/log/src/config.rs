@@ -5,11 +5,11 @@ use corelog_base::io::time::Nanos;
 use corelog_base::limits::{
     BLOCK_BYTES, COMMIT_LINGER_BYTES, COMMIT_LINGER_NS, COMMITS_IN_FLIGHT_MAX, FRAME_BYTES_HARD,
     GATHER_BYTES_DEFAULT, LANE_TRANSACTION_ITEMS_MAX, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX,
-    SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
+    RETENTION_EVERY_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
 };
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 
-use crate::BucketAccess;
+use crate::{BucketAccess, LogSettings};
 
 /// How long, and how much of, a partition is kept. By size, up to a segment more may stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -134,7 +134,9 @@ impl crate::Log {
 }
 
 impl LogConfig {
+    /// Configures a log that has these settings to itself. A shard then lowers the limits that its lanes share.
     pub fn new(
+        settings: &LogSettings,
         lane: LaneId,
         directory: DirectoryId,
         cluster: ClusterId,
@@ -152,11 +154,11 @@ impl LogConfig {
             writes_paged_footers: true,
             bucket: None,
             owner,
-            segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
+            segment_bytes: settings.segment_bytes,
             segment_bytes_first: 4 << 20,
             body_bytes_max: 1 << 20,
             records_per_entry_max: 1 << 20,
-            commits_in_flight_max: COMMITS_IN_FLIGHT_MAX,
+            commits_in_flight_max: settings.commits_in_flight as usize,
             gather_bytes: GATHER_BYTES_DEFAULT,
             linger_bytes: COMMIT_LINGER_BYTES,
             linger: Nanos(COMMIT_LINGER_NS),
@@ -170,8 +172,8 @@ impl LogConfig {
             read_bytes_max: 16 << 20,
             reserve_bytes: 0,
             reserve_least_bytes: 0,
-            scrub_bytes_per_second: 0,
-            retention_every: Nanos::from_secs(1),
+            scrub_bytes_per_second: settings.scrub_bytes_per_second,
+            retention_every: Nanos::from_millis(RETENTION_EVERY_MS),
             key_table_bytes: 16 << 20,
             fill_commit_bytes_max: 16 << 10,
         }

@@ -74,6 +74,7 @@ mod scrub;
 mod segment;
 mod segments;
 mod serve;
+mod settings;
 mod snapshot;
 mod tail;
 #[cfg(test)]
@@ -118,6 +119,7 @@ use recover::{Recovered, Recovery, RecoveryContext};
 use refused::RefusedAppends;
 use replica::ReplicaState;
 use segments::Segments;
+pub use settings::{FlushMethod, LogSettings};
 pub use snapshot::LaneSnapshot;
 use tail::Tail;
 use tier::Tier;

@@ -34,7 +34,7 @@ fn base() -> Rc<Base> {
 }
 
 fn build() -> Base {
-    let mut world = World::with(1, |config| config.lanes_per_shard = 1);
+    let mut world = World::with(1, |config| config.log.lanes_per_shard = 1);
     let (client, partitions) = world.orders(2);
     let compacted =
         world.create_topic_with(client, "table", TopicSettings::compacted(1)).places[0].partition;

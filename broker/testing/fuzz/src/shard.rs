@@ -274,9 +274,9 @@ impl Play {
 pub(crate) fn small_broker(shards: u16) -> World {
     World::with(shards, |config| {
         config.memory_bytes = SHARD_MEMORY_BYTES_MIN;
-        config.segment_bytes = SEGMENT_BYTES_MIN as u64;
+        config.log.segment_bytes = SEGMENT_BYTES_MIN as u64;
         config.frame_bytes_max = FRAME_BYTES_MAX;
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
         config.connections_per_address_max = 8;
     })
 }

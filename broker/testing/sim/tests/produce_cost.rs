@@ -130,7 +130,7 @@ impl Rig {
     fn with(security: Option<SecurityConfig>) -> Self {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
         config.security = security;
-        config.segment_bytes = 64 << 20;
+        config.log.segment_bytes = 64 << 20;
         // A small tail cache is soon full. After that its buffers are reused.
         config.memory_bytes = 16 << 20;
         let mut pool = Pool::default();

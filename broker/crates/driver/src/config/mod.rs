@@ -26,14 +26,12 @@ pub use admin::AdminSettings;
 pub use cluster::{ClusterSettings, NamedBroker};
 use corelog_base::limits::{
     COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
-    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_GROWN_DEFAULT,
-    LANES_PER_SHARD_MAX, PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SCRUB_BYTES_DEFAULT,
-    SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN,
-    SHARDS_MAX,
+    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_MAX, PARTITIONS_PER_TOPIC_MAX,
+    PORT_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
-use corelog_protocol::message::RETENTION_MS_DEFAULT;
+pub use corelog_log::{FlushMethod, LogSettings};
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
@@ -102,36 +100,6 @@ pub enum LogFormat {
     Text,
     /// One object per line.
     Json,
-}
-
-/// Settings of the log on disk.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LogSettings {
-    /// Retention of a new topic whose creator names none. 0: unlimited.
-    pub retention_ms: u64,
-    /// Size of a segment file. The first segments of a lane are smaller.
-    pub segment_bytes: u64,
-    /// Rate at which each shard verifies the checksums of its older segments. 0: never.
-    pub scrub_bytes_per_second: u64,
-    /// Lanes led per shard at the first start of a data directory.
-    pub lanes_per_shard: u32,
-    /// Lanes are added for many partitions until a shard leads so many.
-    pub lanes_per_shard_max: u32,
-    /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
-    pub commits_in_flight: u32,
-    /// How a commit becomes durable.
-    pub flush: FlushMethod,
-}
-
-/// How a commit becomes durable. Both methods give the same guarantee.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum FlushMethod {
-    /// A write, then `fdatasync`.
-    Fdatasync,
-    /// Files are opened with `O_DSYNC`, so a write is durable when it completes.
-    Dsync,
 }
 
 /// Memory limits.
@@ -225,20 +193,6 @@ impl Default for Config {
             lists_all_brokers: false,
             lost_disks: Vec::new(),
             is_volatile: false,
-        }
-    }
-}
-
-impl Default for LogSettings {
-    fn default() -> Self {
-        Self {
-            retention_ms: RETENTION_MS_DEFAULT,
-            segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
-            scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
-            lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
-            lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
-            commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
-            flush: FlushMethod::Fdatasync,
         }
     }
 }

@@ -17,8 +17,8 @@ use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, Positio
 use corelog_testkit::SimMemory;
 
 use crate::{
-    AppendError, Appended, Body, CopyError, Io, LaneRead, Log, LogConfig, LogEvent, NewEntry,
-    OpIds, ProducerInfo, Read, ReadId, Retention,
+    AppendError, Appended, Body, CopyError, Io, LaneRead, Log, LogConfig, LogEvent, LogSettings,
+    NewEntry, OpIds, ProducerInfo, Read, ReadId, Retention,
 };
 
 /// A file: `live` is returned by reads, `durable` survives a power cut.
@@ -55,7 +55,14 @@ pub const P: PartitionId = PartitionId(1);
 pub const Q: PartitionId = PartitionId(2);
 
 pub fn config() -> LogConfig {
-    let mut config = LogConfig::new(LaneId(3), DirectoryId(0), ClusterId(77), Incarnation(1), 5);
+    let mut config = LogConfig::new(
+        &LogSettings::for_tests(),
+        LaneId(3),
+        DirectoryId(0),
+        ClusterId(77),
+        Incarnation(1),
+        5,
+    );
     config.segment_bytes = 64 << 10;
     config.segment_bytes_first = 64 << 10;
     config.body_bytes_max = 8 << 10;

@@ -161,7 +161,7 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
     let configs =
-        new_topic_configs(&create)?.with_default_retention(cx.config.default_retention_ms);
+        new_topic_configs(&create)?.with_default_retention(cx.config.log.default_retention_ms());
     check_own_configs(cx.view, configs.iter().map(|(key, _)| key))?;
     check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
@@ -190,7 +190,7 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 /// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
 fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
-        |edit: ConfigEdit| edit.with_default_retention(cx.config.default_retention_ms);
+        |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());
     let edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
     check_own_configs(cx.view, edits.iter().map(ConfigEdit::key))?;
     if cx.is_view_caught_up()

@@ -31,11 +31,11 @@ impl Controller {
 
         let own = own_record(config);
         let limits = add_lanes::LaneLimits {
-            led_per_shard: usize::from(config.lanes_per_shard_max),
+            led_per_shard: config.log.lanes_per_shard_max as usize,
             // Each log may have one commit in flight, and all of them a quarter of the memory.
             replicas_per_shard: config.memory_bytes / 4 / COMMIT_BYTES_TARGET,
             // The segments that I16 allows a lane besides its records.
-            bytes_per_replica: 4 * config.segment_bytes,
+            bytes_per_replica: 4 * config.log.segment_bytes,
         };
         let command = add_lanes::for_many_partitions(state, self.observed(&own), limits)?;
         self.lane_growth.growing_from = Some(count);

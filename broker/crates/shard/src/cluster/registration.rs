@@ -230,6 +230,6 @@ impl Controller {
             true => state.brokers().filter(is_first).collect(),
         };
         let replicas = usize::from(config.replicas_default);
-        Some(boot_command(&brokers, config.lanes_per_shard, replicas))
+        Some(boot_command(&brokers, config.log.lanes_per_shard as u16, replicas))
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
 }
 
 fn pack_bytes(cx: &Cx<'_>) -> usize {
-    PACK_BYTES_MAX.min(cx.config.memory_bytes / 16).min(cx.config.segment_bytes as usize)
+    PACK_BYTES_MAX.min(cx.config.memory_bytes / 16).min(cx.config.log.segment_bytes as usize)
 }
 
 impl Parts {

@@ -12,9 +12,9 @@ use corelog_controller::nodes::KafkaEndpoint;
 use corelog_controller::{BrokerOptions, State};
 use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
+use corelog_log::LogSettings;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
-use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 
@@ -37,12 +37,7 @@ pub struct ShardConfig {
     pub metadata_directory: DirectoryId,
     /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
     pub volumes: Vec<Volume>,
-    /// Lanes led per shard. Recorded in the metadata at the first boot and ignored later.
-    pub lanes_per_shard: u16,
-    /// Lanes are added for many partitions until a shard leads so many. 0: none is added.
-    pub lanes_per_shard_max: u16,
-    /// Size of a full segment in bytes, a multiple of `BLOCK_BYTES`.
-    pub segment_bytes: u64,
+    pub log: LogSettings,
     /// For the simulator: metadata segments are no larger than data segments, so that a run fills many of them. They
     /// may be too small for a snapshot of all metadata that a broker can hold.
     pub has_small_metadata: bool,
@@ -51,10 +46,6 @@ pub struct ShardConfig {
     pub gather_bytes: usize,
     /// Work up to which a batch is opened within a step. Only tests lower it, so that ordinary batches are offloaded.
     pub batch_work_max: u64,
-    /// Commits of one lane that are being written or flushed: 1 to `COMMITS_IN_FLIGHT_MAX`.
-    pub commits_in_flight_max: usize,
-    /// Rate at which the shard reads sealed segments to verify their checksums. 0: never.
-    pub scrub_bytes_per_second: u64,
     /// Free space of each data directory that batches leave to the cleaner. The logs keep a smaller reserve in any case.
     pub free_bytes_min: u64,
     /// Interval at which retention, compaction and the cleaner look for work.
@@ -102,8 +93,6 @@ pub struct ShardConfig {
     pub balance: Option<BalanceConfig>,
     /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None`: no healing at all.
     pub replace_after: Option<Nanos>,
-    /// Retention of a new topic whose creator names none. `None`: unlimited.
-    pub default_retention_ms: Option<u64>,
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
@@ -137,7 +126,7 @@ pub struct FirstAdmin {
 }
 
 impl ShardConfig {
-    /// Configuration of a single broker with all defaults.
+    /// Configuration of a single broker as tests need it. The driver fills in the operator's settings.
     pub fn new(shard: ShardId, shards: u16, cluster: ClusterId, incarnation: Incarnation) -> Self {
         Self {
             shard,
@@ -150,16 +139,12 @@ impl ShardConfig {
             missing_directories: Vec::new(),
             metadata_directory: DirectoryId(0),
             volumes: Vec::new(),
-            lanes_per_shard: limits::LANES_PER_SHARD_DEFAULT,
-            lanes_per_shard_max: 0,
-            segment_bytes: limits::SEGMENT_BYTES_DEFAULT as u64,
+            log: LogSettings::for_tests(),
             has_small_metadata: false,
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             batch_work_max: limits::BATCH_WORK_MAX,
-            commits_in_flight_max: limits::COMMITS_IN_FLIGHT_MAX,
-            scrub_bytes_per_second: 0,
             free_bytes_min: 0,
-            retention_every: Nanos::from_secs(1),
+            retention_every: Nanos::from_millis(limits::RETENTION_EVERY_MS),
             memory_bytes: limits::SHARD_MEMORY_BYTES_DEFAULT,
             lends_idle_memory: true,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
@@ -172,7 +157,6 @@ impl ShardConfig {
             join: false,
             founding_delay: Nanos(0),
             accepts_lost_files: false,
-            default_retention_ms: Some(RETENTION_MS_DEFAULT),
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
             kafka_endpoint: None,
             options: BrokerOptions::default(),
@@ -233,12 +217,12 @@ impl ShardConfig {
         if self.directories == 0 {
             return fail("at least one data directory is needed".into());
         }
-        if self.lanes_per_shard == 0 || self.lanes_per_shard > limits::LANES_PER_SHARD_MAX {
+        if !(1..=u32::from(limits::LANES_PER_SHARD_MAX)).contains(&self.log.lanes_per_shard) {
             return fail(format!("lanes_per_shard must be 1 to {}", limits::LANES_PER_SHARD_MAX));
         }
         let (least, most) = (limits::SEGMENT_BYTES_MIN as u64, limits::SEGMENT_BYTES_MAX as u64);
-        if !(least..=most).contains(&self.segment_bytes)
-            || !self.segment_bytes.is_multiple_of(limits::BLOCK_BYTES as u64)
+        if !(least..=most).contains(&self.log.segment_bytes)
+            || !self.log.segment_bytes.is_multiple_of(limits::BLOCK_BYTES as u64)
         {
             return fail(format!(
                 "segment_bytes must be {least} to {most} and a multiple of {}",

@@ -36,14 +36,17 @@ pub(crate) fn log_config(
     owner: u16,
     counts: LaneCounts,
 ) -> LogConfig {
-    let mut config = LogConfig::new(id, directory, shard.files_cluster, shard.incarnation, owner);
+    let mut config =
+        LogConfig::new(&shard.log, id, directory, shard.files_cluster, shard.incarnation, owner);
     let is_metadata = id == LaneId::METADATA;
     // The metadata of a cluster comes back from the other brokers. That of a single broker never goes on with a gap:
     // new topics would get the ids of lost ones, and with them their records.
     config.accepts_lost_files =
         if is_metadata { shard.may_copy_metadata() } else { shard.accepts_lost_files };
     let metadata_bytes = metadata_segment_bytes(shard);
-    config.segment_bytes = if is_metadata { metadata_bytes } else { shard.segment_bytes };
+    if is_metadata {
+        config.segment_bytes = metadata_bytes;
+    }
     config.body_bytes_max = match is_metadata {
         // The metadata's reserve is counted in segments of the regular size.
         true => METADATA_BODY_BYTES_MAX.min(metadata_bytes as usize - 8 * BLOCK_BYTES),
@@ -51,7 +54,7 @@ pub(crate) fn log_config(
     } as u32;
     config.segment_bytes_first = config.segment_bytes.min(SEGMENT_BYTES_FIRST as u64);
     config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
-    let led_lanes = usize::from(shard.lanes_per_shard).max(counts.led).max(1);
+    let led_lanes = (shard.log.lanes_per_shard as usize).max(counts.led).max(1);
     let lanes = counts.hosted.max(led_lanes) as u64;
     config.tail_cache_bytes = match is_metadata {
         true => 0,
@@ -64,15 +67,13 @@ pub(crate) fn log_config(
     let share = shard.memory_bytes / 4 / lanes as usize;
     // A commit is never larger than its segment.
     let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
-    config.commits_in_flight_max = (share / commit_bytes).clamp(1, shard.commits_in_flight_max);
+    config.commits_in_flight_max = (share / commit_bytes).clamp(1, config.commits_in_flight_max);
     config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;
     // The lanes of a shard share the rate.
-    config.scrub_bytes_per_second = match is_metadata {
-        true => 0,
-        false => shard.scrub_bytes_per_second.div_ceil(lanes),
-    };
+    config.scrub_bytes_per_second =
+        if is_metadata { 0 } else { config.scrub_bytes_per_second.div_ceil(lanes) };
     // The producer table must fit into an eighth of a segment as a checkpoint, and into a fifth of the memory. This bound
     // holds for all replicas while this one leads.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
@@ -94,7 +95,7 @@ pub(crate) fn log_config(
 
 /// Free bytes of a data directory that new records must leave.
 pub(crate) fn reserve_bytes(shard: &ShardConfig) -> u64 {
-    let for_segments = (8 * shard.segment_bytes).min(2 * (RESERVE_BYTES_MAX as u64 / 3));
+    let for_segments = (8 * shard.log.segment_bytes).min(2 * (RESERVE_BYTES_MAX as u64 / 3));
     (metadata_reserve_bytes(shard) + for_segments).max(shard.free_bytes_min)
 }
 
@@ -104,7 +105,7 @@ fn metadata_reserve_bytes(shard: &ShardConfig) -> u64 {
 
 fn metadata_segment_bytes(shard: &ShardConfig) -> u64 {
     match shard.has_small_metadata {
-        true => shard.segment_bytes.min(METADATA_SEGMENT_BYTES as u64),
+        true => shard.log.segment_bytes.min(METADATA_SEGMENT_BYTES as u64),
         false => METADATA_SEGMENT_BYTES as u64,
     }
 }

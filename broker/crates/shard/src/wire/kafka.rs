@@ -210,7 +210,7 @@ fn surroundings<'a>(
         listener,
         is_clustered: config.is_clustered(),
         has_logins: config.security.is_some(),
-        default_retention_ms: config.default_retention_ms,
+        default_retention_ms: config.log.default_retention_ms(),
         groups: GroupTimes {
             session_timeout_ms: config.groups.session_timeout_ms,
             heartbeat_interval_ms: config.groups.heartbeat_interval_ms,

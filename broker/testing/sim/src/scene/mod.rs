@@ -139,7 +139,7 @@ impl World {
         for shard in 0..shards {
             let mut config = ShardConfig::new(ShardId(shard), shards, CLUSTER, INCARNATION);
             config.lends_idle_memory = false;
-            config.segment_bytes = 1 << 20;
+            config.log.segment_bytes = 1 << 20;
             config.has_small_metadata = true;
             config.frame_bytes_max = 256 << 10;
             config.kafka_endpoint = Some(endpoint(0, NodeLayout::Brokers));

@@ -8,8 +8,8 @@ use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_log::{
-    AppendError, Appended, Body, Io, Log, LogConfig, LogEvent, LogFailure, NewEntry, OpIds, Read,
-    ReadId, RecoveryReport, Retention,
+    AppendError, Appended, Body, Io, Log, LogConfig, LogEvent, LogFailure, LogSettings, NewEntry,
+    OpIds, Read, ReadId, RecoveryReport, Retention,
 };
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId};
@@ -116,7 +116,14 @@ pub fn small_config() -> LogConfig {
         records_per_entry_max: 1 << 10,
         gather_bytes: 1,
         tail_cache_bytes: 64 << 10,
-        ..LogConfig::new(LaneId(1), DirectoryId(0), ClusterId(77), Incarnation(5), 3)
+        ..LogConfig::new(
+            &LogSettings::for_tests(),
+            LaneId(1),
+            DirectoryId(0),
+            ClusterId(77),
+            Incarnation(5),
+            3,
+        )
     }
 }
 

@@ -239,8 +239,8 @@ impl World {
         // A write that the disk has lost looks like an old copy of its file.
         config.accepts_lost_files = self.plan.theme == Theme::Medium;
         config.directories = self.plan.directories;
-        config.lanes_per_shard = self.plan.lanes_per_shard;
-        config.segment_bytes = self.plan.segment_bytes;
+        config.log.lanes_per_shard = self.plan.lanes_per_shard.into();
+        config.log.segment_bytes = self.plan.segment_bytes;
         config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
         config.groups = crate::workload::groups::SETTINGS;
@@ -267,7 +267,7 @@ impl World {
         config.life = seed | 1;
         config.age = self.machines[broker].age();
         if broker > 0 || !self.plan.is_alone_at(self.now) {
-            config.scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
+            config.log.scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
             let first = 0..self.plan.first();
             config.join = !first.contains(&broker);
             let knows = first.chain(config.join.then_some(broker));

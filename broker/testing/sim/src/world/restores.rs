@@ -165,9 +165,10 @@ impl World {
     fn check_restore(&self, sample: &Sample) -> Checked {
         let request = corelog_restore::Request { point: sample.choice, ..request(sample.time) };
         let segment_bytes = self.plan.segment_bytes.max(1 << 20);
-        let (mut cluster, restored) =
-            restore(&sample.objects, &request, move |config| config.segment_bytes = segment_bytes)
-                .or_else(|error| violation(format!("a restore has failed: {error}")))?;
+        let (mut cluster, restored) = restore(&sample.objects, &request, move |config| {
+            config.log.segment_bytes = segment_bytes
+        })
+        .or_else(|error| violation(format!("a restore has failed: {error}")))?;
         cluster.pass(SETTLING);
 
         let mut tags = BTreeSet::new();

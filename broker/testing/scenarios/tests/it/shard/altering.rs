@@ -31,7 +31,7 @@ fn log_start(world: &mut World, client: Client, partition: PartitionId) -> u64 {
 #[test]
 fn altered_retention_applies_to_existing_data_on_every_shard() {
     let mut world = World::with(2, |config| {
-        config.segment_bytes = 64 << 10;
+        config.log.segment_bytes = 64 << 10;
         config.frame_bytes_max = 16 << 10;
     });
     let client = world.client(1);

@@ -290,7 +290,7 @@ fn request_for_an_unknown_topic_or_partition_fails_and_creates_nothing() {
 #[test]
 fn fetch_of_4_gib_is_clamped_and_fetch_of_too_many_partitions_is_refused() {
     let mut world = World::with(1, |config| {
-        config.segment_bytes = 8 << 20;
+        config.log.segment_bytes = 8 << 20;
         config.frame_bytes_max = 1 << 20;
     });
     let client = world.client(0);

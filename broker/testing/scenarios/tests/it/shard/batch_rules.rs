@@ -233,7 +233,7 @@ fn control_transactional_and_append_time_bits_are_refused() {
 
 #[test]
 fn batches_that_wait_for_a_busy_lane_or_are_forwarded_are_decompressed_once() {
-    let mut world = World::with(2, |config| config.lanes_per_shard = 1);
+    let mut world = World::with(2, |config| config.log.lanes_per_shard = 1);
     let client = world.client(0);
     let places = world.create_topic(client, "t", 2).places;
     let packed = pack_batch(Compression::Lz4, batch_at(&[1, 2]));
@@ -275,7 +275,7 @@ fn rebuilt_retry_of_a_kafka_client_is_a_duplicate_also_after_a_restart() {
 #[test]
 fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
     // The table has room for 39 producers.
-    let mut world = World::with(1, |config| config.segment_bytes = 64 << 10);
+    let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
     let partition = create(&mut world, &[]);
     let is_reported = |world: &mut World| {
         let node = &mut world.nodes[0];
@@ -437,7 +437,7 @@ fn queue_delivers_a_record_with_300_000_headers() {
 #[test]
 fn largest_batch_reaches_followers_consumers_and_queues_and_its_retry_is_known_after_a_failover() {
     let second = Nanos::from_secs(1);
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(Nanos::from_secs(3));
     let limit = BODY_BYTES_HARD.to_string();
     let places =

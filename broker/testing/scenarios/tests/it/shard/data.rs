@@ -422,7 +422,7 @@ fn deadline_before_the_flush_is_reported_once_as_unknown_outcome() {
 #[test]
 fn batch_that_is_larger_than_a_segment_is_stored_and_survives_a_restart() {
     let mut world = World::with(1, |config| {
-        (config.segment_bytes, config.frame_bytes_max) = (256 << 10, 1 << 20);
+        (config.log.segment_bytes, config.frame_bytes_max) = (256 << 10, 1 << 20);
     });
     let (client, partitions) = world.orders(1);
     let texts = ["a".repeat(300_000), "b".into(), "c".repeat(900_000), "d".repeat(300_000)];

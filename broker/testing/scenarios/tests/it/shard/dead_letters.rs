@@ -20,7 +20,7 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let mut world = World::with(1, |config| config.lanes_per_shard = 2);
+        let mut world = World::with(1, |config| config.log.lanes_per_shard = 2);
         let (client, partitions) = world.orders(2);
         for partition in &partitions {
             world.commit(client, *partition, &batch("job", 1));
@@ -176,7 +176,7 @@ fn missing_dead_letter_topic_of_any_name_is_created_for_all_lanes() {
 
 #[test]
 fn existing_queue_reaches_a_new_partition_that_its_dead_letter_topic_cannot_serve() {
-    let mut world = World::with(1, |config| config.lanes_per_shard = 4);
+    let mut world = World::with(1, |config| config.log.lanes_per_shard = 4);
     let client = world.client(0);
     let first = world.create_topic(client, "orders", 1).places[0].partition;
     // New partitions go round the lanes, so the dead-letter topic gets the lane of the first partition.

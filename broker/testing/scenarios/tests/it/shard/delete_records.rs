@@ -27,7 +27,7 @@ fn deletion_at_the_wrong_shard_is_answered_when_it_is_durable() {
 #[test]
 fn deletion_is_confirmed_by_neither_a_follower_nor_an_isolated_leader() {
     let wait = Nanos::from_secs(3);
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(wait);
     let partition = cluster.create_topic("t", 1, None, wait).places[0].partition;
     let client = cluster.world(0).client(0);

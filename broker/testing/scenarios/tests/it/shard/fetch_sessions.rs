@@ -181,7 +181,7 @@ fn wrong_epoch_is_refused_and_deleted_topic_ends_the_session_at_once() {
 
 #[test]
 fn waiting_session_learns_that_its_leader_has_stepped_down() {
-    let mut cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
     cluster.pass(Nanos::from_secs(3));
     let topic = cluster.create_topic("orders", 3, None, MOMENT);
     let index = topic.places.iter().position(|place| place.lane == LaneId(1)).unwrap() as i32;

@@ -19,8 +19,8 @@ const LANE: LaneId = LaneId(1);
 /// that lane.
 fn begun_with(shards: u16, retention_bytes: Option<u64>) -> (Cluster, PartitionId) {
     let mut cluster = Cluster::with(&[shards; 3], |config| {
-        config.lanes_per_shard = 1;
-        config.segment_bytes = 256 << 10;
+        config.log.lanes_per_shard = 1;
+        config.log.segment_bytes = 256 << 10;
         config.memory_bytes = 8 << 20;
     });
     cluster.pass(Nanos::from_secs(3));

@@ -227,7 +227,7 @@ fn follower_on_another_disk_follows_again_within_a_second() {
 fn largest_cluster_goes_through_a_failure_and_a_balance() {
     let mut cluster = Cluster::with(&[4; BROKERS_MAX], |config| {
         config.rack = format!("rack-{}", config.broker.0 % 3).into();
-        (config.segment_bytes, config.has_small_metadata) = (512 << 10, false);
+        (config.log.segment_bytes, config.has_small_metadata) = (512 << 10, false);
     });
     cluster.timer_slack = Nanos::from_millis(10);
     let mut story = Story::with(cluster, 480);

@@ -14,7 +14,7 @@ use super::world::{Client, World, batch_of, produce};
 const DURABLE: Durability = Durability::QuorumDurable;
 
 fn world() -> (World, Client, PartitionId) {
-    let mut world = World::with(1, |config| config.segment_bytes = 64 << 10);
+    let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
     let (client, partitions) = world.orders(1);
     (world, client, partitions[0])
 }
@@ -134,7 +134,7 @@ fn forwarded_retry_is_acknowledged_with_its_first_offset() {
 
 #[test]
 fn retry_during_recovery_is_refused_and_deduplicated_afterwards() {
-    let mut cluster = Cluster::with(&[1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(Nanos::from_secs(5));
     let client = cluster.world(0).client(0);
     let partition = cluster.world(0).create_topic(client, "orders", 1).places[0].partition;

@@ -23,7 +23,7 @@ const MOMENT: Nanos = Nanos::from_millis(100);
 fn begun(partitions: u32) -> (World, Client) {
     let mut world = World::with(2, |config| {
         config.memory_bytes = BUDGET_BYTES;
-        config.segment_bytes = 8 << 20;
+        config.log.segment_bytes = 8 << 20;
     });
     world.orders(partitions);
     let client = world.connect_kafka(0);
@@ -226,7 +226,7 @@ fn api_versions_of_an_unknown_version_is_answered_in_version_0() {
 #[test]
 fn leader_names_the_follower_in_the_consumers_rack_only_while_it_keeps_up() {
     let mut cluster = Cluster::with(&[1; 3], |config| {
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
         config.rack = format!("rack{}", config.broker).into();
     });
     cluster.pass(Nanos::from_secs(3));

@@ -362,7 +362,7 @@ fn deposed_coordinator_returns_no_offset_and_confirms_no_commit() {
         cluster.world(broker).kafka_take::<R>(client, 7).expect("a response").1
     }
     let run = |is_commit: bool| {
-        let mut cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard = 1);
+        let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
         cluster.pass(SECONDS);
         cluster.create_topic("t", 1, None, MOMENT);
         cluster.call(0, &TopicDescribe { name: GROUPS_TOPIC.into() }, SECONDS);

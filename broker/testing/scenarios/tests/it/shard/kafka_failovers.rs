@@ -29,7 +29,7 @@ const FRANZ_GO: &str = "kgo";
 /// Three brokers with a lane each, the topic "t", and the coordinators of groups.
 fn begun() -> Cluster {
     let mut cluster = Cluster::with(&[1; 3], |config| {
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
         let host = format!("host{}", config.broker).into();
         config.kafka_endpoint =
             Some(KafkaEndpoint { host, port: 9092, layout: NodeLayout::Brokers });

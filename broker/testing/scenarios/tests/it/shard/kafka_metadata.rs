@@ -12,7 +12,7 @@ const SECOND: Nanos = Nanos::from_secs(1);
 /// Starts three brokers with two shards each, and creates the topic "t" with a partition in each lane.
 fn begun() -> Cluster {
     let mut cluster = Cluster::with(&[2; 3], |config| {
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
         let host = format!("host{}", config.broker).into();
         config.kafka_endpoint =
             Some(KafkaEndpoint { host, port: 9092, layout: NodeLayout::Brokers });

@@ -165,7 +165,7 @@ fn call_in<R: Api>(cluster: &mut Cluster, broker: usize, request: &R, wait: Nano
 #[test]
 fn only_the_current_leader_answers_whatever_epoch_the_client_knows() {
     let (wait, moment) = (Nanos::from_secs(3), Nanos::from_millis(100));
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(wait);
     cluster.create_topic("t", 1, None, wait);
     let latest = |epoch| list_request("t", epoch, &[(0, -1)]);

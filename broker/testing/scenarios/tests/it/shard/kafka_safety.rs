@@ -107,7 +107,7 @@ fn batches_behind_a_refused_one_of_a_known_producer_get_a_retriable_error() {
 
 #[test]
 fn forgotten_producer_goes_on_where_a_batch_was_once_refused_and_then_stored_elsewhere() {
-    let mut world = World::with(1, |config| config.segment_bytes = 1 << 20);
+    let mut world = World::with(1, |config| config.log.segment_bytes = 1 << 20);
     world.orders(1);
     let [first, second] = [(); 2].map(|()| world.connect_kafka(0));
     assert_eq!(produce(&mut world, first, &damaged(0)).0, KafkaError::CORRUPT_MESSAGE);
@@ -256,7 +256,7 @@ fn lone_broker_reports_no_leader_epoch_below_those_of_its_batches() {
 #[test]
 fn deposed_leader_does_not_call_a_newer_offset_out_of_range() {
     let run = || {
-        let mut cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard = 1);
+        let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
         cluster.pass(SECONDS);
         let topic = cluster.create_topic("orders", 3, None, MOMENT);
         let index = topic.places.iter().position(|place| place.lane == LaneId(1)).unwrap() as i32;

@@ -97,7 +97,7 @@ fn deleted_topics_stay_deleted_and_partition_ids_are_not_reused_after_a_restart(
 #[test]
 fn topics_survive_the_deletion_of_old_metadata_segments() {
     let mut world = World::with(1, |config| {
-        config.segment_bytes = 64 << 10;
+        config.log.segment_bytes = 64 << 10;
         config.frame_bytes_max = 16 << 10;
     });
     let client = world.client(0);
@@ -112,7 +112,7 @@ fn topics_survive_the_deletion_of_old_metadata_segments() {
 #[test]
 fn metadata_snapshot_larger_than_a_data_segment_is_stored_and_recovered() {
     let mut world = World::with(1, |config| {
-        config.segment_bytes = 64 << 10;
+        config.log.segment_bytes = 64 << 10;
         config.has_small_metadata = false;
     });
     let client = world.client(0);

@@ -23,7 +23,7 @@ use super::world::{Files, World, batch, produce, topic_create};
 const LANE: LaneId = LaneId(1);
 
 fn small(config: &mut ShardConfig) {
-    (config.lanes_per_shard, config.segment_bytes, config.frame_bytes_max) =
+    (config.log.lanes_per_shard, config.log.segment_bytes, config.frame_bytes_max) =
         (1, 64 << 10, 16 << 10);
 }
 

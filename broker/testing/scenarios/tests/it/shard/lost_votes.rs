@@ -56,7 +56,7 @@ fn damage_votes(cluster: &mut Cluster, broker: usize, lane: LaneId, damage: Dama
 #[test]
 fn replica_with_a_lost_vote_is_silent_before_learning_the_current_epoch() {
     for damage in [Damage::LaterVote, Damage::BothVotes, Damage::NoFile] {
-        let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+        let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
         cluster.pass(Nanos::from_secs(3));
         let (controller_leader, leader, lane) = roles(&cluster);
         let broker = 3 - controller_leader - leader;
@@ -84,7 +84,7 @@ fn replica_with_a_lost_vote_is_silent_before_learning_the_current_epoch() {
 
 #[test]
 fn vote_file_that_met_a_full_disk_is_created_when_space_returns() {
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(Nanos::from_secs(3));
     let (controller, leader, lane) = roles(&cluster);
     let broker = 3 - controller - leader;

@@ -38,7 +38,7 @@ fn partitions_by_shard(state: &State, shards: u16) -> Vec<u32> {
 #[test]
 fn ten_thousand_topics_of_two_shards_are_spread_over_eight() {
     let mut world = World::with(2, |config| {
-        config.lanes_per_shard_max = LANES_PER_SHARD_GROWN_DEFAULT;
+        config.log.lanes_per_shard_max = LANES_PER_SHARD_GROWN_DEFAULT.into();
         config.has_small_metadata = false;
     });
     create_topics(&mut world, 10_000);
@@ -52,7 +52,7 @@ fn ten_thousand_topics_of_two_shards_are_spread_over_eight() {
 
 #[test]
 fn all_brokers_get_their_new_lanes_together_and_only_up_to_the_limit() {
-    let cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard_max = 3);
+    let cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard_max = 3);
     let mut story = Story::with(cluster, 6);
     let lanes = |story: &Story| story.cluster.shard(0).view().state().lanes().len();
     story.cluster.create_topic("nearly", 6 * 254, None, Nanos::from_millis(500));
@@ -71,7 +71,7 @@ fn all_brokers_get_their_new_lanes_together_and_only_up_to_the_limit() {
 
 #[test]
 fn open_logs_get_smaller_shares_when_lanes_are_added() {
-    let mut world = World::with(1, |config| config.lanes_per_shard_max = 4);
+    let mut world = World::with(1, |config| config.log.lanes_per_shard_max = 4);
     let read_bytes = |world: &World| {
         let configs = world.nodes[0].shard.log_configs().filter(|config| config.lane.0 > 0);
         configs.map(|config| config.read_bytes_max).collect::<Vec<_>>()

@@ -9,7 +9,7 @@ use corelog_sim::scene::{World, batch_of, produce_with};
 
 fn default_broker() -> World {
     World::with(2, |config| {
-        config.segment_bytes = SEGMENT_BYTES_DEFAULT as u64;
+        config.log.segment_bytes = SEGMENT_BYTES_DEFAULT as u64;
         config.frame_bytes_max = FRAME_BYTES_DEFAULT;
     })
 }

@@ -23,7 +23,7 @@ const SECONDS: Nanos = Nanos::from_secs(3);
 
 /// Starts three brokers, and creates the topic "t". Returns its partition in lane 1, which broker 0 leads.
 fn begun(shards: u16) -> (Cluster, PartitionId) {
-    let mut cluster = Cluster::with(&[shards; 3], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[shards; 3], |config| config.log.lanes_per_shard = 1);
     cluster.pass(SECONDS);
     let topic = cluster.create_topic("t", 3 * u32::from(shards), None, MOMENT);
     let partition =

@@ -14,7 +14,7 @@ use super::world::{Client, World, batch, produce, produce_with};
 fn world(memory_bytes: usize, clients: usize) -> (World, Vec<Client>, PartitionId) {
     let mut world = World::with(1, move |config| {
         config.memory_bytes = memory_bytes;
-        config.segment_bytes = 8 << 20;
+        config.log.segment_bytes = 8 << 20;
     });
     let clients: Vec<Client> = (0..clients).map(|_| world.client(0)).collect();
     let topic = world.create_topic(clients[0], "orders", 1);

@@ -147,7 +147,7 @@ struct Jobs {
 impl Jobs {
     fn new() -> Self {
         let mut world = World::with(1, |config| {
-            (config.lanes_per_shard, config.segment_bytes) = (1, 256 << 10);
+            (config.log.lanes_per_shard, config.log.segment_bytes) = (1, 256 << 10);
             config.frame_bytes_max = 32 << 10;
         });
         let client = world.client(0);

@@ -16,8 +16,8 @@ fn begun(retention_bytes: Option<u64>) -> (Cluster, Vec<PartitionId>) {
 
 pub fn begun_with(retention_bytes: Option<u64>, scrub: u64) -> (Cluster, Vec<PartitionId>) {
     let mut cluster = Cluster::with(&[1; 3], move |config| {
-        config.scrub_bytes_per_second = scrub;
-        config.segment_bytes = 256 << 10;
+        config.log.scrub_bytes_per_second = scrub;
+        config.log.segment_bytes = 256 << 10;
         config.memory_bytes = 8 << 20;
     });
     cluster.pass(Nanos::from_secs(3));
@@ -122,8 +122,8 @@ fn replica_behind_the_leaders_log_start_is_rebuilt_and_can_lead() {
 #[test]
 fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
     let mut cluster = Cluster::with(&[1; 3], |config| {
-        config.lanes_per_shard = 1;
-        config.segment_bytes = 256 << 10;
+        config.log.lanes_per_shard = 1;
+        config.log.segment_bytes = 256 << 10;
     });
     cluster.pass(Nanos::from_secs(3));
     let [expiring, kept] = [("t", Some(100_000)), ("kept", None)].map(|(name, retention_bytes)| {

@@ -26,7 +26,7 @@ fn begun() -> (Cluster, PartitionId) {
 
 fn begun_with(memory_bytes: usize) -> (Cluster, PartitionId) {
     let mut cluster = Cluster::with(&[1, 1, 1], move |config| {
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
         config.memory_bytes = memory_bytes;
     });
     cluster.pass(Nanos::from_secs(3));
@@ -206,7 +206,7 @@ fn lanes_of_a_killed_broker_fail_over_before_the_detection_timeout() {
 /// it has to truncate its tail.
 #[test]
 fn stop_completes_when_a_stopped_log_has_entries_to_truncate() {
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 2);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 2);
     cluster.pass(Nanos::from_secs(3));
     cluster.create_topic("t", 6, None, Nanos::from_secs(1));
     let view = cluster.shard(0).view();

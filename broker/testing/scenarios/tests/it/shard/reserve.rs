@@ -27,9 +27,9 @@ const JOBS_PER_BATCH: u32 = 100;
 const STEP: Nanos = Nanos::from_millis(5);
 
 fn configure(config: &mut ShardConfig) {
-    config.segment_bytes = SEGMENT_BYTES;
+    config.log.segment_bytes = SEGMENT_BYTES;
     config.frame_bytes_max = 64 << 10;
-    config.lanes_per_shard = 1;
+    config.log.lanes_per_shard = 1;
     config.groups.snapshot_bytes = 4 << 10;
 }
 

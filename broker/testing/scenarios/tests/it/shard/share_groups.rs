@@ -44,7 +44,7 @@ impl Scene {
     /// Each partition has three records.
     fn new() -> Self {
         let mut cluster = Cluster::with(&[2; 3], |config| {
-            config.lanes_per_shard = 1;
+            config.log.lanes_per_shard = 1;
             let host = format!("host{}", config.broker).into();
             config.kafka_endpoint =
                 Some(KafkaEndpoint { host, port: 9092, layout: NodeLayout::Brokers });

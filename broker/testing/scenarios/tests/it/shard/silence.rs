@@ -13,7 +13,7 @@ const DURABLE: Durability = Durability::QuorumDurable;
 
 /// A broker with a partition, and a connection with its name.
 fn connected() -> (World, PartitionId, Client, u64) {
-    let mut world = World::with(1, |config| config.segment_bytes = 64 << 10);
+    let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
     let client = world.connect(0);
     world.ask(client, 0, &Hello::new("first"));
     let name = HelloReply::decode(&world.take_one(client).control).unwrap().connection;

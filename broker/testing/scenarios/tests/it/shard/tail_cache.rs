@@ -24,7 +24,7 @@ impl Broker {
     fn with_budget(memory_bytes: usize, lends: bool) -> Self {
         let mut world = World::with(1, move |config| {
             config.memory_bytes = memory_bytes;
-            config.lanes_per_shard = 2;
+            config.log.lanes_per_shard = 2;
             config.lends_idle_memory = lends;
         });
         let client = world.client(0);

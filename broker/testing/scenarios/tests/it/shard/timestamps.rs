@@ -194,7 +194,7 @@ fn search_does_not_skip_a_corrupt_batch() {
 #[test]
 fn search_that_meets_corruption_on_the_leader_alone_is_retried_until_it_is_exact() {
     let wait = Nanos::from_secs(3);
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.scrub_bytes_per_second = 0);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.scrub_bytes_per_second = 0);
     cluster.pass(wait);
     let partition = cluster.create_topic("t", 1, None, wait).places[0].partition;
     let at = leader(&mut cluster, partition);
@@ -218,7 +218,7 @@ fn search_that_meets_corruption_on_the_leader_alone_is_retried_until_it_is_exact
 #[test]
 fn new_leader_finds_records_from_its_time_as_a_follower() {
     let wait = Nanos::from_secs(3);
-    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
     cluster.pass(wait);
     let partition = cluster.create_topic("t", 1, None, wait).places[0].partition;
     let client = cluster.world(0).client(0);

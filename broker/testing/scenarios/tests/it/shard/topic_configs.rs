@@ -148,7 +148,8 @@ fn value_that_an_earlier_release_has_stored_blocks_no_other_change() {
 fn new_topic_gets_the_operators_retention_unless_it_has_its_own_or_none() {
     let month = Some(RETENTION_MS_DEFAULT);
     for (default, after_deletion) in [(Some(5_000), month), (None, None)] {
-        let mut world = World::with(1, move |config| config.default_retention_ms = default);
+        let mut world =
+            World::with(1, move |config| config.log.retention_ms = default.unwrap_or(0));
         let client = world.client(0);
         let (usual, month_text) = (TopicSettings::new(1), RETENTION_MS_DEFAULT.to_string());
         for (name, settings, config, expected) in [

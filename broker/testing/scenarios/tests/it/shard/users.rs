@@ -172,7 +172,7 @@ fn lists_and_explanation_show_a_change_at_once() {
 fn secured_cluster() -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::with(&[2; 3], |config| {
         config.security = Some(security());
-        config.lanes_per_shard = 1;
+        config.log.lanes_per_shard = 1;
     });
     cluster.pass(SECONDS);
     let leader = cluster.metadata_leader().expect("a leader");

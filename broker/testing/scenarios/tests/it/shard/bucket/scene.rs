@@ -187,7 +187,7 @@ impl Scene {
 
     pub fn restore(&self, bucket: &SimBucket, request: &Request) -> Result<Self, RestoreError> {
         let (cluster, _) = restore(bucket, request, |config| {
-            (config.segment_bytes, config.frame_bytes_max) = (256 << 10, 64 << 10);
+            (config.log.segment_bytes, config.frame_bytes_max) = (256 << 10, 64 << 10);
         })?;
         let mut restored = Self { cluster, partitions: self.partitions };
         restored.pass(Nanos::from_secs(2));

@@ -24,7 +24,7 @@ enum Brokers {
 
 fn configure(config: &mut ShardConfig) {
     config.security = Some(security());
-    config.lanes_per_shard = 1;
+    config.log.lanes_per_shard = 1;
     config.rack = format!("rack{}", config.broker).into();
     config.kafka_endpoint =
         Some(KafkaEndpoint { host: "kafka".into(), port: 9092, layout: NodeLayout::Brokers });

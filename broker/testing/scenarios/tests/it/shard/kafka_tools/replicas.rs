@@ -123,7 +123,7 @@ fn ranking_of_lanes_for_many_assignments_is_counted_and_spread_over_steps() {
     let work_with = |lane_count| {
         let mut brokers = Brokers::Lone(Box::new(World::with(1, move |config| {
             configure(config);
-            config.lanes_per_shard = lane_count;
+            config.log.lanes_per_shard = lane_count;
         })));
         assert_eq!(brokers.create(assigned("t", &[&[1]])), OK);
         let total = |brokers: &mut Brokers| brokers.world().nodes[0].shard.work().total();

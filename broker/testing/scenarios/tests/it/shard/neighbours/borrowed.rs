@@ -33,7 +33,7 @@ const MOMENT: Nanos = Nanos::from_millis(100);
 fn small_world(shards: u16) -> World {
     World::with(shards, |config| {
         config.memory_bytes = BUDGET_BYTES;
-        config.segment_bytes = 8 << 20;
+        config.log.segment_bytes = 8 << 20;
         config.frame_bytes_max = 1 << 20;
     })
 }
@@ -409,7 +409,7 @@ fn queued_changes_and_deletions_leave_places_to_another_application() {
 
 #[test]
 fn requests_that_wait_for_a_confirmation_leave_places_to_another_application() {
-    let mut cluster = Cluster::with(&[1; 3], |config| config.lanes_per_shard = 1);
+    let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
     cluster.pass(Nanos::from_secs(3));
     let places = cluster.create_topic("orders", 3, None, MOMENT).places;
     let partition = places.iter().find(|place| place.lane == LaneId(1)).unwrap().partition;

@@ -29,7 +29,7 @@ struct Scene {
 
 impl Scene {
     fn new(shards: u16) -> Self {
-        let mut world = World::with(shards, |config| config.lanes_per_shard = 1);
+        let mut world = World::with(shards, |config| config.log.lanes_per_shard = 1);
         let client = world.client(0);
         let mut scene =
             Self { world, client, reporter: Reporter::default(), evaluator: Evaluator::default() };

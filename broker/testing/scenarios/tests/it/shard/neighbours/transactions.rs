@@ -40,8 +40,8 @@ impl Users {
     fn with(config: impl Fn(&mut ShardConfig) + 'static) -> Self {
         let mut world = World::with(1, move |shard| {
             shard.security = Some(security());
-            shard.lanes_per_shard = 1;
-            shard.segment_bytes = SEGMENT_BYTES;
+            shard.log.lanes_per_shard = 1;
+            shard.log.segment_bytes = SEGMENT_BYTES;
             config(shard);
         });
         if !world.nodes[0].shard.view().has_transactions() {
@@ -318,7 +318,7 @@ fn flood_of_producers_evicts_only_its_own() {
 #[test]
 fn next_leader_keeps_the_producers_of_an_application_beside_a_flood() {
     let mut scene =
-        Scene::with(TopicSettings::unlimited(3), |config| config.segment_bytes = SEGMENT_BYTES);
+        Scene::with(TopicSettings::unlimited(3), |config| config.log.segment_bytes = SEGMENT_BYTES);
     let partition = scene.partitions[1];
     let send = |scene: &mut Scene, client_id: &str, id: u64| {
         let broker = scene.leader(partition);

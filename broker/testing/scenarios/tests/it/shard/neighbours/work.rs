@@ -333,7 +333,7 @@ fn lookup_by_time_opens_a_costly_batch_on_the_helper_thread() {
 
 #[test]
 fn compaction_opens_a_costly_batch_only_on_the_helper_thread() {
-    let mut world = World::with(1, |config| config.lanes_per_shard = 1);
+    let mut world = World::with(1, |config| config.log.lanes_per_shard = 1);
     let (_, orders) = world.orders(1);
     let [client, shop] = ["loader", "shop"].map(|application| native(&mut world, 0, application));
     let configs = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "2000")];
@@ -530,7 +530,7 @@ fn checker_of_short_steps_catches_its_planted_bug() {
 fn bulk_producer_puts_half_a_megabyte_in_front_of_a_quiet_one_and_never_waits_alone() {
     // The two may even be one application, unless their batches are forwarded.
     for (shard, application) in [(0, "shop"), (1, "loader")] {
-        let mut world = World::with(2, |config| config.segment_bytes = 16 << 20);
+        let mut world = World::with(2, |config| config.log.segment_bytes = 16 << 20);
         let partition = world.orders(1).1[0];
         let loader = native(&mut world, shard, application);
         let shop = native(&mut world, shard, "shop");

@@ -31,7 +31,7 @@ impl SecuredCluster {
     fn new() -> Self {
         let mut cluster = Cluster::with(&[2; 3], |config| {
             config.security = Some(security());
-            config.lanes_per_shard = 1;
+            config.log.lanes_per_shard = 1;
         });
         cluster.pass(Nanos::from_secs(3));
         let places = ["orders", "secret"].map(|name| {

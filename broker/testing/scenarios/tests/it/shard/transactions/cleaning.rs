@@ -268,7 +268,7 @@ fn replica_that_is_rebuilt_within_an_open_transaction_hides_its_remaining_record
 fn broker_without_replicas_purges_storms_of_aborts_while_a_queue_takes_the_committed_jobs() {
     for topic in [TopicSettings::unlimited(3), TopicSettings::queue(3)] {
         let mut scene = Scene::with_shards(&[1], topic, |config| {
-            (config.lanes_per_shard, config.transactions.lane_items_max) = (3, LANE_ITEMS_MAX);
+            (config.log.lanes_per_shard, config.transactions.lane_items_max) = (3, LANE_ITEMS_MAX);
         });
         let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
         scene.create_queue(partition);

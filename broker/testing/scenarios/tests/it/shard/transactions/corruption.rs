@@ -81,7 +81,7 @@ fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
 }
 
 fn lone_broker() -> Scene {
-    Scene::with_shards(&[1], TopicSettings::unlimited(3), |config| config.lanes_per_shard = 3)
+    Scene::with_shards(&[1], TopicSettings::unlimited(3), |config| config.log.lanes_per_shard = 3)
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Scene {
         config: impl Fn(&mut ShardConfig) + 'static,
     ) -> Self {
         let mut cluster = Cluster::with(shards, move |shard| {
-            (shard.lanes_per_shard, shard.segment_bytes) = (1, 256 << 10);
+            (shard.log.lanes_per_shard, shard.log.segment_bytes) = (1, 256 << 10);
             shard.frame_bytes_max = 64 << 10;
             config(shard);
         });

@@ -1,0 +1,68 @@
+//! [`LogSettings`]: the table `[log]` of a broker's configuration, with its defaults.
+//!
+//! The driver checks the ranges, and passes the table to each shard unchanged. A shard derives the
+//! [`LogConfig`](crate::LogConfig) of each lane from it.
+
+use corelog_base::limits::{
+    COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_GROWN_DEFAULT,
+    SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
+};
+use corelog_protocol::message::RETENTION_MS_DEFAULT;
+use serde::{Deserialize, Serialize};
+
+/// Settings of the log on disk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogSettings {
+    /// Retention of a new topic whose creator names none. 0: unlimited.
+    pub retention_ms: u64,
+    /// Size of a segment file. The first segments of a lane are smaller.
+    pub segment_bytes: u64,
+    /// Rate at which each shard verifies the checksums of its older segments. 0: never.
+    pub scrub_bytes_per_second: u64,
+    /// Lanes led per shard at the first start of a data directory.
+    pub lanes_per_shard: u32,
+    /// Lanes are added for many partitions until a shard leads so many.
+    pub lanes_per_shard_max: u32,
+    /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
+    pub commits_in_flight: u32,
+    /// How a commit becomes durable.
+    pub flush: FlushMethod,
+}
+
+/// How a commit becomes durable. Both methods give the same guarantee.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FlushMethod {
+    /// A write, then `fdatasync`.
+    Fdatasync,
+    /// Files are opened with `O_DSYNC`, so a write is durable when it completes.
+    Dsync,
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self {
+            retention_ms: RETENTION_MS_DEFAULT,
+            segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
+            scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
+            lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
+            lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
+            commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
+            flush: FlushMethod::Fdatasync,
+        }
+    }
+}
+
+impl LogSettings {
+    /// The defaults without the scrub and without added lanes, so that a test sees only the work that it causes.
+    #[doc(hidden)]
+    pub fn for_tests() -> Self {
+        Self { scrub_bytes_per_second: 0, lanes_per_shard_max: 0, ..Self::default() }
+    }
+
+    /// Retention of a new topic whose creator names none. `None`: unlimited.
+    pub fn default_retention_ms(&self) -> Option<u64> {
+        (self.retention_ms > 0).then_some(self.retention_ms)
+    }
+}
