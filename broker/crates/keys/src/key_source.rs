@@ -3,13 +3,14 @@
 //! A verification never fetches. A token with an unknown key only asks for a fetch, which another thread makes. So an
 //! attacker can cause at most one request a minute to the identity provider, and cannot delay another login.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_protocol::secret::ExposeSecret;
 use rustls::pki_types::CertificateDer;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use rustls::{ClientConfig, RootCertStore};
 
 use crate::certificate::pem_sections;
 use crate::tls::PROVIDER;
@@ -23,7 +24,7 @@ const ASKED_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a fetch that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
-const KEY_SET_BYTES_MAX: u64 = 1 << 20;
+const KEY_SET_BYTES_MAX: usize = 1 << 20;
 
 /// Where Linux distributions keep the public authorities.
 const SYSTEM_AUTHORITIES: [&str; 3] = [
@@ -50,8 +51,14 @@ pub enum KeySetLocation {
         url: String,
         /// The authorities that verify the server. `None`: those of the operating system.
         authorities: Option<PathBuf>,
+        download: Download,
     },
 }
+
+/// Gets the body at an address, and must follow no redirect. The driver supplies this function, so that the command
+/// line uses this crate without an HTTP client.
+pub type Download =
+    fn(url: &str, tls: ClientConfig, time_max: Duration, bytes_max: usize) -> io::Result<Vec<u8>>;
 
 pub(crate) struct KeySource {
     settings: TokenSettings,
@@ -132,7 +139,9 @@ impl KeySource {
 
     /// Fetches the keys if the interval has passed, or a token has asked for it. A failed fetch keeps the former keys.
     pub(crate) fn fetch_if_due(&self, now: Instant) {
-        let KeySetLocation::Https { url, authorities } = &self.settings.keys else { return };
+        let KeySetLocation::Https { url, authorities, download } = &self.settings.keys else {
+            return;
+        };
         let state = lock(&self.state);
         let pause = if state.problem.is_some() { RETRY_INTERVAL } else { FETCH_INTERVAL };
         let is_asked = state.is_fetch_asked;
@@ -140,7 +149,7 @@ impl KeySource {
             return;
         }
         drop(state);
-        let fetched = fetch(url, authorities.as_deref());
+        let fetched = fetch(url, authorities.as_deref(), *download);
         let mut state = lock(&self.state);
         state.fetched_at = Some(now);
         if is_asked {
@@ -172,7 +181,7 @@ fn parse_file(contents: &[Content]) -> Result<Arc<KeySet>, KeyError> {
     })
 }
 
-fn read_authorities(path: Option<&Path>) -> Result<RootCerts, KeyError> {
+fn read_authorities(path: Option<&Path>) -> Result<RootCertStore, KeyError> {
     let of_system = || SYSTEM_AUTHORITIES.map(Path::new).into_iter().find(|path| path.exists());
     let path = path.or_else(of_system).ok_or_else(|| {
         let problem = "does not exist: install the package ca-certificates, or set `oauth.keys_ca`";
@@ -180,29 +189,18 @@ fn read_authorities(path: Option<&Path>) -> Result<RootCerts, KeyError> {
     })?;
     let certificates: Vec<CertificateDer<'_>> =
         pem_sections(path, files::read(path)?.expose_secret(), "certificate")?;
-    let certificates = certificates.iter().map(|der| Certificate::from_der(der).to_owned());
-    Ok(RootCerts::Specific(Arc::new(certificates.collect())))
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates);
+    Ok(roots)
 }
 
-fn fetch(url: &str, authorities: Option<&Path>) -> Result<KeySet, KeyError> {
+fn fetch(url: &str, authorities: Option<&Path>, download: Download) -> Result<KeySet, KeyError> {
     let failed = |reason: String| KeyError::Fetch { url: url.to_owned(), reason };
-    let tls = TlsConfig::builder()
-        .root_certs(read_authorities(authorities)?)
-        .unversioned_rustls_crypto_provider(Arc::clone(&PROVIDER))
-        .build();
-    let config = ureq::Agent::config_builder()
-        .tls_config(tls)
-        .https_only(true)
-        // Keys come from the configured address only.
-        .max_redirects(0)
-        .timeout_global(Some(FETCH_TIME_MAX))
-        .build();
-    let mut response =
-        config.new_agent().get(url).call().map_err(|error| failed(error.to_string()))?;
-    if response.status() != 200 {
-        return Err(failed(format!("status {}", response.status())));
-    }
-    let body = response.body_mut().with_config().limit(KEY_SET_BYTES_MAX).read_to_vec();
-    KeySet::parse(&body.map_err(|error| failed(error.to_string()))?)
-        .map_err(|reason| failed(reason.into()))
+    let tls = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(read_authorities(authorities)?)
+        .with_no_client_auth();
+    let body = download(url, tls, FETCH_TIME_MAX, KEY_SET_BYTES_MAX)
+        .map_err(|error| failed(error.to_string()))?;
+    KeySet::parse(&body).map_err(|reason| failed(reason.into()))
 }

@@ -35,7 +35,7 @@ pub use cluster_key::{AdminVerifiers, ClusterKey, Identity, RotationStep};
 pub use corelog_base::io::connection::KeyHolder;
 pub use error::KeyError;
 pub use files::replace_file;
-pub use key_source::{KeySetLocation, TokenSettings};
+pub use key_source::{Download, KeySetLocation, TokenSettings};
 pub use keyring::{ClientAuthority, Keyring, KeyringSettings, OwnCertificate, TrustVersions};
 pub use tls::{ALPN_CLIENT, ALPN_KEY, Port};
 pub use token::{KeySet, TokenError, VerifiedToken};

@@ -215,7 +215,11 @@ impl TlsSettings {
 impl OauthSettings {
     pub(crate) fn tokens(&self) -> Option<TokenSettings> {
         let keys = if self.keys.starts_with(HTTPS) {
-            KeySetLocation::Https { url: self.keys.clone(), authorities: given(&self.keys_ca) }
+            KeySetLocation::Https {
+                url: self.keys.clone(),
+                authorities: given(&self.keys_ca),
+                download: corelog_bucket::download,
+            }
         } else {
             KeySetLocation::File(given(Path::new(&self.keys))?)
         };

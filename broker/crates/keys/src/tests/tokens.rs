@@ -10,6 +10,7 @@ use aws_lc_rs::rsa::{self, KeySize};
 use aws_lc_rs::signature::{self, Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use corelog_bucket::download;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 
@@ -221,7 +222,7 @@ fn unknown_key_fetches_once_a_minute_and_a_failed_fetch_keeps_the_keys() {
     let (provider, url) = Provider::start(&authority.server(&["127.0.0.1"]), old.key_set());
     let mut host = Host::new(&new_key(), 1);
     let authorities = Some(host.write("provider.pem", &authority.pem()));
-    let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities });
+    let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities, download });
     let requests_after = |seconds| {
         keyring.fetch_token_keys(Instant::now() + Duration::from_secs(seconds));
         provider.requests.load(Ordering::SeqCst)
@@ -244,13 +245,24 @@ fn unknown_key_fetches_once_a_minute_and_a_failed_fetch_keeps_the_keys() {
 }
 
 #[test]
+fn key_set_above_a_megabyte_is_not_used() {
+    let padded = [TestIssuer::generate("a").key_set(), " ".repeat(1 << 20)].concat();
+    let authority = TestAuthority::generate();
+    let (_, url) = Provider::start(&authority.server(&["127.0.0.1"]), padded);
+    let mut host = Host::new(&new_key(), 1);
+    let authorities = Some(host.write("provider.pem", &authority.pem()));
+    let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities, download });
+    assert!(keyring.problems()[0].contains("more than 1048576 bytes"), "{:?}", keyring.problems());
+}
+
+#[test]
 fn keys_from_a_server_of_another_authority_are_not_used() {
     let issuer = TestIssuer::generate("a");
     let (provider, url) =
         Provider::start(&TestAuthority::generate().server(&["127.0.0.1"]), issuer.key_set());
     let mut host = Host::new(&new_key(), 1);
     let authorities = Some(host.write("provider.pem", &TestAuthority::generate().pem()));
-    let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities });
+    let keyring = open_with_keys(&mut host, KeySetLocation::Https { url, authorities, download });
     assert_eq!(login(&keyring, &issuer), Err(TokenError::KeyPending));
     assert_eq!(provider.requests.load(Ordering::SeqCst), 0);
 }
