@@ -333,7 +333,7 @@ pub fn commit(
 
 /// A new member id. Kafka demands that of a share group in the form of a UUID: 22 letters of Base64.
 pub fn new_member_id() -> String {
-    format!("{:021}A", crate::seed_from_clock())
+    format!("{:021}A", crate::unix_nanos())
 }
 
 /// The first heartbeat of a member, still without a subscription.

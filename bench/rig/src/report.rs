@@ -39,17 +39,19 @@ impl fmt::Display for Table {
     }
 }
 
-/// Figures that a command must keep within bounds.
+/// Figures that must stay within bounds on any host: counts and memory, but no rates or times.
 pub struct Bounds {
     table: Table,
     are_all_met: bool,
 }
 
-impl Bounds {
-    pub fn new() -> Self {
+impl Default for Bounds {
+    fn default() -> Self {
         Self { table: Table::new("| figure | bound | met"), are_all_met: true }
     }
+}
 
+impl Bounds {
     pub fn at_most<T: PartialOrd>(&mut self, name: &str, figure: T, max: T, show: fn(T) -> String) {
         self.add(name, figure <= max, show(figure), format!("<= {}", show(max)));
     }
@@ -67,6 +69,12 @@ impl Bounds {
     pub fn report(&self) -> bool {
         print!("{}", self.table);
         self.are_all_met
+    }
+
+    /// Prints all figures, and fails unless every bound is met.
+    pub fn require(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(self.report(), "a bound is not met: see the table above");
+        Ok(())
     }
 }
 

@@ -12,8 +12,8 @@ use crate::brokers::Brokers;
 use crate::floor::Options;
 use crate::latency::{median, show};
 use crate::load::admin::Admin;
-use crate::load::{self, Outcome, Shape, Target};
-use crate::os;
+use crate::load::{Outcome, Shape, Target};
+use crate::{load, os};
 
 /// Name of every subject's topic.
 pub const TOPIC: &str = "load";

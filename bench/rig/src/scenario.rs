@@ -1,13 +1,7 @@
 //! A load test as a TOML file. `bench/README.md` explains every key; an unknown key is an error.
 
-mod options;
-mod read;
-pub mod shipped;
-
 use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
-pub use options::LoadOptions;
-pub use read::read;
 use serde::{Deserialize, Serialize};
 
 use crate::history::content::HEAD_BYTES;

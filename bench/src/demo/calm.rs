@@ -9,15 +9,16 @@ use std::time::Duration;
 use anyhow::Result;
 use corelog::Profile;
 use corelog_broker::IoBackend;
+use corelog_rig::brokers::{Brokers, Program, base_config, io};
+use corelog_rig::conditions::Watch;
+use corelog_rig::floor::{Mode, Options, disk};
+use corelog_rig::latency::median;
+use corelog_rig::load::{Outcome, Shape, Span, Target};
+use corelog_rig::rounds::{Subject, TOPIC};
+use corelog_rig::{floor, load};
 
 use super::BROKERS;
 use super::screen::Screen;
-use crate::brokers::{Brokers, Program, base_config, io};
-use crate::conditions::Watch;
-use crate::floor::{self, Mode, Options, disk};
-use crate::latency::median;
-use crate::load::{self, Outcome, Shape, Span, Target};
-use crate::rounds::{Subject, TOPIC};
 
 /// 4 MiB in flight: enough to keep a lane's writes going while earlier ones are flushed.
 const BATCHES: Shape = Shape {

@@ -7,15 +7,15 @@ use anyhow::{Context, Result, ensure};
 use corelog::{LaneId, PartitionPlace};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::faults::{Fault, Injector, longest_outage, wait_for_service};
+use corelog_rig::history::Partition;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::counter;
+use corelog_rig::run::Run;
 
 use super::screen::Screen;
-use crate::brokers::Brokers;
-use crate::faults::{longest_outage, wait_for_service};
-use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::Run;
-use crate::history::Partition;
-use crate::report::thousands;
-use crate::rounds::counter;
 
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
@@ -38,12 +38,14 @@ pub fn inflict(
     screen: &Screen,
     load: Duration,
 ) -> Result<u64> {
-    FaultSequence { run, brokers, driver, screen, forwarded: 0 }.carry_out(load)
+    let injector = Injector::new(0);
+    FaultSequence { run, brokers, injector, driver, screen, forwarded: 0 }.carry_out(load)
 }
 
 struct FaultSequence<'a> {
     run: &'a Run<'a>,
     brokers: &'a mut Brokers,
+    injector: Injector,
     driver: &'a Corelog,
     screen: &'a Screen,
     /// Requests that reached the wrong core so far.
@@ -61,7 +63,7 @@ impl FaultSequence<'_> {
 
         self.screen.show(&format!("broker {busiest} starts again"));
         let begin = Instant::now();
-        self.brokers.start(self.index_of(busiest))?;
+        self.injector.end_all(self.brokers)?;
         self.wait_until_caught_up(busiest, before)?;
         self.say(
             &format!("broker {busiest} starts again"),
@@ -82,9 +84,11 @@ impl FaultSequence<'_> {
         let all = self.acknowledging()?.into_iter().map(|(partition, _)| partition);
         let all = all.collect::<Vec<_>>();
         let members = self.brokers.members();
-        members.into_iter().try_for_each(|at| self.brokers.kill(at))?;
+        members
+            .into_iter()
+            .try_for_each(|at| self.injector.begin(self.brokers, Fault::Kill, at))?;
         let begin = Instant::now();
-        self.brokers.start_all()?;
+        self.injector.end_all(self.brokers)?;
         self.wait_for_service(&all)?;
         self.say("all brokers, and a restart", "all partitions are back after", begin.elapsed());
         self.wait("three brokers again", load / 8);
@@ -122,7 +126,8 @@ impl FaultSequence<'_> {
         let led = self.acknowledging()?.into_iter().filter(|(_, place)| place.broker == broker);
         let led: Vec<_> = led.map(|(partition, _)| partition).collect();
         let from = self.run.now();
-        self.brokers.kill(self.index_of(broker))?;
+        let at = self.index_of(broker);
+        self.injector.begin(self.brokers, Fault::Kill, at)?;
         self.wait_for_service(&led)?;
         let until = self.run.now();
         let results = self.run.results();

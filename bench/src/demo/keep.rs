@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corelog_broker::config::Listen;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::network::Network;
+use corelog_rig::interrupt::Interrupt;
 
 use super::screen::LOOK_INTERVAL;
 use super::shop;
-use crate::brokers::Brokers;
-use crate::brokers::network::Network;
-use crate::interrupt::Interrupt;
 
 /// How long the restarted brokers may take to serve a request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);

@@ -19,18 +19,17 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use corelog_protocol::Durability;
+use corelog_rig::brokers::{Brokers, Program, all_cores, base_config};
+use corelog_rig::conditions;
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::faults::examine;
+use corelog_rig::history::{History, Stream};
+use corelog_rig::interrupt::Interrupt;
+use corelog_rig::report::thousands;
+use corelog_rig::run::{Prepared, Progress};
+use corelog_rig::scenario::{Messages, Scenario, Topics};
+use corelog_rig::schedule::Plan;
 use screen::Screen;
-
-use crate::brokers::{Brokers, Program, all_cores, base_config};
-use crate::conditions;
-use crate::faults::examine;
-use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Progress};
-use crate::harness::scenario::{Messages, Scenario, Topics};
-use crate::history::{History, Stream};
-use crate::interrupt::Interrupt;
-use crate::report::thousands;
-use crate::schedule::Plan;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -58,7 +57,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let interrupt = Interrupt::catch()?;
     let screen = Screen::open(folder, TIME_MAX, &interrupt);
     screen.say(&format!("Corelog demo on {}", conditions::machine()));
-    if let corelog_broker::ChosenIo::Fallback(_) = crate::brokers::io::choose()? {
+    if let corelog_broker::ChosenIo::Fallback(_) = corelog_rig::brokers::io::choose()? {
         screen.say("io_uring is not available. `corelog-tune inspect` says how to get it.");
     }
 
@@ -112,8 +111,8 @@ fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Res
         failures.push(format!("{forwarded} requests reached the wrong core."));
     }
     screen.end_progress();
-    if !crate::faults::is_proved(&result, &failures) {
-        return Ok(crate::faults::report(&result, &failures));
+    if !corelog_rig::faults::is_proved(&result, &failures) {
+        return Ok(corelog_rig::faults::report(&result, &failures));
     }
     screen.say(&text::proof(&result));
     Ok(true)

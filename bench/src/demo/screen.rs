@@ -6,9 +6,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use std::{fs, process, thread};
 
+use corelog_rig::interrupt::{EXIT_INTERRUPTED, Interrupt};
 use indicatif::{ProgressBar, ProgressStyle};
-
-use crate::interrupt::{EXIT_INTERRUPTED, Interrupt};
 
 /// How often a waiting thread looks for an interrupt.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);

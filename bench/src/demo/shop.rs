@@ -19,10 +19,10 @@ use corelog::group::{Commits, GroupConfig};
 use corelog::queue::QueueConfig;
 use corelog::{Admin, Client, Header, Producer, Record, TopicSettings};
 use corelog_protocol::random::Random;
+use corelog_rig::interrupt::Interrupt;
 use serde_json::{Value, json};
 
 use super::screen::LOOK_INTERVAL;
-use crate::interrupt::Interrupt;
 
 pub const ORDERS: &str = "orders";
 const PAGE_VIEWS: &str = "page-views";
@@ -114,7 +114,7 @@ fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 /// 10 to 50 page views per second. Every fifth one leads to an order.
 fn visit(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let (producer, begin) = (client.producer(), Instant::now());
-    let mut random = Random::new(crate::seed_from_clock());
+    let mut random = Random::new(corelog_rig::unix_nanos());
     let mut stock = [0; PRODUCTS.len()];
     let mut orders = 0;
     while !interrupt.is_raised() {
@@ -171,7 +171,7 @@ fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let commits = Commits::Every(Duration::from_secs(1));
     let mut member =
         client.join(GroupConfig { commits, ..GroupConfig::new("billing", [ORDERS]) })?;
-    let (producer, mut random) = (client.producer(), Random::new(crate::seed_from_clock()));
+    let (producer, mut random) = (client.producer(), Random::new(corelog_rig::unix_nanos()));
     while !interrupt.is_raised() {
         let Some(record) = member.recv_blocking(LOOK_INTERVAL)? else { continue };
         let order: Value =

@@ -1,11 +1,11 @@
 //! The demo's two tables. No line is longer than 80 columns.
 
 use corelog_protocol::Durability;
+use corelog_rig::history::CheckResult;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::time;
 
 use super::calm::Figures;
-use crate::history::CheckResult;
-use crate::report::thousands;
-use crate::rounds::time;
 
 /// Above this, the figures say more about the hypervisor than about the broker.
 const STEAL_PERCENT_MAX: f64 = 3.0;

@@ -6,18 +6,20 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use corelog_broker::IoBackend;
+use corelog_rig::conditions::Watch;
+use corelog_rig::latency::{median, show};
+use corelog_rig::report::{Table, thousands};
+use corelog_rig::run::{Measured, Progress};
+use corelog_rig::scenario::Scenario;
+use corelog_rig::unix_seconds;
 use serde::Serialize;
 
 use super::host::Host;
 use super::outcome::is_disturbed;
 use super::ratio::Ratio;
-use super::run::{Measured, Progress};
-use super::scenario::{self, Scenario, shipped};
+use super::scenario::shipped;
 use super::target::{Kind, Session, Target};
-use super::{folder, page, results_folder, stem, unix_seconds};
-use crate::conditions::Watch;
-use crate::latency::{median, show};
-use crate::report::{Table, thousands};
+use super::{folder, page, results_folder, scenario, stem};
 
 #[derive(Args, Debug)]
 pub struct Arguments {

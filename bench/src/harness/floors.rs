@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use corelog_broker::IoBackend;
 use corelog_protocol::checksum::crc32c;
+use corelog_rig::floor::{Mode, Options};
+use corelog_rig::latency::{Latencies, Quantiles};
+use corelog_rig::load::{Pace, Shape};
+use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::Plan;
+use corelog_rig::{floor, os};
 use serde::{Deserialize, Serialize};
 
-use super::scenario::Scenario;
 use super::target::Session;
-use crate::floor::{self, Mode, Options};
-use crate::latency::{Latencies, Quantiles};
-use crate::load::{Pace, Shape};
-use crate::os;
-use crate::schedule::Plan;
 
 /// The bare loop writes all its requests before it reads an answer. If the answers filled the socket's buffers, both of
 /// its ends would wait for ever.

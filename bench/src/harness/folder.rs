@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
+use corelog_rig::results::Series;
+use corelog_rig::schedule::Plan;
 use serde::Serialize;
 
 use super::outcome::Outcome;
-use super::results::Series;
 use super::{hlog, page};
-use crate::schedule::Plan;
 
 const TRACE: &str = "trace.txt";
 

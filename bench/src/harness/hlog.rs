@@ -6,11 +6,10 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
+use corelog_rig::results::{Interval, Series};
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
-
-use super::results::{Interval, Series};
 
 /// Writes `NAME.hlog`. `began`: seconds since 1970.
 pub fn write(

@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use corelog_rig::os;
 use corelog_tuning::DirectoryFacts;
 use serde::{Deserialize, Serialize};
-
-use crate::os;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Host {

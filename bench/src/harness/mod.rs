@@ -1,28 +1,22 @@
 //! The load test harness: runs scenarios against a broker and reports their figures. `bench/README.md` explains
 //! its use.
 //!
-//! Four rules keep its figures honest. A [schedule](crate::schedule) never waits for answers, so a slow broker gets no
-//! less load. [`results`] count response time from the intended send time, and keep service time apart. [`mod@run`]
+//! Four rules keep its figures honest. A [schedule](corelog_rig::schedule) never waits for answers, so a slow broker gets no
+//! less load. The rig's `results` count response time from the intended send time, and keep service time apart. Its `run`
 //! verifies every message. [`floors`] measures the machine in the same run, and [`outcome`] reports first how much
 //! the machine disturbed the run.
 
 mod beside_kafka;
-mod clock;
 mod compare;
-pub mod drivers;
+mod drivers;
 mod floors;
 mod folder;
 mod hlog;
 mod host;
-mod jitter;
-mod mailbox;
-pub mod null;
 mod outcome;
 mod page;
 mod ratio;
-pub mod results;
-pub mod run;
-pub mod scenario;
+mod scenario;
 mod sweep;
 mod target;
 mod text;
@@ -30,19 +24,18 @@ mod trial;
 mod verify;
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, StopSignal};
+use corelog_rig::brokers;
+use corelog_rig::run::Progress;
+use corelog_rig::scenario::{Fault, FaultKind, Scenario};
+use corelog_rig::schedule::Plan;
 use outcome::Outcome;
-use run::Progress;
-use scenario::{Fault, FaultKind, LoadOptions, Scenario, shipped};
+use scenario::{LoadOptions, shipped};
 use target::{Session, Target};
-
-use crate::brokers;
-use crate::schedule::Plan;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -199,12 +192,8 @@ fn run_once(
     Ok(outcome)
 }
 
-fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs())
-}
-
 fn serve(config: &Path) -> Result<()> {
-    let config = Config::load(&std::fs::read_to_string(config)?, crate::brokers::io::variable())?;
+    let config = Config::load(&std::fs::read_to_string(config)?, brokers::io::variable())?;
     let (broker, signal) = StopSignal::block().during(|| Broker::start(config));
     let broker = broker?;
     println!("the broker listens on {}.", broker.address());

@@ -5,19 +5,20 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use corelog_protocol::checksum;
+use corelog_rig::drivers::About;
+use corelog_rig::latency::{Latencies, Quantiles, show};
+use corelog_rig::report::{thousands, with_two_digits};
+use corelog_rig::results::ShardStages;
+use corelog_rig::run::{CatchUp, Machine, Measured, Resources};
+use corelog_rig::scenario::{Fault, Scenario};
+use corelog_rig::schedule::Plan;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use super::drivers::About;
-use super::floors::{self, Floor};
+use super::floors;
+use super::floors::Floor;
 use super::host::Host;
-use super::results::ShardStages;
-use super::run::{CatchUp, Measured, Resources};
-use super::scenario::{Fault, Scenario};
 use super::target::{Origin, Session};
-use crate::latency::{Latencies, Quantiles, show};
-use crate::report::{thousands, with_two_digits};
-use crate::schedule::Plan;
 
 /// Version of the file. Other versions are refused.
 const FORMAT: u32 = 1;
@@ -54,18 +55,6 @@ pub struct Outcome {
     pub resources: Vec<Resources>,
     pub floor: Option<Floor>,
     pub ratios: Vec<Ratio>,
-}
-
-/// The machine during the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Machine {
-    pub steal_percent: f64,
-    pub busy_percent: f64,
-    /// Processor time of other programs. Unknown for brokers that the bench did not start.
-    pub others_percent: Option<f64>,
-    pub load: f64,
-    pub jitter_p99_ns: u64,
-    pub jitter_max_ns: u64,
 }
 
 /// Result of the verification.
@@ -494,8 +483,9 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_rig::scenario::FaultKind;
+
     use super::*;
-    use crate::harness::scenario::FaultKind;
     use crate::harness::{page, text};
 
     /// A run of 12 s at a fixed rate, as if it had three brokers and a kill.

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
+use corelog_rig::latency::show;
+use corelog_rig::report::{Table, thousands};
+use corelog_rig::run::{Machine, Measured, Progress};
+use corelog_rig::scenario::{Bounds, Scenario};
+use corelog_rig::schedule::Plan;
 use serde::{Deserialize, Serialize};
 
-use super::outcome::{Machine, Outcome};
-use super::run::{Measured, Progress};
-use super::scenario::{self, Bounds, Scenario};
+use super::outcome::Outcome;
 use super::target::{Session, Target};
-use super::{floors, folder, page, results_folder, stem};
-use crate::latency::show;
-use crate::report::{Table, thousands};
-use crate::schedule::Plan;
+use super::{floors, folder, page, results_folder, scenario, stem};
 
 /// A bound of response times, such as `p99 < 2ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

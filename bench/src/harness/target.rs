@@ -9,16 +9,18 @@ use corelog::Profile;
 use corelog_broker::IoBackend;
 use corelog_broker::config::Config;
 use corelog_protocol::checksum::crc32c;
+use corelog_rig::brokers::network::Network;
+use corelog_rig::brokers::{Brokers, Program, all_cores, io};
+use corelog_rig::drivers::Driver;
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::interrupt::Interrupt;
+use corelog_rig::run::{Measured, Processes, Progress};
+use corelog_rig::scenario::{FaultKind, Scenario};
+use corelog_rig::{os, run};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::drivers::{self, Driver};
-use super::run::{self, Measured, Processes, Progress};
-use super::scenario::{FaultKind, Scenario};
-use crate::brokers::network::Network;
-use crate::brokers::{Brokers, Program, all_cores, io};
-use crate::interrupt::Interrupt;
-use crate::{os, place};
+use crate::place;
 
 #[derive(Args, Clone, Debug, Default)]
 #[command(group = ArgGroup::new("running").args(["broker", "profile"]).multiple(true))]
@@ -253,7 +255,7 @@ impl Session {
         }
 
         // Brokers that were already running may have topics of other runs.
-        let seed = crate::seed_from_clock() & 0xffff_ffff_ffff;
+        let seed = corelog_rig::unix_nanos() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
         Ok(Self {
             kind: target.driver,
@@ -325,19 +327,17 @@ impl Session {
         let resolved = resolve(&self.addresses)?;
         Ok(match self.kind {
             #[cfg(feature = "kafka")]
-            Kind::Kafka => {
-                Box::new(drivers::kafka::Kafka::connect(&self.addresses, &self.profile, scenario)?)
-            }
-            #[cfg(feature = "nats")]
-            Kind::Nats => Box::new(drivers::nats::Nats::connect(resolved[0])?),
-            #[cfg(feature = "redis")]
-            Kind::Redis => Box::new(drivers::redis::Redis::connect(resolved[0])?),
-            // `Kind::check` has refused the drivers that this build lacks.
-            _ => Box::new(drivers::corelog::Corelog::connect(
-                &resolved,
+            Kind::Kafka => Box::new(super::drivers::kafka::Kafka::connect(
+                &self.addresses,
                 &self.profile,
-                &scenario.messages,
+                scenario,
             )?),
+            #[cfg(feature = "nats")]
+            Kind::Nats => Box::new(super::drivers::nats::Nats::connect(resolved[0])?),
+            #[cfg(feature = "redis")]
+            Kind::Redis => Box::new(super::drivers::redis::Redis::connect(resolved[0])?),
+            // `Kind::check` has refused the drivers that this build lacks.
+            _ => Box::new(Corelog::connect(&resolved, &self.profile, &scenario.messages)?),
         })
     }
 }

@@ -1,11 +1,12 @@
 //! A result in the terminal: first whether the machine was quiet, last whether every message was verified.
 
+use corelog_rig::latency::show;
+use corelog_rig::report::{Table, megabytes, thousands, with_two_digits};
+use corelog_rig::results::STAGES;
+use corelog_rig::run::CatchUp;
+use corelog_rig::scenario::Fault;
+
 use super::outcome::{Outcome, Ratio, Spread, Stages};
-use super::results::STAGES;
-use super::run::CatchUp;
-use super::scenario::Fault;
-use crate::latency::show;
-use crate::report::{Table, megabytes, thousands, with_two_digits};
 
 /// Name of the read amplification in all reports.
 pub const DISK_READ: &str = "bytes read from the disk per byte delivered";

@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result};
 use clap::Args;
+use corelog_rig::os;
+use corelog_rig::run::Progress;
 
 use super::outcome::is_disturbed;
-use super::run::Progress;
 use super::scenario;
 use super::target::{Session, Target};
-use crate::os;
 
 #[derive(Args)]
 pub struct Arguments {

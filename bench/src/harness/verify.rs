@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use corelog_rig::latency::{Quantiles, show};
+use corelog_rig::report::thousands;
+use corelog_rig::scenario::Scenario;
 
 use super::outcome::{Interval, Outcome, Spread};
 use super::ratio::Ratio;
-use super::scenario::{self, Scenario};
 use super::target::{Origin, Target};
-use super::{results_folder, run_once, text};
-use crate::latency::{Quantiles, show};
-use crate::report::thousands;
+use super::{results_folder, run_once, scenario, text};
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::*;
+use corelog_rig::kafka;
+use corelog_rig::kafka::{Connection, PATIENCE};
 
-use super::kafka::{self, Connection, PATIENCE};
 use super::victim::{ADMIN_CLIENT_ID, Activity, CLIENT_ID, Kind, Operation, receive_until};
 
 pub const ACTIVITIES: [Activity; 6] = [

@@ -13,12 +13,12 @@ use clap::ValueEnum;
 use corelog_kafka::message::*;
 use corelog_protocol::batch::{Compression, HEADERS_PER_RECORD_MAX, Header};
 use corelog_protocol::compression::pack_batch;
+use corelog_rig::kafka::{Call, Connection};
+use corelog_rig::report::{megabytes, thousands};
+use corelog_rig::{kafka, os};
 
 use super::Arguments;
-use super::kafka::{self, Call, Connection};
 use super::target::Target;
-use crate::os;
-use crate::report::{megabytes, thousands};
 
 /// The topic with old records. Each cold reader has one of its partitions.
 const BACKLOG: &str = "backlog";

@@ -1,11 +1,10 @@
-//! `check neighbours`: one application, the *victim*, works alone and then beside each of several careless applications.
+//! `neighbours`: one application, the *victim*, works alone and then beside each of several careless applications.
 //! The broker has default settings, no quota and no logins, so only their client ids tell the applications apart.
 //!
 //! `victim` measures the activities of `native_victim` and `kafka_victim`. `loads` has the careless applications.
-//! All but the native victim speak Kafka's protocol through `kafka`, so the same check runs against Kafka.
+//! All but the native victim speak Kafka's protocol through the rig, so the same command runs against Kafka.
+//! Latencies are only reported. The command fails on errors, on lost or repeated records, and on too much memory.
 
-pub mod full_size;
-mod kafka;
 mod kafka_victim;
 mod loads;
 mod native_victim;
@@ -18,13 +17,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
+use corelog_rig::conditions::Watch;
+use corelog_rig::report::{Bounds, Table, megabytes, thousands};
+use corelog_rig::{conditions, latency, os};
 use loads::{Load, Loads};
 use target::Target;
 use victim::{Outcome, Victim};
-
-use crate::conditions::{self, Watch};
-use crate::report::{Bounds, Table, megabytes, thousands};
-use crate::{latency, os};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -37,7 +35,7 @@ pub struct Arguments {
     /// Shards of the broker
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     shards: u16,
-    /// Measure this Kafka instead: one broker without topics. The check leaves its topics and groups there
+    /// Measure this Kafka instead: one broker without topics. The command leaves its topics and groups there
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["broker", "shard_mib", "shards"])]
     kafka: Option<SocketAddr>,
     /// Process of that Kafka, to report its memory
@@ -55,16 +53,11 @@ pub struct Arguments {
     /// Old records for the readers and the frozen consumers, in MB
     #[arg(long, default_value_t = 500)]
     backlog_mb: usize,
-    /// Report latencies and steps without judging them, for a busy machine
-    #[arg(long)]
-    no_speed_bounds: bool,
 }
 
-/// The victim's p99 beside a load may be this multiple of its p99 alone, or [`P99_NANOS_FLOOR`] if that is more.
+/// The victim's p99 beside a load is marked as slow above this multiple of its p99 alone, and above [`P99_NANOS_FLOOR`].
 const P99_RATIO_MAX: u64 = 3;
 const P99_NANOS_FLOOR: u64 = 10_000_000;
-/// Processor time of one step of a shard.
-const STEP_NANOS_MAX: u64 = 5_000_000;
 
 /// Time after the victim's last record during which the broker still holds bulk producers back.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
@@ -89,8 +82,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
 
     let mut target = Target::start(arguments, folder)?;
     let loads = Loads::prepare(&mut target, arguments, &chosen)?;
-    let mut judge =
-        Judge { target, bounds: Bounds::new(), has_speed_bounds: !arguments.no_speed_bounds };
+    let mut judge = Judge { target, bounds: Bounds::default() };
 
     // A slow baseline would hide the harm of the loads. So the disk first settles, and Kafka compiles its code.
     Victim::open(&judge.target, "warm-up").work(length / 2);
@@ -135,19 +127,16 @@ fn topic_name(number: usize) -> String {
 struct Judge {
     target: Target,
     bounds: Bounds,
-    has_speed_bounds: bool,
 }
 
 impl Judge {
     fn add(&mut self, phase: &str, outcomes: &[Outcome], alone: &[Outcome]) -> Result<()> {
         let mut table = Table::new("victim | done | p50 | p99 | max | p99 / alone | duplicates");
-        let mut slow_count = 0;
         for (outcome, alone) in outcomes.iter().zip(alone) {
             let nanos = outcome.latencies.at(0.99);
             let nanos_alone = alone.latencies.at(0.99).max(1);
             let is_slow =
                 outcome.is_timed && nanos > P99_NANOS_FLOOR.max(P99_RATIO_MAX * nanos_alone);
-            slow_count += u32::from(is_slow);
 
             let mark = if is_slow { "SLOW " } else { "" };
             let ratio = format!("{mark}{:.1}", nanos as f64 / nanos_alone as f64);
@@ -176,14 +165,6 @@ impl Judge {
         let duplicates: u64 = outcomes.iter().map(|outcome| outcome.duplicates).sum();
         let failures = (error_count + duplicates) as f64;
         self.bounds.at_most(&format!("{phase}: errors and duplicates"), failures, 0.0, thousands);
-        if self.has_speed_bounds {
-            self.bounds.at_most(
-                &format!("{phase}: slow activities"),
-                slow_count.into(),
-                0.0,
-                thousands,
-            );
-        }
         self.add_broker(phase)
     }
 
@@ -199,14 +180,6 @@ impl Judge {
         match self.target.longest_step_nanos() {
             Ok(nanos) => {
                 println!("the longest step of the last 30 to 60 s: {}", latency::show(nanos));
-                if self.has_speed_bounds {
-                    self.bounds.at_most(
-                        &format!("{phase}: longest step"),
-                        nanos,
-                        STEP_NANOS_MAX,
-                        latency::show,
-                    );
-                }
             }
             Err(error) => println!("the longest step is unknown: {error:#}"),
         }

@@ -7,8 +7,8 @@ use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
 use corelog::{Client, Record};
+use corelog_rig::kafka::{PATIENCE, number_in};
 
-use super::kafka::{PATIENCE, number_in};
 use super::victim::{ADMIN_CLIENT_ID, Activity, CLIENT_ID, Kind, Operation, receive_until};
 
 pub const ACTIVITIES: [Activity; 5] = [

@@ -5,13 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use corelog::bucket::{BucketAction, BucketOperate};
+use corelog_rig::brokers::{Brokers, Program, all_cores, base_config};
+use corelog_rig::load::admin::Admin;
+use corelog_rig::report::megabytes;
+use corelog_rig::{bucket, os};
 
 use super::Arguments;
-use crate::brokers::{Brokers, Program, all_cores, base_config};
-use crate::bucket::store::{self, Store};
-use crate::load::admin::Admin;
-use crate::os;
-use crate::report::megabytes;
 
 /// The counter with the processor time of a shard's longest step in the last 30 to 60 s.
 const LONGEST_STEP: &str = "driver_step_longest_us";
@@ -56,11 +55,11 @@ impl Target {
         let Self::Corelog { brokers, .. } = self else {
             bail!("the load bucket-readers cannot run on Kafka");
         };
-        Store::default().attach(brokers, Some(0))?;
-        store::evict(brokers)?;
+        bucket::attach(brokers, &format!("file://{}/bucket", brokers.folder.display()), Some(0))?;
+        bucket::evict(brokers)?;
 
         let client = brokers.admin_client()?;
-        ensure!(store::activity(&client)?.evicted_partitions > 0, "no record has left the disk");
+        ensure!(bucket::activity(&client)?.evicted_partitions > 0, "no record has left the disk");
         client.admin().operate_bucket(BucketOperate::of(BucketAction::Detach))?;
         Ok(())
     }

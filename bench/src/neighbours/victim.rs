@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, ensure};
+use corelog_rig::kafka::{Connection, PATIENCE};
+use corelog_rig::latency::Latencies;
 
-use super::kafka::{Connection, PATIENCE};
 use super::target::Target;
 use super::{kafka_victim, native_victim};
-use crate::latency::Latencies;
 
 pub const CLIENT_ID: &str = "victim";
 pub const ADMIN_CLIENT_ID: &str = "admin";
@@ -50,7 +50,7 @@ impl Kind {
 #[derive(Default)]
 pub struct Outcome {
     pub name: &'static str,
-    /// The latencies have a bound.
+    /// High latencies are marked in the report.
     pub is_timed: bool,
     /// Operations that have succeeded. This is also the number of the next one.
     pub done: u64,

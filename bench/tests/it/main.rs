@@ -12,7 +12,6 @@ mod machine;
 mod neighbours;
 mod one_line;
 mod report;
-mod space;
 mod stages;
 #[path = "../support/mod.rs"]
 mod support;

@@ -24,7 +24,9 @@ pub fn choose() -> Result<ChosenIo> {
 /// The backend of a broker whose settings name none.
 pub fn backend() -> IoBackend {
     static BACKEND: OnceLock<IoBackend> = OnceLock::new();
-    *BACKEND.get_or_init(|| choose().expect("`main` has checked the variable").backend())
+    *BACKEND.get_or_init(|| {
+        choose().expect("CORELOG_RUNTIME_IO names a backend of this host").backend()
+    })
 }
 
 /// Asks running brokers. One broker on threads sets the pace, so the result is `Threads` then.

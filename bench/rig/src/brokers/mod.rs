@@ -34,6 +34,10 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// How long a broker may take to shut down gracefully.
 const STOP_MAX: Duration = Duration::from_secs(40);
 
+/// Starts of the variables that brokers do not inherit, besides `CORELOG_LOG`. A broker would take those of the tests for
+/// misspelled settings, and the user's own settings for S3 must not apply to the bucket of a test.
+const WITHHELD_VARIABLES: [&str; 3] = ["CORELOG_PROGRAMS", "CORELOG_TEST_", "AWS_"];
+
 /// Which program the brokers are.
 #[derive(Clone, Debug)]
 pub enum Program {
@@ -43,12 +47,6 @@ pub enum Program {
 }
 
 impl Program {
-    /// The given binary, or the `corelogd` beside this program.
-    pub fn corelogd(binary: Option<&Path>) -> Self {
-        let own = || std::env::current_exe().unwrap_or_default().with_file_name("corelogd");
-        Self::Binary(binary.map_or_else(own, Path::to_owned))
-    }
-
     fn path(&self) -> Result<PathBuf> {
         match self {
             Self::Linked => Ok(std::env::current_exe()?),
@@ -167,7 +165,7 @@ impl Brokers {
     /// Gives each broker a file system of its own, for [`fill_disk`](Self::fill_disk). Call it before the first start,
     /// on the thread that starts the brokers and reads their data.
     pub fn separate_disks(&mut self) -> Result<()> {
-        os::keep_mounts()?;
+        os::keep_mounts().context("disks that can be filled up need root")?;
         self.has_volumes = true;
         Ok(())
     }
@@ -294,7 +292,11 @@ impl Brokers {
         }
         command.arg("--config").arg(&file).stdin(Stdio::null());
         command.stdout(log.try_clone()?).stderr(log);
-        // The broker would take this program's variable for a misspelled setting.
+        for (name, _) in std::env::vars_os() {
+            if WITHHELD_VARIABLES.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+                command.env_remove(name);
+            }
+        }
         command.env_remove("CORELOG_LOG").envs(node.variables.iter().cloned());
         os::end_with_parent(&mut command);
         // A process inherits the cores of the thread that starts it.
@@ -307,7 +309,8 @@ impl Brokers {
         Ok(())
     }
 
-    fn wait_for_answer(&mut self, at: usize) -> Result<()> {
+    /// Waits for a broker after [`Self::launch`].
+    pub fn wait_for_answer(&mut self, at: usize) -> Result<()> {
         let begin = Instant::now();
         while !self.answers(at) {
             self.check()?;

@@ -55,15 +55,14 @@ impl Network {
         let own = std::process::id();
         let mut spaces =
             Namespaces { tag: format!("cl{own}"), subnet: (own % 250) as u8 + 1, count: 0 };
-        spaces.create(count).context(
-            "partitions need network namespaces, and so root and the program `ip`; with --partitions 0 the brokers \
-             share loopback",
-        )?;
+        spaces
+            .create(count)
+            .context("partitions need network namespaces, and so root and the program `ip`")?;
         Ok(Self::Namespaces(spaces))
     }
 
     /// Number of addresses.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match self {
             Self::Loopback { ports } => ports.len(),
             Self::Namespaces(spaces) => spaces.count,

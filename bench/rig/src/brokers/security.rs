@@ -6,7 +6,7 @@ use anyhow::Result;
 use corelog::access::{
     AccessEdit, BuiltInRole, Membership, Operation, Pattern, Principal, ResourceKind, Rule,
 };
-use corelog::{Client, Login, Profile, Tls};
+use corelog::{Builder, Client, Login, Profile, Tls};
 use corelog_broker::keys::{ClusterKey, random_bytes};
 
 use super::Brokers;
@@ -23,6 +23,7 @@ impl Brokers {
         let password = random_password();
         let key = ClusterKey::generate(ADMIN, &password.as_str().into())?;
         let path = self.folder.join("cluster.key");
+        std::fs::create_dir_all(&self.folder)?;
         key.save(&path)?;
         self.nodes.iter_mut().for_each(|node| node.config.security.key.clone_from(&path));
         let (authorities_pem, server_name) = (key.authorities_pem(), key.server_name().to_owned());
@@ -58,12 +59,13 @@ impl Brokers {
 
     /// A client with all rights.
     pub fn admin_client(&self) -> Result<Client> {
+        Ok(self.client_builder().connect()?)
+    }
+
+    /// The settings of [`Self::admin_client`], for a client that needs further ones.
+    pub fn client_builder(&self) -> Builder {
         let builder = Client::builder().profile(&self.admin_profile.clone().unwrap_or_default());
-        Ok(self
-            .addresses()
-            .into_iter()
-            .fold(builder, |builder, address| builder.address(address))
-            .connect()?)
+        self.addresses().into_iter().fold(builder, Builder::address)
     }
 
     /// Whether a broker completes a hello, with a login if it has a key.

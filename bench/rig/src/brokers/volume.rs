@@ -32,9 +32,7 @@ impl Volume {
         let formatted = run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image));
         let mounted = formatted
             .and_then(|()| run(Command::new("mount").args(["-o", "loop"]).args([&image, &root])));
-        mounted.context(
-            "disks that can be filled up need root, `mkfs.ext4` and `mount`; with --full-disks 0 the brokers share one",
-        )?;
+        mounted.context("disks that can be filled up need root, `mkfs.ext4` and `mount`")?;
         Ok(Self { root })
     }
 

@@ -1,5 +1,7 @@
 //! The bucket of the brokers under test, and the operations on it that wait for their result.
 
+mod minio;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -7,57 +9,25 @@ use corelog::Client;
 use corelog::bucket::{
     BucketAction, BucketActivity, BucketOperate, BucketState, BucketStatusReply,
 };
+pub use minio::MinIo;
 
-use super::delay;
 use crate::brokers::Brokers;
 
-const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Time after which the status of a bucket includes a request.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// The place of all buckets of a check. The default is a directory beside the data of their brokers.
-#[derive(Default)]
-pub struct Store {
-    url: Option<String>,
-    variables: Vec<(String, String)>,
-}
+/// Attaches an empty bucket, and waits for its first restore point. `None`: the default local retention.
+pub fn attach(brokers: &Brokers, url: &str, local_retention_ms: Option<u64>) -> Result<()> {
+    let client = brokers.admin_client()?;
+    let request = BucketOperate { local_retention_ms, ..BucketOperate::attach(url) };
+    let version = client.admin().operate_bucket(request)?;
 
-impl Store {
-    pub fn new(url: Option<String>, delay: Option<Duration>) -> Result<Self> {
-        let mut variables = Vec::new();
-        if let Some(delay) = delay {
-            let endpoint = std::env::var(ENDPOINT).unwrap_or_default();
-            let server = endpoint
-                .strip_prefix("http://")
-                .with_context(|| format!("--delay-ms needs {ENDPOINT}=http://HOST:PORT"))?;
-            let proxy = delay::start(server.trim_end_matches('/'), delay)?;
-            variables.push((ENDPOINT.into(), format!("http://{proxy}")));
-        }
-        Ok(Self { url, variables })
-    }
-
-    /// The environment that a broker needs besides that of the bench.
-    pub fn variables(&self) -> &[(String, String)] {
-        &self.variables
-    }
-
-    /// Attaches an empty bucket, and waits for its first restore point. `None`: the default local retention.
-    pub fn attach(&self, brokers: &Brokers, local_retention_ms: Option<u64>) -> Result<()> {
-        let url = match &self.url {
-            Some(url) => format!("{}/{:x}", url.trim_end_matches('/'), crate::seed_from_clock()),
-            None => format!("file://{}/bucket", brokers.folder.display()),
-        };
-        let client = brokers.admin_client()?;
-        let request = BucketOperate { local_retention_ms, ..BucketOperate::attach(&url) };
-        let version = client.admin().operate_bucket(request)?;
-
-        await_status(&client, |status| {
-            let is_refused = status.version >= version && !status.reason.is_empty();
-            ensure!(!is_refused, "{url} cannot be attached: {}", status.reason);
-            Ok(status.state == BucketState::Owner && status.point_number > 0)
-        })
-    }
+    await_status(&client, |status| {
+        let is_refused = status.version >= version && !status.reason.is_empty();
+        ensure!(!is_refused, "{url} cannot be attached: {}", status.reason);
+        Ok(status.state == BucketState::Owner && status.point_number > 0)
+    })
 }
 
 /// Takes a restore point.

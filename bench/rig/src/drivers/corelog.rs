@@ -17,9 +17,9 @@ use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     ShardWork, TopicPlan, id_of, tag_of,
 };
-use crate::harness::mailbox::Mailbox;
-use crate::harness::scenario::{Messages, SharedReading};
 use crate::history::Partition;
+use crate::mailbox::Mailbox;
+use crate::scenario::{Messages, SharedReading};
 
 pub struct Corelog {
     addresses: Vec<SocketAddr>,

@@ -1,16 +1,9 @@
-//! The interface to a broker. Another kind of broker is one more file here: a [`Driver`] that creates topics, provides
+//! The interface to a broker. Another kind of broker needs only a [`Driver`] that creates topics, provides
 //! producers and readers, and states what an acknowledgment means.
 //!
 //! The harness decides when a message is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
 
 pub mod corelog;
-#[cfg(feature = "kafka")]
-pub mod kafka;
-#[cfg(feature = "nats")]
-pub mod nats;
-pub mod null;
-#[cfg(feature = "redis")]
-pub mod redis;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,10 +15,10 @@ use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::produce::StageTimes;
 
-use super::clock::Clock;
-use super::mailbox::Mailbox;
-use super::scenario::SharedReading;
+use crate::clock::Clock;
 use crate::history::{Partition, RecordId};
+use crate::mailbox::Mailbox;
+use crate::scenario::SharedReading;
 
 /// A connection to one kind of broker.
 pub trait Driver: Send + Sync {
@@ -100,9 +93,8 @@ impl TopicPlan {
         (0..self.count).flat_map(|topic| (0..self.partitions).map(move |number| (topic, number)))
     }
 
-    /// Name of a partition's stream.
-    #[cfg(any(feature = "nats", feature = "redis"))]
-    fn stream(&self, topic: u32, partition: u32) -> String {
+    /// Name of a partition's stream, in a broker without topics and partitions.
+    pub fn stream(&self, topic: u32, partition: u32) -> String {
         format!("{}-{partition}", self.name(topic))
     }
 }
@@ -122,12 +114,12 @@ pub struct Message<'a> {
 const SEQUENCE_BITS: u32 = 40;
 
 /// The number that a client returns with the outcome of this message.
-fn tag_of(id: RecordId) -> u64 {
+pub fn tag_of(id: RecordId) -> u64 {
     u64::from(id.stream) << SEQUENCE_BITS | id.sequence
 }
 
 /// Inverse of [`tag_of`].
-fn id_of(tag: u64) -> RecordId {
+pub fn id_of(tag: u64) -> RecordId {
     RecordId { stream: (tag >> SEQUENCE_BITS) as u32, sequence: tag & ((1 << SEQUENCE_BITS) - 1) }
 }
 
@@ -250,35 +242,5 @@ impl Deliveries {
             std::thread::park_timeout(time);
         }
         self.is_awaited.store(false, Ordering::SeqCst);
-    }
-}
-
-/// A message for a broker without topics and partitions, where each partition is a stream with a name.
-#[cfg(any(feature = "nats", feature = "redis"))]
-struct Order {
-    id: RecordId,
-    partition: u32,
-    stream: String,
-    key: Option<Vec<u8>>,
-    value: Vec<u8>,
-}
-
-#[cfg(any(feature = "nats", feature = "redis"))]
-impl Order {
-    /// The partition follows from the key, or else from the record's stream, so that its records stay in order.
-    fn new(message: &Message<'_>, plan: &TopicPlan) -> Self {
-        let hash = message.key.map_or(message.id.stream, corelog_protocol::checksum::crc32c);
-        let partition = hash % plan.partitions;
-        Self {
-            id: message.id,
-            partition,
-            stream: plan.stream(message.topic, partition),
-            key: message.key.map(<[u8]>::to_vec),
-            value: message.value.to_vec(),
-        }
-    }
-
-    fn disconnected() -> Failure {
-        Failure { definite: true, text: "the connection is closed".into() }
     }
 }

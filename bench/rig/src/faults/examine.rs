@@ -9,12 +9,12 @@ use corelog_protocol::Durability;
 
 use super::disk;
 use crate::brokers::Brokers;
-use crate::harness::drivers::Record;
-use crate::harness::drivers::corelog::Corelog;
-use crate::harness::results::Results;
-use crate::harness::run::{Batches, Finished};
+use crate::drivers::Record;
+use crate::drivers::corelog::Corelog;
 use crate::history::{CheckResult, Content, Partition, Reader, Reading};
 use crate::report::{Table, thousands};
+use crate::results::Results;
+use crate::run::{Batches, Finished};
 
 const READING_MAX: Duration = Duration::from_secs(120);
 

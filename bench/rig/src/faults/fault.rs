@@ -1,21 +1,22 @@
 //! The faults and planned operations that a broker of a cluster can suffer.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
-use corelog::BrokerId;
+use anyhow::{Result, anyhow};
 use corelog::cluster::{ClusterStatusReply, Operation, plan_removal};
+use corelog::{Admin, BrokerId};
 use corelog_protocol::random::Random;
 
 use crate::brokers::Brokers;
-use crate::harness::drivers::corelog::Corelog;
-use crate::history::Partition;
+use crate::{PATIENCE, until};
 
-const OPERATION_MAX: Duration = Duration::from_secs(20);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
+pub enum Fault {
     /// The broker is stopped with SIGTERM, and started again.
     Restart,
     /// A lane's leadership is transferred to another broker.
@@ -36,7 +37,7 @@ pub enum Kind {
     Fill,
 }
 
-impl Kind {
+impl Fault {
     pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
 
     /// Planned operations may lose nothing at any level, and no send may fail.
@@ -45,121 +46,143 @@ impl Kind {
     }
 }
 
-pub struct Fault {
-    pub kind: Kind,
-    /// Partitions that the broker led.
-    pub led: Vec<Partition>,
-    pub from: u64,
-    /// When the next fault began.
-    pub until: u64,
+/// Begins and ends faults. Its seed decides all that a [`Fault`] leaves open.
+pub struct Injector {
+    pub random: Random,
+    /// Faults that have begun and not ended, each with the index of its broker.
+    active: BTreeSet<(Fault, usize)>,
 }
 
-/// Inflicts a fault, and ends it.
-pub fn inflict(
-    kind: Kind,
-    at: usize,
-    brokers: &mut Brokers,
-    driver: &Corelog,
-    random: &mut Random,
-) -> Result<()> {
-    let id = brokers.id(at);
-    match kind {
-        Kind::Restart => {
-            brokers.stop(at)?;
-            brokers.start(at).map(drop)
-        }
-        Kind::Transfer => transfer(driver, id, random),
-        Kind::Drain => {
-            carry_out(driver, &Operation::Drain { broker: id })?;
-            sleep_between(random, 0, 1000);
-            carry_out(driver, &Operation::Undrain { broker: id })
-        }
-        Kind::Replace => {
-            let joined = brokers.add()?;
-            replace(driver, id, brokers.id(joined))?;
-            brokers.retire(at)
-        }
-        Kind::Kill => {
-            brokers.kill(at)?;
+impl Injector {
+    pub fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed), active: BTreeSet::new() }
+    }
+
+    /// Begins a fault, and ends it after a random time that suits its kind.
+    pub fn inflict(&mut self, brokers: &mut Brokers, fault: Fault, at: usize) -> Result<()> {
+        self.begin(brokers, fault, at)?;
+        let millis = match fault {
+            Fault::Restart | Fault::Transfer | Fault::Replace => 0..=0,
+            Fault::Drain => 0..=1000,
             // Sometimes the broker is back before its absence is detected.
-            let longest = if random.below(3) == 0 { 300 } else { 3000 };
-            sleep_between(random, 0, longest);
-            brokers.start(at).map(drop)
-        }
-        Kind::Pause => {
-            brokers.freeze(at, true)?;
-            sleep_between(random, 1000, 3000);
-            brokers.freeze(at, false)
-        }
-        Kind::Fill => {
-            // A broker with segments of 4 MiB reserves 48 MiB for the metadata, and for entries that free space.
-            brokers.fill_disk(at, Some(random.below(60) << 20))?;
-            if random.below(2) == 0 {
-                // A start needs a new segment, so the broker may not answer until there is space.
-                brokers.kill(at)?;
-                brokers.launch(at)?;
-            }
-            sleep_between(random, 2000, 8000);
-            brokers.fill_disk(at, None)
-        }
-        Kind::Isolate | Kind::BlockOutgoing | Kind::BlockIncoming => {
-            let others: Vec<usize> = brokers.members().into_iter().filter(|it| *it != at).collect();
-            for is_cut in [true, false] {
-                for &other in &others {
-                    if kind != Kind::BlockIncoming {
-                        brokers.network.cut(at, other, is_cut)?;
-                    }
-                    if kind != Kind::BlockOutgoing {
-                        brokers.network.cut(other, at, is_cut)?;
-                    }
+            Fault::Kill if self.random.below(3) == 0 => 0..=300,
+            Fault::Kill => 0..=3000,
+            Fault::Pause => 1000..=3000,
+            Fault::Fill => 2000..=8000,
+            Fault::Isolate | Fault::BlockOutgoing | Fault::BlockIncoming => 500..=4000,
+        };
+        self.sleep(millis);
+        self.end_all(brokers)
+    }
+
+    /// Begins a fault that lasts until [`Self::end_all`].
+    pub fn begin(&mut self, brokers: &mut Brokers, fault: Fault, at: usize) -> Result<()> {
+        self.active.insert((fault, at));
+        let broker = brokers.id(at);
+        match fault {
+            Fault::Restart => brokers.stop(at),
+            Fault::Transfer => transfer(brokers, broker, &mut self.random),
+            Fault::Drain => carry_out(brokers, &Operation::Drain { broker }),
+            Fault::Replace => replace(brokers, at),
+            Fault::Kill => brokers.kill(at),
+            Fault::Pause => brokers.freeze(at, true),
+            Fault::Fill => {
+                // A broker with segments of 4 MiB reserves 48 MiB for the metadata, and for entries that free space.
+                brokers.fill_disk(at, Some(self.random.below(60) << 20))?;
+                if self.random.below(2) == 0 {
+                    // A start needs a new segment, so the broker may not answer until there is space.
+                    brokers.kill(at)?;
+                    brokers.launch(at)?;
                 }
-                if is_cut {
-                    sleep_between(random, 500, 4000);
+                Ok(())
+            }
+            Fault::Isolate | Fault::BlockOutgoing | Fault::BlockIncoming => {
+                cut(brokers, fault, at, true)
+            }
+        }
+    }
+
+    /// Ends all faults. Returns when the brokers that were stopped or killed answer again.
+    pub fn end_all(&mut self, brokers: &mut Brokers) -> Result<()> {
+        let mut launched = Vec::new();
+        for (fault, at) in std::mem::take(&mut self.active) {
+            match fault {
+                Fault::Transfer | Fault::Replace => {}
+                Fault::Restart | Fault::Kill => {
+                    brokers.launch(at)?;
+                    launched.push(at);
+                }
+                Fault::Drain => carry_out(brokers, &Operation::Undrain { broker: brokers.id(at) })?,
+                Fault::Pause => brokers.freeze(at, false)?,
+                Fault::Fill => brokers.fill_disk(at, None)?,
+                Fault::Isolate | Fault::BlockOutgoing | Fault::BlockIncoming => {
+                    cut(brokers, fault, at, false)?
                 }
             }
-            Ok(())
         }
+
+        // A broker may need its peers in order to answer, so all are launched first.
+        launched.into_iter().try_for_each(|at| brokers.wait_for_answer(at))
+    }
+
+    /// Sleeps for a random time.
+    pub fn sleep(&mut self, millis: RangeInclusive<u64>) {
+        let added = self.random.below(millis.end() - millis.start() + 1);
+        std::thread::sleep(Duration::from_millis(millis.start() + added));
     }
 }
 
+/// Drops the packets between a broker and its peers in the directions of the fault, or delivers them again.
+fn cut(brokers: &Brokers, fault: Fault, at: usize, is_cut: bool) -> Result<()> {
+    for peer in brokers.members().into_iter().filter(|peer| *peer != at) {
+        if fault != Fault::BlockIncoming {
+            brokers.network.cut(at, peer, is_cut)?;
+        }
+        if fault != Fault::BlockOutgoing {
+            brokers.network.cut(peer, at, is_cut)?;
+        }
+    }
+    Ok(())
+}
+
 /// Transfers one of the lanes that the broker leads, if any, to another replica.
-fn transfer(driver: &Corelog, broker: BrokerId, random: &mut Random) -> Result<()> {
+fn transfer(brokers: &Brokers, broker: BrokerId, random: &mut Random) -> Result<()> {
     let mut pick = |count: usize| random.below(count.max(1) as u64) as usize;
-    let status = driver.admin(OPERATION_MAX).cluster()?;
+    let status = admin(brokers)?.cluster()?;
     let led: Vec<_> = status.led_by(broker).collect();
     let Some(lane) = led.get(pick(led.len())) else { return Ok(()) };
     let mut others: Vec<_> = lane.replicas.iter().map(|replica| replica.broker).collect();
     others.retain(|other| *other != broker);
     let Some(&to) = others.get(pick(others.len())) else { return Ok(()) };
-    carry_out(driver, &Operation::Transfer { lane: lane.lane, to })
+    carry_out(brokers, &Operation::Transfer { lane: lane.lane, to })
 }
 
-/// Waits until `new` has joined, gives it all replicas of `old`, and removes `old` from the cluster.
-fn replace(driver: &Corelog, old: BrokerId, new: BrokerId) -> Result<()> {
-    let admin = driver.admin(OPERATION_MAX);
-    let limit = Instant::now() + OPERATION_MAX;
-    let has_joined = |status: &ClusterStatusReply| {
+/// Adds a broker, gives it all replicas of the one at this index, and removes that one from the cluster.
+fn replace(brokers: &mut Brokers, at: usize) -> Result<()> {
+    let admin = admin(brokers)?;
+    let joined = brokers.add()?;
+    let old = brokers.id(at);
+    let new = brokers.id(joined);
+    let has_joined = |status: ClusterStatusReply| {
         status.broker(new).is_some_and(|broker| broker.is_alive == Some(true))
     };
-    while !admin.cluster().is_ok_and(|status| has_joined(&status)) {
-        ensure!(Instant::now() <= limit, "broker {new} has not joined");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let done =
-        admin.carry_out_plan(|status| plan_removal(status, old, &[new]), OPERATION_MAX, |_| {});
-    done.map(drop).map_err(|error| anyhow!("replace {old} by {new}: {error}"))
+    until(&format!("broker {new} to join"), || admin.cluster().is_ok_and(has_joined))?;
+
+    let done = admin.carry_out_plan(|status| plan_removal(status, old, &[new]), PATIENCE, |_| {});
+    done.map_err(|error| anyhow!("replace {old} by {new}: {error}"))?;
+    brokers.retire(at)
 }
 
-fn carry_out(driver: &Corelog, operation: &Operation) -> Result<()> {
-    let done = driver.admin(OPERATION_MAX).carry_out(operation, OPERATION_MAX, |_, _| {});
+fn carry_out(brokers: &Brokers, operation: &Operation) -> Result<()> {
+    let done = admin(brokers)?.carry_out(operation, PATIENCE, |_, _| {});
     done.map(drop).map_err(|error| anyhow!("{operation:?}: {error}"))
 }
 
-pub fn sleep_between(random: &mut Random, least: u64, most: u64) {
-    std::thread::sleep(Duration::from_millis(least + random.below(most - least + 1)));
+fn admin(brokers: &Brokers) -> Result<Admin> {
+    Ok(brokers.admin_client()?.admin().timeout(REQUEST_TIME_MAX))
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Restart => "stop and start",

@@ -1,27 +1,26 @@
 //! Real brokers suffer faults under load. After the run, all records are read back from the leaders and from the disks,
 //! and compared with the acknowledgments.
 //!
-//! [`kill`] kills one broker again and again. [`cluster`] kills, pauses and cuts off the brokers of a cluster. Neither
-//! proves that the brokers flushed, since the caches of kernel and device survive a kill. The simulator tests that.
+//! [`prove`] runs the load and the check, while its caller inflicts faults with an [`Injector`]. No fault here proves that
+//! the brokers flushed, since the caches of kernel and device survive a kill. The simulator tests that.
 
-pub mod cluster;
 mod disk;
 mod examine;
 mod fault;
-mod fill;
-pub mod kill;
-mod outage;
+pub mod outage;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
 pub use examine::{examine, is_proved, report};
+pub use fault::{Fault, Injector};
 
 use crate::brokers::Brokers;
-use crate::harness::run::Run;
-use crate::harness::scenario::{Messages, Scenario, Topics};
-use crate::history::{Partition, Stream};
+use crate::drivers::corelog::Corelog;
+use crate::history::{CheckResult, History, Partition, Stream};
+use crate::run::{Prepared, Progress, Run};
+use crate::scenario::{Messages, Scenario, Topics};
 use crate::schedule::Plan;
 
 /// The longest time between two acknowledgments around a fault. `times`: of acknowledgments, ascending; all ns.
@@ -43,8 +42,36 @@ const PRODUCERS: [(u64, Durability); 7] = [
     (0, Durability::None),
 ];
 
-/// A steady load at every level, from two clients, until the command ends it.
-fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
+/// Sends a steady [`load`] to running brokers during `faults`. Then stops the brokers, and checks every record.
+///
+/// `is_promise`: whether the records that are acknowledged at a level must survive these faults.
+pub fn prove(
+    brokers: &mut Brokers,
+    per_second: f64,
+    is_promise: fn(Durability) -> bool,
+    faults: impl FnOnce(&Run<'_>, &mut Brokers, &Corelog) -> Result<()>,
+) -> Result<CheckResult> {
+    let (scenario, streams) = load(per_second);
+    let driver =
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+    let history = History::new(crate::unix_nanos(), &streams).promising(is_promise);
+    let (ended, finished) =
+        Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
+            wait_for_all(run, brokers)?;
+            // An error ends the faults, and not the check. It is printed now, since the check may fail because of it.
+            let ended = faults(run, brokers, &driver).and_then(|()| wait_for_all(run, brokers));
+            Ok(ended.inspect_err(|error| println!("FAILED: {error:#}")))
+        })?;
+
+    let (result, failures) = examine(&driver, brokers, finished, |step| println!("{step}"))?;
+    let is_proved = report(&result, &failures);
+    ended?;
+    ensure!(is_proved, "the check of the records has failed: {:?} {failures:?}", result.found);
+    Ok(result)
+}
+
+/// A steady load at every level, from two clients, until the caller ends it.
+pub fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     let producers = 2 * PRODUCERS.len() as u32;
     scenario.messages = Messages { bytes: 120, producers, connections: 2, ..Messages::default() };
@@ -54,6 +81,13 @@ fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
         Stream { topic, keys, level }
     });
     (scenario, streams)
+}
+
+/// Calls [`wait_for_service`] for all partitions of the run, at the highest level.
+pub fn wait_for_all(run: &Run<'_>, brokers: &mut Brokers) -> Result<Duration> {
+    let partitions = run.scenario.partitions().into_iter();
+    let partitions: Vec<_> = partitions.map(|at| (at, Durability::QuorumDurable)).collect();
+    wait_for_service(run, brokers, &partitions)
 }
 
 /// Waits until each partition has acknowledged a record of its level that was sent after this call. Returns the

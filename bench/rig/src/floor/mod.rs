@@ -14,16 +14,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Args;
 pub use commit::Mode;
 use corelog_runtime::IoBackend;
-use serde_json::{Value, json};
 
 use crate::brokers::{all_cores, io};
-use crate::conditions::{self, Conditions, Watch};
-use crate::latency::Latencies;
-use crate::load::{self, Outcome, Shape, Span};
-use crate::report::{Table, thousands};
+use crate::load;
+use crate::load::{Outcome, Shape, Span};
 
 /// The cores of the broker and of the load.
 #[derive(Clone, Copy, Debug)]
@@ -72,126 +68,13 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
     Ok(outcome)
 }
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Length of each measurement
-    #[arg(long, default_value_t = 2.0)]
-    seconds: f64,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-/// Measures everything once, and prints a table or JSON.
-pub fn report(arguments: &Arguments, folder: &Path) -> Result<()> {
-    let options = Options::seconds(arguments.seconds);
-    let all = Watch::start();
-    if !arguments.json {
-        println!("{}", conditions::machine());
-        println!("data in {}, {} MiB zero-filled", folder.display(), options.file_bytes >> 20);
-    }
-    let mut lines = Vec::new();
-    let mut measure = |load, mode, work: &mut dyn FnMut() -> Result<Outcome>| {
-        let watch = Watch::start();
-        let outcome = work()?;
-        lines.push(Line { load, mode, outcome, conditions: watch.stop() });
-        anyhow::Ok(())
-    };
-    measure("echo of 100 B", "", &mut || Ok(one_at_a_time(&echo::run(&options)?, 100, &options)))?;
-    let mut bandwidth = Vec::new();
-    measure("4 KiB write + fdatasync", "", &mut || {
-        let device = disk::run(folder, &options)?;
-        bandwidth = device.bandwidth;
-        Ok(one_at_a_time(&device.commit, 4096, &options))
-    })?;
-    for shape in &Shape::ALL {
-        for mode in [Mode::Memory, Mode::Unflushed, Mode::Durable] {
-            let work = &mut || run_loop(folder, mode, shape, &options);
-            measure(shape.name, mode.name(), work)?;
-        }
-    }
-    let conditions = all.stop();
-    if arguments.json {
-        println!("{}", to_json(&lines, &bandwidth, conditions));
-    } else {
-        print!("\n{}", to_table(&lines));
-        println!("\nsequential writes at depth {}:", disk::DEPTH);
-        for (bytes, rate) in &bandwidth {
-            println!("  {:>5} KiB  {:>6.0} MB/s", bytes >> 10, rate / 1e6);
-        }
-        println!("whole run: {conditions}");
-    }
-    Ok(())
-}
-
-struct Line {
-    load: &'static str,
-    mode: &'static str,
-    outcome: Outcome,
-    conditions: Conditions,
-}
-
-fn one_at_a_time(latencies: &Latencies, bytes: u64, options: &Options) -> Outcome {
-    let batches = latencies.count();
-    Outcome {
-        batches,
-        records: batches,
-        value_bytes: batches * bytes,
-        seconds: options.span.measured.as_secs_f64(),
-        latencies: latencies.clone(),
-        ..Outcome::default()
-    }
-}
-
-fn to_table(lines: &[Line]) -> Table {
-    let mut table = Table::new("load | mode | records/s | MB/s | p50 | p99 | p99.9 | max | steal");
-    for Line { load, mode, outcome, conditions } in lines {
-        let [p50, p99, p999, max] = outcome.latencies.summary().cells();
-        let rate = thousands(outcome.records_per_second());
-        let megabytes = format!("{:.1}", outcome.megabytes_per_second());
-        let steal = format!("{:.1} %", conditions.steal_percent);
-        let (load, mode) = (load.to_string(), mode.to_string());
-        table.row([load, mode, rate, megabytes, p50, p99, p999, max, steal]);
-    }
-    table
-}
-
-fn to_json(lines: &[Line], bandwidth: &[(usize, f64)], conditions: Conditions) -> Value {
-    let line = |Line { load, mode, outcome, conditions }: &Line| {
-        let summary = outcome.latencies.summary();
-        json!({
-            "load": load,
-            "mode": mode,
-            "records_per_second": outcome.records_per_second(),
-            "megabytes_per_second": outcome.megabytes_per_second(),
-            "p50_ns": summary.p50,
-            "p99_ns": summary.p99,
-            "p999_ns": summary.p999,
-            "max_ns": summary.max,
-            "count": outcome.latencies.count(),
-            "steal_percent": conditions.steal_percent,
-        })
-    };
-    let write =
-        |(bytes, rate): &(usize, f64)| json!({"write_bytes": bytes, "bytes_per_second": rate});
-    json!({
-        "machine": conditions::machine(),
-        "steal_percent": conditions.steal_percent,
-        "busy_percent": conditions.busy_percent,
-        "load": conditions.load,
-        "loops": lines.iter().map(line).collect::<Vec<_>>(),
-        "sequential_writes": bandwidth.iter().map(write).collect::<Vec<_>>(),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place;
 
     #[test]
     fn the_bare_loop_acknowledges_everything_in_every_mode_and_shape() {
-        let folder = place::temporary_folder(None).unwrap();
+        let Some(folder) = corelog_testhost::real_directory() else { return };
         let mut options = Options::seconds(0.1);
         options.file_bytes = 8 << 20;
         for mode in [Mode::Memory, Mode::Unflushed, Mode::Durable] {
@@ -207,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_device_and_the_echo_answer() {
-        let folder = place::temporary_folder(None).unwrap();
+        let Some(folder) = corelog_testhost::real_directory() else { return };
         let mut options = Options::seconds(0.1);
         options.file_bytes = 8 << 20;
         let device = disk::run(folder.path(), &options).unwrap();

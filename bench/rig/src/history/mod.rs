@@ -147,7 +147,7 @@ impl Reading {
     }
 
     /// Number of records.
-    pub fn len(&self) -> u64 {
+    fn len(&self) -> u64 {
         self.partitions.values().flatten().map(|batch| batch.records.len() as u64).sum()
     }
 

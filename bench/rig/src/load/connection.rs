@@ -9,8 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::PartitionId;
 
-use super::Target;
-use super::wire::{self, Ack};
+use super::wire::Ack;
+use super::{Target, wire};
 use crate::os::{Epoll, unless_blocked};
 
 /// Frames up to this size are copied into one buffer, so that one system call sends many. Larger ones are sent without

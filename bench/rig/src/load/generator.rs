@@ -6,7 +6,8 @@ use anyhow::{Result, ensure};
 
 use super::connection::Connection;
 use super::{Outcome, Pace, Shape, Span, Target, wire};
-use crate::os::{self, Epoll, Ready};
+use crate::os;
+use crate::os::{Epoll, Ready};
 use crate::schedule::{Plan, Schedule};
 
 /// Unanswered batches of a connection in an open loop. Further ones are sent later, and their latency counts from when

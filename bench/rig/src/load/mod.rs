@@ -2,7 +2,7 @@
 //! floor, and brokers in checks that need a cheap load beside their faults.
 //!
 //! Start at [`run`], which sends a [`Shape`] of load to a [`Target`]. To verify every record, use the
-//! [harness](crate::harness).
+//! [run](crate::run).
 
 pub mod admin;
 mod connection;

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 pub use series::{Interval, Series};
 pub use stages::{STAGES, ShardStages};
 
-use super::drivers::Delivery;
-use super::scenario::Scenario;
+use crate::drivers::Delivery;
 use crate::history::{History, Partition, ReadBatch, RecordId, Reply};
 use crate::latency::Latencies;
+use crate::scenario::Scenario;
 
 /// A message that the sender is about to hand to the client.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! Messages with known times.
 
 use super::*;
-use crate::harness::drivers::{Acknowledged, Failure};
+use crate::drivers::{Acknowledged, Failure};
 use crate::schedule::Plan;
 
 const MS: u64 = 1_000_000;

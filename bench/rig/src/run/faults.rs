@@ -1,4 +1,4 @@
-//! The faults of a scenario.
+//! Chooses the times and the victims for the faults of a scenario.
 
 use std::time::Duration;
 
@@ -9,8 +9,9 @@ use super::Run;
 use super::resources::{ResourceMeter, Resources};
 use super::work::WorkMeter;
 use crate::brokers::Brokers;
-use crate::harness::drivers::Driver;
-use crate::harness::scenario::FaultKind;
+use crate::drivers::Driver;
+use crate::faults::{Fault, Injector};
+use crate::scenario::FaultKind;
 
 /// Inflicts all faults at their times, or as many as the run leaves time for. Returns the brokers' use of resources.
 pub fn inflict(
@@ -21,25 +22,29 @@ pub fn inflict(
 ) -> Result<Vec<Resources>> {
     let Some(brokers) = brokers else { return Ok(Vec::new()) };
     let mut meter = ResourceMeter::default();
+    let mut injector = Injector::new(run.content.seed);
     for fault in &run.scenario.faults {
         if !meter.watch_until(run, brokers, fault.at_seconds) {
             break;
         }
         let length = Duration::from_secs_f64(fault.for_seconds);
         match fault.what {
-            FaultKind::Freeze => freeze(brokers, &brokers.members(), length)?,
+            FaultKind::Freeze => {
+                for at in brokers.members() {
+                    injector.begin(brokers, Fault::Pause, at)?;
+                }
+            }
             FaultKind::FreezeFollower => {
                 let leader = leader(driver, brokers)?;
                 let follower = brokers.members().into_iter().find(|at| *at != leader);
-                freeze(brokers, &[follower.context("the cluster has no follower")?], length)?;
+                let follower = follower.context("the cluster has no follower")?;
+                injector.begin(brokers, Fault::Pause, follower)?;
             }
             FaultKind::Kill => {
                 let victim = leader(driver, brokers)?;
                 work.add(driver.shards()?);
-                brokers.kill(victim)?;
+                injector.begin(brokers, Fault::Kill, victim)?;
                 work.add(driver.shards()?);
-                std::thread::sleep(length);
-                brokers.start(victim)?;
             }
             FaultKind::Join => {
                 let joined = brokers.add()?;
@@ -52,8 +57,11 @@ pub fn inflict(
                 let balanced =
                     client.admin().carry_out_plan(plan, length, |_| meter.sample(run, brokers));
                 balanced.context("the balance after the join")?;
+                continue;
             }
         }
+        std::thread::sleep(length);
+        injector.end_all(brokers)?;
     }
     Ok(meter.finish(run, brokers))
 }
@@ -61,10 +69,4 @@ pub fn inflict(
 /// Index of the broker that leads the first partition, or of the first broker if there is no leader.
 fn leader(driver: &dyn Driver, brokers: &Brokers) -> Result<usize> {
     Ok(driver.leader()?.and_then(|leader| brokers.index_of(leader)).unwrap_or(0))
-}
-
-fn freeze(brokers: &Brokers, victims: &[usize], length: Duration) -> Result<()> {
-    victims.iter().try_for_each(|at| brokers.freeze(*at, true))?;
-    std::thread::sleep(length);
-    victims.iter().try_for_each(|at| brokers.freeze(*at, false))
 }

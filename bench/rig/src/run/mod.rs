@@ -4,6 +4,7 @@
 //! sender nor a client waits for the results. The caller's thread may do something to the brokers meanwhile.
 
 mod faults;
+mod jitter;
 mod processes;
 mod progress;
 mod reading;
@@ -16,23 +17,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use jitter::Jitter;
 pub use processes::Processes;
 use progress::Meter;
 pub use progress::Progress;
 pub use reading::{Batches, CatchUp};
 pub use resources::Resources;
+use serde::{Deserialize, Serialize};
 
-use super::clock::Clock;
-use super::drivers::{Deliveries, Driver, Producer, Reader, ShardWork, TopicPlan};
-use super::jitter::Jitter;
-use super::mailbox::Mailbox;
-use super::outcome::Machine;
-use super::results::{Results, Sent, Series, ShardStages, Totals};
-use super::scenario::{FaultKind, Scenario};
+use crate::clock::Clock;
 use crate::conditions::Watch;
+use crate::drivers::{Deliveries, Driver, Producer, Reader, ShardWork, TopicPlan};
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
 use crate::interrupt::Interrupt;
-use crate::os::{self, join};
+use crate::mailbox::Mailbox;
+use crate::os;
+use crate::os::join;
+use crate::results::{Results, Sent, Series, ShardStages, Totals};
+use crate::scenario::{FaultKind, Scenario};
 
 /// Between the creation of the clients and the first message.
 const LEAD_TIME: Duration = Duration::from_millis(50);
@@ -292,6 +294,18 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     }
 }
 
+/// The machine during the run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Machine {
+    pub steal_percent: f64,
+    pub busy_percent: f64,
+    /// Processor time of other programs. Unknown for brokers that the bench did not start.
+    pub others_percent: Option<f64>,
+    pub load: f64,
+    pub jitter_p99_ns: u64,
+    pub jitter_max_ns: u64,
+}
+
 /// The measurements of a run.
 pub struct Measured {
     pub checked: CheckResult,
@@ -349,7 +363,7 @@ pub fn measure(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<Measured> {
-    let began = super::unix_seconds();
+    let began = crate::unix_seconds();
     let history = History::new(seed, &scenario.streams()).streaming();
     let content = history.content().clone();
     let mut prepared = Prepared::new(scenario, driver, history)?;

@@ -9,7 +9,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::{ANSWER_TIME_MAX, TICK};
 use crate::brokers::Brokers;
-use crate::harness::drivers::TopicPlan;
+use crate::drivers::TopicPlan;
 use crate::os;
 
 pub enum Processes<'a> {

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::harness::drivers::{Driver, ShardWork};
-use crate::harness::results::Results;
-use crate::harness::scenario::Scenario;
+use crate::drivers::{Driver, ShardWork};
 use crate::latency::Quantiles;
 use crate::report::thousands;
+use crate::results::Results;
+use crate::scenario::Scenario;
 
 /// Whether a run shows its progress. Each update costs every broker a request.
 #[derive(Clone, Copy, PartialEq, Eq)]

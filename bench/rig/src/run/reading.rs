@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 
 use super::{ANSWER_TIME_MAX, Phase, Run};
-use crate::harness::drivers::{Driver, Reader, Record, TopicPlan};
+use crate::drivers::{Driver, Reader, Record, TopicPlan};
 use crate::history::{Content, Partition, ReadBatch};
 
 const POLL: Duration = Duration::from_millis(20);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{ANSWER_TIME_MAX, Phase, Run, Sent};
-use crate::harness::drivers::{Delivery, Message, Producer};
+use crate::drivers::{Delivery, Message, Producer};
 use crate::history::{RecordId, Stream};
 use crate::os;
 use crate::schedule::{Plan, Schedule};

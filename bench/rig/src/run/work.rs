@@ -1,7 +1,7 @@
 //! The work of each core during a run. The counters of a broker end with its process, so they are also read before a
 //! kill.
 
-use crate::harness::drivers::ShardWork;
+use crate::drivers::ShardWork;
 
 pub struct WorkMeter {
     /// The previous reading.

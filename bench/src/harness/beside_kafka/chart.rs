@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use corelog_rig::latency::{median, show};
+use corelog_rig::report::thousands;
 
 use super::{Disturbances, ONE_ROUND, RESULT_FILE, Report, Round};
 use crate::harness::page::escape;
-use crate::latency::{median, show};
-use crate::report::thousands;
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -11,18 +11,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use corelog_protocol::Durability;
+use corelog_rig::drivers::About;
+use corelog_rig::latency::{median, show};
+use corelog_rig::report::{Table, thousands};
+use corelog_rig::run::Measured;
+use corelog_rig::scenario::Scenario;
+use corelog_rig::unix_seconds;
 use serde::{Deserialize, Serialize};
 
-use super::drivers::About;
 use super::host::Host;
 use super::outcome::is_disturbed;
-use super::run::Measured;
-use super::scenario::{self, Scenario};
 use super::target::{Kind, Session, Target};
 use super::text::{CLOSED, DISK_READ, PERHAPS_CACHED};
-use super::{compare, floors, folder, page, results_folder, unix_seconds};
-use crate::latency::{median, show};
-use crate::report::{Table, thousands};
+use super::{compare, floors, folder, page, results_folder, scenario};
 
 const RESULT_FILE: &str = "beside-kafka.json";
 /// Name of the side that leaves flushes to Kafka's own settings.

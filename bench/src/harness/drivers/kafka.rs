@@ -14,6 +14,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use corelog::{ExposeSecret, Login, Profile};
 use corelog_protocol::ids::BrokerId;
+use corelog_rig::drivers::{
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    TopicPlan, id_of, tag_of,
+};
+use corelog_rig::mailbox::Mailbox;
+use corelog_rig::scenario::{Messages, Scenario};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -24,13 +30,6 @@ use rdkafka::producer::{
 };
 use rdkafka::util::get_rdkafka_version;
 use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
-
-use super::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
-    TopicPlan, id_of, tag_of,
-};
-use crate::harness::mailbox::Mailbox;
-use crate::harness::scenario::{Messages, Scenario};
 
 /// Limit of each request, and of the delivery of a message.
 const TIMEOUT: Duration = Duration::from_secs(30);

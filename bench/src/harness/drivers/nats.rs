@@ -9,14 +9,15 @@ use anyhow::{Result, bail};
 use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::{self, Context, stream};
 use async_nats::{Client, HeaderMap};
+use corelog_rig::drivers::{
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    TopicPlan,
+};
 use futures_lite::StreamExt;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, UnboundedSender, channel, unbounded_channel};
 
-use super::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Order, Producer, Reader,
-    Record, TopicPlan,
-};
+use super::order::Order;
 
 const KEY: &str = "key";
 

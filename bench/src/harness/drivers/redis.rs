@@ -7,13 +7,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use corelog_rig::drivers::{
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    TopicPlan,
+};
 use redis::streams::StreamReadReply;
 use redis::{Client, Connection, RedisResult, Value};
 
-use super::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Order, Producer, Reader,
-    Record, TopicPlan,
-};
+use super::order::Order;
 
 /// Commands of one pipeline.
 const PIPELINE_MAX: usize = 512;

@@ -9,12 +9,12 @@ use std::fmt::Write;
 use axis::{Axis, nines};
 use chart::Band;
 pub use chart::{Chart, Line};
+use corelog_rig::drivers::About;
+use corelog_rig::latency::{Quantiles, show};
+use corelog_rig::report::{Table, thousands, with_two_digits};
 
-use super::drivers::About;
 use super::outcome::{Interval, Outcome};
 use super::text;
-use crate::latency::{Quantiles, show};
-use crate::report::{Table, thousands, with_two_digits};
 
 const STYLE: &str = include_str!("style.css");
 

@@ -2,10 +2,11 @@
 
 use std::fmt::Write;
 
+use corelog_rig::latency::show;
+use corelog_rig::report::thousands;
+
 use super::chart::{WIDTH, figure, key_of, label};
 use crate::harness::outcome::Stages;
-use crate::latency::show;
-use crate::report::thousands;
 
 const ROW: f64 = 40.0;
 

@@ -6,10 +6,11 @@ use anyhow::Result;
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_protocol::Durability;
+use corelog_rig::report::{thousands, with_two_digits};
+use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::Plan;
 
-use super::{Scenario, read};
-use crate::report::{thousands, with_two_digits};
-use crate::schedule::Plan;
+use super::read;
 
 const PER_SECOND_DEFAULT: f64 = 1_000.0;
 const SECONDS_DEFAULT: f64 = 30.0;

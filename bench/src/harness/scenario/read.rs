@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::{Plan, parse_trace};
 
-use super::{Scenario, shipped};
-use crate::schedule::{Plan, parse_trace};
+use super::shipped;
 
 /// `name`: of a shipped scenario, or the path of a file.
 pub fn read(name: &str) -> Result<Scenario> {

@@ -1,8 +1,8 @@
 //! The scenarios that come with the bench, by the names of their files.
 
 use anyhow::Context;
+use corelog_rig::scenario::Scenario;
 
-use super::Scenario;
 use super::read::parse;
 
 macro_rules! shipped {

@@ -9,12 +9,22 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use corelog::{Producer, Record, TopicChanges, TopicSettings};
 
-use super::{Arguments, client_of, config};
-use crate::brokers::{Brokers, Program};
-use crate::floor::Options;
-use crate::load::Shape;
-use crate::report::{Bounds, Table, thousands};
-use crate::rounds::{Sample, Samples, Subject, TOPIC, sampled, time};
+use super::Arguments;
+use super::client_of;
+use super::config;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::floor::Options;
+use corelog_rig::load::Shape;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::Table;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::Sample;
+use corelog_rig::rounds::Samples;
+use corelog_rig::rounds::Subject;
+use corelog_rig::rounds::TOPIC;
+use corelog_rig::rounds::sampled;
+use corelog_rig::rounds::time;
 
 const TAIL_RATIO_MAX: f64 = 1.25;
 const THROUGHPUT_RATIO_MIN: f64 = 0.9;

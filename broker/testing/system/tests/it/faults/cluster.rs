@@ -10,15 +10,27 @@ use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::random::Random;
 
-use super::fault::{Fault, Kind, inflict, sleep_between};
-use super::{examine, load, outage, report, wait_for_service};
-use crate::brokers::network::Network;
-use crate::brokers::{Brokers, Program, base_config};
-use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Progress, Run};
-use crate::history::{History, Partition};
+use corelog_rig::faults::fault::Fault;
+use corelog_rig::faults::fault::Kind;
+use corelog_rig::faults::fault::inflict;
+use corelog_rig::faults::fault::sleep_between;
+use corelog_rig::faults::examine;
+use corelog_rig::faults::load;
+use corelog_rig::faults::outage;
+use corelog_rig::faults::report;
+use corelog_rig::faults::wait_for_service;
+use corelog_rig::brokers::network::Network;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::run::Prepared;
+use corelog_rig::run::Progress;
+use corelog_rig::run::Run;
+use corelog_rig::history::History;
+use corelog_rig::history::Partition;
 use crate::place;
-use crate::report::thousands;
+use corelog_rig::report::thousands;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -73,8 +85,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 fn run_in(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    let seed = arguments.seed.unwrap_or_else(crate::seed_from_clock);
-    println!("{}", crate::conditions::machine());
+    let seed = arguments.seed.unwrap_or_else(corelog_rig::unix_nanos);
+    println!("{}", corelog_rig::conditions::machine());
     println!("seed {seed}, data and logs in {}", folder.display());
     // One address more, for a broker that replaces another.
     let network = match arguments.partitions {

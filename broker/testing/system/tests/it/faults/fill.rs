@@ -8,11 +8,15 @@ use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
 
 use super::kill::Arguments;
-use crate::brokers::{Brokers, Program, base_config};
-use crate::conditions::Watch;
-use crate::floor::Cores;
-use crate::load::{self, Shape, Span};
-use crate::rounds::Subject;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::conditions::Watch;
+use corelog_rig::floor::Cores;
+use corelog_rig::load;
+use corelog_rig::load::Shape;
+use corelog_rig::load::Span;
+use corelog_rig::rounds::Subject;
 
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 const GIB: f64 = (1_u64 << 30) as f64;

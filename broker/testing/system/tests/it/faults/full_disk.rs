@@ -10,9 +10,12 @@ use corelog::{
     Client, ConsumeError, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings,
 };
 
-use super::{Arguments, client_of, config};
-use crate::brokers::{Brokers, Program};
-use crate::latency::median;
+use super::Arguments;
+use super::client_of;
+use super::config;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::latency::median;
 
 const SEGMENT_BYTES: u64 = 2 << 20;
 /// Free space of each file system at the start. The broker keeps half of it in reserve.

@@ -18,12 +18,17 @@ use corelog::{Admin, Client, Record};
 use corelog_protocol::random::Random;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::member::{Event, now};
-use super::{Arguments, GROUP, TOPIC, until};
-use crate::brokers::Brokers;
-use crate::latency::{Latencies, show};
-use crate::os;
-use crate::report::Bounds;
+use super::member::Event;
+use super::member::now;
+use super::Arguments;
+use super::GROUP;
+use super::TOPIC;
+use super::until;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::latency::Latencies;
+use corelog_rig::latency::show;
+use corelog_rig::os;
+use corelog_rig::report::Bounds;
 
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a rebalance after each one, for comparison.

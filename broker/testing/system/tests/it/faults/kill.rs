@@ -9,12 +9,19 @@ use clap::Args;
 use corelog_protocol::Durability;
 use corelog_protocol::random::Random;
 
-use super::{examine, fill, load, report, wait_for_service};
-use crate::brokers::{Brokers, Program, base_config};
-use crate::harness::drivers::corelog::Corelog;
-use crate::harness::run::{Prepared, Progress};
-use crate::history::History;
-use crate::report::thousands;
+use corelog_rig::faults::examine;
+use super::fill;
+use corelog_rig::faults::load;
+use corelog_rig::faults::report;
+use corelog_rig::faults::wait_for_service;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::run::Prepared;
+use corelog_rig::run::Progress;
+use corelog_rig::history::History;
+use corelog_rig::report::thousands;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -39,11 +46,11 @@ const KILL_MS: std::ops::Range<u64> = 0..600;
 
 /// Returns whether nothing was lost or changed.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", crate::conditions::machine());
+    println!("{}", corelog_rig::conditions::machine());
     if let Some(gib) = arguments.fill_gib {
         return fill::run(arguments, folder, gib);
     }
-    let seed = arguments.seed.unwrap_or_else(crate::seed_from_clock);
+    let seed = arguments.seed.unwrap_or_else(corelog_rig::unix_nanos);
     println!("seed {seed}, data in {}", folder.display());
     let config = base_config(1);
     let program = Program::corelogd(arguments.broker.as_deref());

@@ -14,11 +14,18 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use corelog_kafka::message::*;
 
-use super::kafka::{self, Connection, PATIENCE};
-use crate::brokers::{Brokers, Program, all_cores, base_config};
-use crate::load::admin::Admin;
-use crate::report::{Bounds, megabytes};
-use crate::{conditions, os};
+use corelog_rig::kafka;
+use corelog_rig::kafka::Connection;
+use corelog_rig::kafka::PATIENCE;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::all_cores;
+use corelog_rig::brokers::base_config;
+use corelog_rig::load::admin::Admin;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::megabytes;
+use corelog_rig::conditions;
+use corelog_rig::os;
 
 const THREADS: usize = 16;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

@@ -8,10 +8,14 @@ use corelog::group::{GroupConfig, GroupConsumer};
 use corelog::{Client, Offset};
 use corelog_protocol::message::GROUPS_TOPIC;
 
-use super::{PATIENCE, TOPIC, connect, until};
-use crate::brokers::Brokers;
-use crate::os;
-use crate::report::{Bounds, thousands};
+use super::PATIENCE;
+use super::TOPIC;
+use super::connect;
+use super::until;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::os;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::thousands;
 
 const MEMBERS_PER_CLIENT: usize = 100;
 const MEASURED: Duration = Duration::from_secs(15);

@@ -6,11 +6,16 @@ use anyhow::{Context, Result, ensure};
 use corelog::queue::{Ack, Due, QueueConfig, headers};
 use corelog_protocol::random::Random;
 
-use super::{Arguments, create, fill, total};
-use crate::brokers::Brokers;
+use super::Arguments;
+use super::create;
+use super::fill;
+use super::total;
+use corelog_rig::brokers::Brokers;
 use crate::groups::member::now;
-use crate::latency::{Latencies, show};
-use crate::report::{Bounds, megabytes};
+use corelog_rig::latency::Latencies;
+use corelog_rig::latency::show;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::megabytes;
 
 const MILLIS: u64 = 1_000_000;
 /// Allowed growth of the broker's memory: a window of 32 MiB, buffers of the log, and slack of the allocator.

@@ -13,11 +13,15 @@ use corelog::queue::{Ack, QueueConfig, QueueStatus, Receipt};
 use corelog_protocol::random::Random;
 use serde::{Deserialize, Serialize};
 
-use super::{POLL, connect, create, fill, total};
-use crate::brokers::Brokers;
+use super::POLL;
+use super::connect;
+use super::create;
+use super::fill;
+use super::total;
+use corelog_rig::brokers::Brokers;
 use crate::groups::member::now;
-use crate::os;
-use crate::report::Bounds;
+use corelog_rig::os;
+use corelog_rig::report::Bounds;
 
 const WORKERS: usize = 20;
 const BATCH: usize = 10;

@@ -13,10 +13,13 @@ use clap::Args;
 use corelog::queue::{Due, QueueConfig, QueueStart, QueueStatus};
 use corelog::{Client, Record};
 
-use crate::brokers::{Brokers, Program, base_config};
-use crate::conditions;
-use crate::groups::{connect, until};
-use crate::report::Bounds;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::conditions;
+use crate::groups::connect;
+use crate::groups::until;
+use corelog_rig::report::Bounds;
 
 const VALUE_BYTES: usize = 100;
 /// Longest wait for a job, before a worker looks whether it has to stop.

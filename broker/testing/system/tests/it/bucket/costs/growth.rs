@@ -5,10 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use corelog::{ConfigChange, TopicChanges};
 
-use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, store};
-use crate::brokers::{Brokers, base_config};
-use crate::report::{Bounds, Table, thousands};
-use crate::rounds::counter;
+use super::LARGE_RECORD_BYTES;
+use super::Setup;
+use super::fill;
+use super::ratio;
+use corelog_rig::bucket;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::base_config;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::Table;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::counter;
 
 const GROWTH_MAX: f64 = 1.1;
 const FIGURES: [&str; 3] = ["bytes of memory", "open files", "bytes read at the start"];

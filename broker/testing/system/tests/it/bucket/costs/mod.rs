@@ -18,9 +18,11 @@ use corelog::{Client, Record};
 use corelog_broker::config::Config;
 use store::Store;
 
-use crate::brokers::{Brokers, Program};
-use crate::conditions::{self, Watch};
-use crate::report::Bounds;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::conditions;
+use corelog_rig::conditions::Watch;
+use corelog_rig::report::Bounds;
 
 #[derive(Args, Debug)]
 pub struct Arguments {

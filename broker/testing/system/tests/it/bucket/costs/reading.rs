@@ -5,11 +5,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use corelog::Position;
 
-use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, store};
-use crate::brokers::{Brokers, base_config};
-use crate::latency::median;
-use crate::report::{Bounds, megabytes, thousands};
-use crate::rounds::{TOPIC, time};
+use super::LARGE_RECORD_BYTES;
+use super::Setup;
+use super::fill;
+use super::ratio;
+use corelog_rig::bucket;
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::base_config;
+use corelog_rig::latency::median;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::megabytes;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::TOPIC;
+use corelog_rig::rounds::time;
 
 const MEGABYTES_PER_SECOND_MIN: f64 = 100.0;
 const FIRST_RECORD_NANOS_MAX: f64 = 1e9;

@@ -6,12 +6,21 @@ use anyhow::Result;
 use corelog::transaction::TransactionalConfig;
 use corelog::{Client, Record};
 
-use super::{LARGE_RECORD_BYTES, Setup, ratio, store};
-use crate::brokers::base_config;
-use crate::floor::Options;
-use crate::load::Shape;
-use crate::report::{Bounds, Table, thousands};
-use crate::rounds::{Samples, Subject, counter, sampled, time};
+use super::LARGE_RECORD_BYTES;
+use super::Setup;
+use super::ratio;
+use corelog_rig::bucket;
+use corelog_rig::brokers::base_config;
+use corelog_rig::floor::Options;
+use corelog_rig::load::Shape;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::Table;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::Samples;
+use corelog_rig::rounds::Subject;
+use corelog_rig::rounds::counter;
+use corelog_rig::rounds::sampled;
+use corelog_rig::rounds::time;
 
 const MEDIAN_RATIO_MAX: f64 = 1.1;
 const P99_RATIO_MAX: f64 = 1.5;

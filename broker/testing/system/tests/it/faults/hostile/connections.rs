@@ -10,7 +10,7 @@ use corelog_protocol::Durability;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use socket2::{Domain, Socket, Type};
 
-use crate::load::wire;
+use corelog_rig::load::wire;
 
 /// The broker closes a connection whose frame takes more than 30 s. It checks once a second.
 pub const SLOW_SECONDS_MAX: u64 = 40;

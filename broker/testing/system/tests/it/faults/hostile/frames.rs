@@ -9,7 +9,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Encoder, Fetch, FetchPartition, TopicDescribe};
 use corelog_protocol::random::Random;
 
-use crate::load::wire;
+use corelog_rig::load::wire;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Defect {

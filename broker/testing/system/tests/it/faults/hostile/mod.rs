@@ -16,15 +16,24 @@ use anyhow::Result;
 use clap::Args;
 use connections::{QuietConnections, SLOW_SECONDS_MAX};
 
-use crate::brokers::{Brokers, Program, base_config};
-use crate::conditions::{self, Watch};
-use crate::floor::Options;
-use crate::latency::Latencies;
-use crate::load::Shape;
-use crate::load::admin::Admin;
-use crate::os;
-use crate::report::{Bounds, Table, megabytes, thousands};
-use crate::rounds::{Sample, Subject, counters, sampled};
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::conditions;
+use corelog_rig::conditions::Watch;
+use corelog_rig::floor::Options;
+use corelog_rig::latency::Latencies;
+use corelog_rig::load::Shape;
+use corelog_rig::load::admin::Admin;
+use corelog_rig::os;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::Table;
+use corelog_rig::report::megabytes;
+use corelog_rig::report::thousands;
+use corelog_rig::rounds::Sample;
+use corelog_rig::rounds::Subject;
+use corelog_rig::rounds::counters;
+use corelog_rig::rounds::sampled;
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -9,10 +9,12 @@ use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
 
 use super::Arguments;
-use super::connections::{connect, source};
-use super::frames::{Defect, Generator};
-use crate::load::wire;
-use crate::os;
+use super::connections::connect;
+use super::connections::source;
+use super::frames::Defect;
+use super::frames::Generator;
+use corelog_rig::load::wire;
+use corelog_rig::os;
 
 const THREADS: u64 = 4;
 /// Frames of one connection.

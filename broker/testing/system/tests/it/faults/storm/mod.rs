@@ -16,11 +16,17 @@ use corelog::{Client, Durability, ExposeSecret, Login, Record};
 use corelog_protocol::message::Hello;
 use strangers::{Connector, Storm, connect_from, greet};
 
-use crate::brokers::{Brokers, Program, base_config};
-use crate::conditions::{self, Watch};
-use crate::latency::{Latencies, median};
-use crate::os;
-use crate::report::{Bounds, Table, thousands};
+use corelog_rig::brokers::Brokers;
+use corelog_rig::brokers::Program;
+use corelog_rig::brokers::base_config;
+use corelog_rig::conditions;
+use corelog_rig::conditions::Watch;
+use corelog_rig::latency::Latencies;
+use corelog_rig::latency::median;
+use corelog_rig::os;
+use corelog_rig::report::Bounds;
+use corelog_rig::report::Table;
+use corelog_rig::report::thousands;
 
 #[derive(Args, Debug)]
 pub struct Arguments {

@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use socket2::{Domain, Socket, Type};
 
-use crate::os;
+use corelog_rig::os;
 
 /// Longer than a broker keeps an unfinished handshake or login.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);

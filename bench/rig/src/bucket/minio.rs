@@ -1,0 +1,116 @@
+//! A real MinIO on loopback. It ends with the thread that started it.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::brokers::network::Network;
+use crate::{os, until};
+
+const BUCKET: &str = "corelog";
+const KEY_ID: &str = "test-key-id";
+const SECRET_KEY: &str = "test-secret-key";
+
+pub struct MinIo {
+    /// Has the objects and the log.
+    folder: PathBuf,
+    /// Reserves the port, also while the server is down.
+    network: Network,
+    child: Option<Child>,
+}
+
+impl MinIo {
+    /// Starts the program `minio` from the `PATH`, with one empty bucket. Returns when it serves.
+    pub fn running(folder: &Path) -> Result<Self> {
+        let mut server =
+            Self { folder: folder.to_owned(), network: Network::loopback(1)?, child: None };
+        // MinIO takes each folder of its drive for a bucket.
+        fs::create_dir_all(folder.join("minio").join(BUCKET))?;
+        server.start()?;
+        Ok(server)
+    }
+
+    /// Starts the server again after [`Self::kill`], with the same objects and address.
+    pub fn start(&mut self) -> Result<()> {
+        assert!(self.child.is_none(), "MinIO runs already");
+        let address = self.address();
+        let log_path = self.folder.join("minio.log");
+        let log = File::options().append(true).create(true).open(&log_path)?;
+
+        let mut command = Command::new("minio");
+        command.args(["server", "minio", "--quiet", "--certs-dir", "minio-certs"]);
+        command.arg("--address").arg(address.to_string()).current_dir(&self.folder);
+        command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
+        command.envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        os::end_with_parent(&mut command);
+        let child = command
+            .spawn()
+            .context("cannot start `minio`: put it on the PATH (conda-forge has minio-server)")?;
+        let child = self.child.insert(child);
+
+        until("MinIO", || {
+            is_healthy(address).unwrap_or(false) || !matches!(child.try_wait(), Ok(None))
+        })?;
+        ensure!(child.try_wait()?.is_none(), "MinIO has exited: {}", fs::read_to_string(log_path)?);
+        Ok(())
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.network.address(0)
+    }
+
+    /// URL of a folder in the bucket.
+    pub fn url(&self, folder: &str) -> String {
+        format!("s3://{BUCKET}/{folder}")
+    }
+
+    /// The environment with which a broker reaches the server.
+    pub fn variables(&self) -> Vec<(String, String)> {
+        Self::variables_through(self.address())
+    }
+
+    /// The environment with which a broker reaches the server through a proxy.
+    pub fn variables_through(proxy: SocketAddr) -> Vec<(String, String)> {
+        vec![
+            ("AWS_ENDPOINT_URL".into(), format!("http://{proxy}")),
+            ("AWS_ACCESS_KEY_ID".into(), KEY_ID.into()),
+            ("AWS_SECRET_ACCESS_KEY".into(), SECRET_KEY.into()),
+        ]
+    }
+
+    /// The process id, while the server runs.
+    pub fn process(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// Sends SIGKILL, and waits until the process is gone.
+    pub fn kill(&mut self) -> Result<()> {
+        if let Some(mut child) = self.child.take() {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for MinIo {
+    fn drop(&mut self) {
+        _ = self.kill();
+    }
+}
+
+fn is_healthy(address: SocketAddr) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    write!(stream, "GET /minio/health/cluster HTTP/1.1\r\nHost: {address}\r\n\r\n")?;
+
+    let mut status = [0; 12];
+    stream.read_exact(&mut status)?;
+    Ok(&status == b"HTTP/1.1 200")
+}

@@ -1,0 +1,55 @@
+//! The kit for work with real brokers, which the bench and the system tests share.
+//!
+//! - [`brokers`] starts and stops processes, and [`bucket`] gives them an object store.
+//! - [`run`] sends the load of a [`scenario`] through one of the [`drivers`], and [`history`] checks every record.
+//! - [`faults`] kills, freezes and cuts off brokers. A test of safety begins with [`faults::prove`].
+//! - [`load`] and [`kafka`] speak the protocols without a client library, and [`floor`] measures the bare machine.
+//!
+//! This crate is optimised in every build, so code that runs for each record belongs here. Commands and pages do not.
+
+pub mod brokers;
+pub mod bucket;
+pub mod clock;
+pub mod conditions;
+pub mod drivers;
+pub mod faults;
+pub mod floor;
+pub mod history;
+pub mod interrupt;
+pub mod kafka;
+pub mod latency;
+pub mod load;
+pub mod mailbox;
+pub mod os;
+pub mod report;
+pub mod results;
+pub mod rounds;
+pub mod run;
+pub mod scenario;
+pub mod schedule;
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+
+/// Timeout against hangs. No host is so slow that a single step of a test takes this long.
+pub const PATIENCE: Duration = Duration::from_secs(180);
+
+/// Polls a condition until it holds. Fails after [`PATIENCE`], with `awaited` in the error.
+pub fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
+    let begin = Instant::now();
+    while !is_there() {
+        ensure!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} for {awaited}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
+/// Time on a clock that all processes share. Also serves as a seed that differs in each run.
+pub fn unix_nanos() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64
+}
+
+pub fn unix_seconds() -> u64 {
+    unix_nanos() / 1_000_000_000
+}

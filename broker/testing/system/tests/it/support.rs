@@ -1,0 +1,61 @@
+//! The programs, the folder, the size and the seed of a test.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use corelog_rig::brokers::Program;
+use corelog_rig::conditions::{self, Watch};
+
+/// Path of `corelogd`, `corelog`, `corelog-bench` or `examples/bank`: in `CORELOG_PROGRAMS`, or else in the build of this test.
+pub fn program(name: &str) -> PathBuf {
+    // Cargo puts a test's program into the folder `deps` of its build.
+    let own_build = || env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    let folder = env::var_os("CORELOG_PROGRAMS").map_or_else(own_build, PathBuf::from);
+
+    // Cargo runs a test in the folder of its package, but a relative path is meant from the repository's root.
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(folder).join(name);
+    path.canonicalize().unwrap_or_else(|error| {
+        panic!(
+            "{}: {error}. Run `cargo build --bins --example bank`, or set CORELOG_PROGRAMS",
+            path.display()
+        )
+    })
+}
+
+pub fn corelogd() -> Program {
+    Program::Binary(program("corelogd"))
+}
+
+/// Runs a test in a new folder on a disk. After a failure or a panic, the folder stays with its data and logs.
+pub fn in_folder(test: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let Some(mut folder) = corelog_testhost::real_directory() else { return Ok(()) };
+    println!("\n{}; data in {}", conditions::machine(), folder.path().display());
+    folder.disable_cleanup(true);
+
+    let watch = Watch::start();
+    let result = test(folder.path());
+    println!("{}", watch.stop());
+
+    folder.disable_cleanup(result.is_err());
+    result.with_context(|| format!("data and logs are kept in {}", folder.path().display()))
+}
+
+/// Chooses a size by `CORELOG_TEST_SCALE`: for seconds, for the gate of a release (the default), or for a long search.
+pub fn scaled<T>(short: T, gate: T, full: T) -> T {
+    match env::var("CORELOG_TEST_SCALE").as_deref() {
+        Ok("short") => short,
+        Ok("gate") | Err(_) => gate,
+        Ok("full") => full,
+        Ok(other) => panic!("CORELOG_TEST_SCALE is `{other}`: set it to short, gate or full"),
+    }
+}
+
+/// Returns `CORELOG_TEST_SEED`, or else a new seed, and prints it.
+pub fn seed() -> u64 {
+    let given =
+        env::var("CORELOG_TEST_SEED").map(|text| text.parse().expect("a number as the seed"));
+    let seed = given.unwrap_or_else(|_| corelog_rig::unix_nanos());
+    println!("CORELOG_TEST_SEED={seed}");
+    seed
+}
