@@ -385,12 +385,4 @@ mod tests {
         assert_eq!(scaled.schedule, expected);
         assert_eq!((scaled.faults[0].at_seconds, scaled.faults[0].for_seconds), (5.0, 1.0));
     }
-
-    #[test]
-    fn a_value_out_of_bounds_is_reported_with_its_key() {
-        let mut scenario = read("single-durable").unwrap();
-        scenario.messages.bytes = 3;
-        let error = scenario.check().unwrap_err().to_string();
-        assert_eq!(error, "`messages.bytes` is 3: choose a value from 24 to 900000");
-    }
 }

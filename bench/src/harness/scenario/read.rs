@@ -67,4 +67,12 @@ mod tests {
         assert!(text.starts_with(name) && text.contains("secnds"), "{text}");
         assert!(read("no-such-scenario").unwrap_err().to_string().contains("no shipped scenario"));
     }
+
+    #[test]
+    fn a_value_out_of_bounds_is_reported_with_its_key() {
+        let mut scenario = read("single-durable").unwrap();
+        scenario.messages.bytes = 3;
+        let error = scenario.check().unwrap_err().to_string();
+        assert_eq!(error, "`messages.bytes` is 3: choose a value from 24 to 900000");
+    }
 }
