@@ -1,6 +1,6 @@
 //! Restore points, and the brokers that are restored from them (I30).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use corelog_base::io::time::Nanos;
@@ -8,7 +8,7 @@ use corelog_history::cut::{CutMessage, CutStep};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    BucketAction, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
+    BucketAction, BucketOperate, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
 };
 use corelog_restore::{Mode, PointChoice, Request, RestoreError};
 use corelog_sim::restore::request;
@@ -81,6 +81,32 @@ fn point_has_the_records_that_are_deleted_between_its_cut_and_its_upload() {
     scene.await_point(version);
 
     assert_eq!(scene.drill().values(partition), ["trimmed"]);
+}
+
+/// Without this wait, a busy producer would void one attempt after the other.
+#[test]
+fn commit_waits_while_the_lanes_take_their_cuts() {
+    let mut scene = Scene::with_bucket();
+    let mut producer = scene.producer();
+    scene.write(&mut producer, scene.partitions[0], "held");
+
+    let is_cutting = Rc::new(Cell::new(false));
+    let seen = Rc::clone(&is_cutting);
+    scene.cluster.withhold(move |said| {
+        let is_take = said.kind == FrameKind::PeerCut
+            && CutMessage::decode(&said.control).unwrap().1 == CutMessage::Do(CutStep::Take);
+        seen.set(seen.get() || is_take);
+        is_take
+    });
+    scene.ask(0, &BucketOperate::of(BucketAction::Checkpoint));
+    scene.until(|_| is_cutting.get().then_some(()));
+
+    let commit = scene.ask(0, &producer.end(true));
+    scene.pass(Nanos::from_millis(100));
+    assert!(scene.poll(commit).is_none());
+
+    scene.cluster.stop_withholding();
+    scene.wait(commit).unwrap();
 }
 
 #[test]
