@@ -126,18 +126,6 @@ pub fn id_of(tag: u64) -> RecordId {
 pub trait Producer: Send {
     /// Hands a message to the client. May block while the client has no room.
     fn send(&mut self, message: &Message<'_>) -> Result<(), Failure>;
-
-    /// Called while no message is due: sends what the client holds back, and waits until an answer comes or the time is
-    /// over.
-    fn wait(&mut self, time: Duration) -> Result<()> {
-        std::thread::sleep(time);
-        Ok(())
-    }
-
-    /// Whether answers arrive only within [`Producer::wait`], and not on a thread of the client's own.
-    fn needs_polling(&self) -> bool {
-        false
-    }
 }
 
 pub trait Reader: Send {

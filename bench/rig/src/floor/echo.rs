@@ -42,7 +42,7 @@ pub fn run(options: &Options) -> io::Result<Latencies> {
 }
 
 /// Sends this many bytes to an echo server and waits for them, again and again.
-pub fn round_trips(address: SocketAddr, bytes: usize, span: Span) -> io::Result<Latencies> {
+fn round_trips(address: SocketAddr, bytes: usize, span: Span) -> io::Result<Latencies> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     let mut bytes = vec![7; bytes];

@@ -197,9 +197,9 @@ impl<'a> Prepared<'a> {
             let spawn = |reader| scope.spawn(move || reading::follow(run, reader));
             let fan_out: Vec<_> = fan_out.into_iter().map(spawn).collect();
             let sending = scope.spawn(move || {
-                let sent = send::send(run, producers);
-                run.advance(if sent.is_ok() { Phase::Draining } else { Phase::Over });
-                sent
+                send::send(run, producers);
+                run.advance(Phase::Draining);
+                Ok(())
             });
             let collecting = scope.spawn(move || collect(run, progress, driver));
             let value = meanwhile(run);

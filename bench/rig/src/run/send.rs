@@ -4,40 +4,37 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-
 use super::{ANSWER_TIME_MAX, Phase, Run, Sent};
 use crate::drivers::{Delivery, Message, Producer};
 use crate::history::{RecordId, Stream};
 use crate::os;
 use crate::schedule::{Plan, Schedule};
 
-/// Messages in a row before clients that need polling are polled.
+/// Messages in a row before the sender looks whether the run has ended.
 const BURST_MAX: u32 = 256;
 
 /// Time after the end of a run in which overdue messages are still sent. The rest count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
-pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) -> Result<()> {
+pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) {
     os::precise_timers();
     let scenario = run.scenario;
     let mut sender = Sender::new(run, producers);
     run.clock.sleep_until(0);
     let plan = &scenario.schedule;
     if let Plan::Closed { in_flight } = *plan {
-        sender.closed_loop(u64::from(in_flight))?;
+        sender.closed_loop(u64::from(in_flight));
     } else if let Some(schedule) =
         plan.schedule(scenario.seconds, run.content.seed, &scenario.trace)
     {
-        sender.open_loop(schedule)?;
+        sender.open_loop(schedule);
     }
-    sender.drain()
+    sender.drain();
 }
 
 struct Sender<'a> {
     run: &'a Run<'a>,
     clients: Vec<Box<dyn Producer>>,
-    needs_polling: bool,
     /// Next sequence number of each stream.
     sequences: Vec<u64>,
     /// Number of messages sent so far.
@@ -47,8 +44,6 @@ struct Sender<'a> {
     /// Next topic of each producer.
     topics: Vec<u32>,
     value: Vec<u8>,
-    /// Messages that are not yet reported as sent.
-    unreported: Vec<Sent>,
 }
 
 impl<'a> Sender<'a> {
@@ -58,18 +53,16 @@ impl<'a> Sender<'a> {
         let first = |producer| u64::from(producer) * u64::from(topics) / u64::from(count);
         Self {
             run,
-            needs_polling: clients.iter().all(|client| client.needs_polling()),
             clients,
             sequences: vec![0; (count * topics) as usize],
             count: 0,
             turn: 0,
             topics: (0..count).map(|producer| first(producer) as u32).collect(),
             value: Vec::new(),
-            unreported: Vec::new(),
         }
     }
 
-    fn open_loop(&mut self, mut schedule: Schedule) -> Result<()> {
+    fn open_loop(&mut self, mut schedule: Schedule) {
         let clock = self.run.clock;
         let spin = self.run.scenario.messages.spin_us * 1_000;
         let end = (self.run.scenario.seconds * 1e9) as u64;
@@ -98,32 +91,29 @@ impl<'a> Sender<'a> {
             }
             let due = next.unwrap_or(first);
             let until = due.saturating_sub(spin);
-            if self.needs_polling {
-                self.wait(clock.until(until))?;
-            } else if burst == 0 && clock.now() < until {
+            if burst == 0 && clock.now() < until {
                 clock.sleep_until(until);
             }
             while burst == 0 && spin > 0 && clock.now() < due {
                 std::hint::spin_loop();
             }
         }
-        Ok(())
     }
 
-    fn closed_loop(&mut self, in_flight: u64) -> Result<()> {
+    fn closed_loop(&mut self, in_flight: u64) {
         let clock = self.run.clock;
         let end = (self.run.scenario.seconds * 1e9) as u64;
         loop {
             let now = clock.now();
             if now >= end || self.run.has_reached(Phase::Ending) {
-                return Ok(());
+                return;
             }
             let answered = self.run.deliveries.count();
             for _ in 0..in_flight.saturating_sub(self.count - answered) {
                 // In a closed loop a message is due when there is room for it.
                 self.send(now);
             }
-            self.wait_for_answers(answered, clock.until(end))?;
+            self.run.deliveries.wait_for_more(answered, clock.until(end));
         }
     }
 
@@ -150,54 +140,26 @@ impl<'a> Sender<'a> {
             clients => producer % clients,
         };
         // Reported before an answer can come.
-        self.unreported.push(Sent { stream, due, at: clock.now() });
-        if !self.needs_polling {
-            self.report_sent();
-        }
+        self.run.sent.push(Sent { stream, due, at: clock.now() });
+        self.run.sent_count.fetch_add(1, Ordering::SeqCst);
         let key = key.as_ref().map(|key| &key[..]);
         let message = Message { id, topic, partition, key, value: &self.value, level };
         if let Err(failure) = self.clients[client].send(&message) {
-            self.report_sent();
             let (at, result) = (clock.now(), Err(failure));
             self.run.deliveries.push(Delivery { first: id, count: 1, at, result });
         }
     }
 
-    fn report_sent(&mut self) {
-        let count = self.unreported.len() as u64;
-        self.run.sent.append(&mut self.unreported);
-        self.run.sent_count.fetch_add(count, Ordering::SeqCst);
-    }
-
-    fn wait(&mut self, time: Duration) -> Result<()> {
-        self.report_sent();
-        if let [only] = &mut self.clients[..] {
-            return only.wait(time);
-        }
-        self.clients.iter_mut().try_for_each(|client| client.wait(Duration::ZERO))?;
-        std::thread::sleep(time.min(Duration::from_micros(50)));
-        Ok(())
-    }
-
-    /// Waits until more than `known` messages have an answer, or the time is over.
-    fn wait_for_answers(&mut self, known: u64, time: Duration) -> Result<()> {
-        if self.needs_polling {
-            return self.wait(time);
-        }
-        self.run.deliveries.wait_for_more(known, time);
-        Ok(())
-    }
-
     /// Waits until every message has an answer.
-    fn drain(&mut self) -> Result<()> {
+    fn drain(&mut self) {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {
             let answered = self.run.deliveries.count();
             if answered >= self.count || Instant::now() > limit || self.run.has_reached(Phase::Over)
             {
-                return Ok(());
+                return;
             }
-            self.wait_for_answers(answered, Duration::from_millis(20))?;
+            self.run.deliveries.wait_for_more(answered, Duration::from_millis(20));
         }
     }
 }
