@@ -6,7 +6,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Error, Result, bail, ensure};
+use corelog_protocol::Durability;
+use corelog_rig::history::{Anomaly, History, ReadBatch, RecordId, Reply, Stream};
 use corelog_rig::kafka::{Connection, PATIENCE};
 use corelog_rig::latency::Latencies;
 
@@ -191,18 +193,25 @@ fn read_back(address: SocketAddr, topic: &str) -> Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Fails if one of the numbers below `acknowledged` is not stored.
-fn count_duplicates(mut stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
-    let count = stored.len();
-    stored.sort_unstable();
-    stored.dedup();
-    for number in 0..acknowledged {
-        ensure!(
-            stored.binary_search(&number).is_ok(),
-            "record {number} was acknowledged, and is lost"
-        );
+/// Checks the numbers in a topic, of which those below `acknowledged` must be there. Any anomaly but a duplicate is an error.
+fn count_duplicates(stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
+    let stream = Stream { topic: 0, keys: 0, level: Durability::QuorumDurable };
+    let mut history = History::new(0, &[stream]).streaming();
+    for _ in 0..acknowledged {
+        let id = history.on_send(0, 0, 0);
+        history.on_reply(id, 0, Reply::Acknowledged { partition: 0, offset: None });
     }
-    Ok((count - stored.len()) as u64)
+    // An operation that has failed may have stored its record.
+    history.on_send(0, 0, 0);
+
+    let records =
+        stored.into_iter().map(|sequence| Some(RecordId { stream: 0, sequence })).collect();
+    history.on_read((0, 0), ReadBatch { base: 0, at: u64::MAX, records }, |_| ());
+    let result = history.check(&[]);
+    match result.anomalies.iter().find(|anomaly| !matches!(anomaly, Anomaly::Duplicate { .. })) {
+        Some(anomaly) => bail!("{anomaly}"),
+        None => Ok(result.anomalies_found()),
+    }
 }
 
 #[cfg(test)]
@@ -210,10 +219,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_and_repeated_records_are_noticed() {
+    fn lost_swapped_and_repeated_records_are_noticed() {
         assert_eq!(count_duplicates(vec![0, 1, 2], 2).unwrap(), 0);
         assert_eq!(count_duplicates(vec![0, 1, 0, 2], 3).unwrap(), 1);
         assert!(count_duplicates(vec![0, 2], 3).is_err());
+        assert!(count_duplicates(vec![0, 2, 1], 3).is_err());
         assert_eq!(receive_until(5, || Ok(vec![4, 5, 5])).unwrap(), 2);
     }
 }
