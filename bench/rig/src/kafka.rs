@@ -346,3 +346,8 @@ pub fn join(group: &str) -> ConsumerGroupHeartbeatRequest {
         ..Default::default()
     }
 }
+
+/// A name of 40 characters.
+pub fn topic_name(number: usize) -> String {
+    format!("department.service.events.of-team-{number:06}")
+}

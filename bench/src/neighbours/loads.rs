@@ -125,7 +125,7 @@ impl Loads {
             })?;
         }
 
-        let idle_topics: Vec<_> = (0..arguments.topics).map(super::topic_name).collect();
+        let idle_topics: Vec<_> = (0..arguments.topics).map(kafka::topic_name).collect();
         connection.create_topics(&idle_topics, 1, &[])?;
         connection.create_topics(&[WIDE.into()], WIDE_PARTITIONS, &[])?;
         let configs = [("max.message.bytes", "12000000"), ("retention.bytes", "1000000000")];

@@ -118,11 +118,6 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     Ok(judge.bounds.report())
 }
 
-/// A name of 40 characters.
-fn topic_name(number: usize) -> String {
-    format!("department.service.events.of-team-{number:06}")
-}
-
 /// Prints each measurement, and collects its bounds.
 struct Judge {
     target: Target,

@@ -152,7 +152,7 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
     }
 }
 
-/// The README's table of the victim's p99, from the stored outputs of `check neighbours`.
+/// The README's table of the victim's p99, from the stored outputs of `neighbours`.
 fn neighbours_table() -> String {
     let phase = Regex::new(r"(?m)^== (.+)$").unwrap();
     let p99 = Regex::new(r"(?m)^ *kafka produce +\S+ +\S+ \S+ +(\S+ \S+)").unwrap();

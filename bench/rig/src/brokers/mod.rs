@@ -59,6 +59,11 @@ impl Program {
     }
 }
 
+/// Context of the error with which the host has refused mounts or network namespaces.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} need root")]
+pub struct NeedsRoot(&'static str);
+
 pub struct Brokers {
     // Fields are dropped in this order: processes end before their network and file systems are removed.
     nodes: Vec<Node>,
@@ -165,7 +170,7 @@ impl Brokers {
     /// Gives each broker a file system of its own, for [`fill_disk`](Self::fill_disk). Call it before the first start,
     /// on the thread that starts the brokers and reads their data.
     pub fn separate_disks(&mut self) -> Result<()> {
-        os::keep_mounts().context("disks that can be filled up need root")?;
+        os::keep_mounts().context(NeedsRoot("disks that can be filled up"))?;
         self.has_volumes = true;
         Ok(())
     }

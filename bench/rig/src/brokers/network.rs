@@ -9,6 +9,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::NeedsRoot;
+
 const PORT: u16 = 7420;
 
 pub enum Network {
@@ -55,9 +57,7 @@ impl Network {
         let own = std::process::id();
         let mut spaces =
             Namespaces { tag: format!("cl{own}"), subnet: (own % 250) as u8 + 1, count: 0 };
-        spaces
-            .create(count)
-            .context("partitions need network namespaces, and so root and the program `ip`")?;
+        spaces.create(count).context(NeedsRoot("network namespaces and the program `ip`"))?;
         Ok(Self::Namespaces(spaces))
     }
 

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::NeedsRoot;
 use crate::os::run;
 
 /// More than a run writes. The file is sparse.
@@ -32,7 +33,7 @@ impl Volume {
         let formatted = run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image));
         let mounted = formatted
             .and_then(|()| run(Command::new("mount").args(["-o", "loop"]).args([&image, &root])));
-        mounted.context("disks that can be filled up need root, `mkfs.ext4` and `mount`")?;
+        mounted.context(NeedsRoot("`mkfs.ext4` and `mount`"))?;
         Ok(Self { root })
     }
 

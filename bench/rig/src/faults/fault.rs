@@ -38,12 +38,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
-
     /// Planned operations may lose nothing at any level, and no send may fail.
-    pub fn is_planned(self) -> bool {
-        Self::PLANNED.contains(&self)
-    }
+    pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
 }
 
 /// Begins and ends faults. Its seed decides all that a [`Fault`] leaves open.

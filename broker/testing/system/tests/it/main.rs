@@ -2,4 +2,9 @@
 //!
 //! The tests judge safety, and only print rates and times. `../../README.md` says how to run them.
 
+mod application;
+mod bucket;
+mod faults;
+mod neighbours;
+mod queues;
 mod support;

@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use corelog_rig::brokers::Program;
+use corelog_rig::brokers::{NeedsRoot, Program};
 use corelog_rig::conditions::{self, Watch};
 
 /// Path of `corelogd`, `corelog`, `corelog-bench` or `examples/bank`: in `CORELOG_PROGRAMS`, or else in the build of this test.
@@ -34,7 +34,7 @@ pub fn in_folder(test: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     folder.disable_cleanup(true);
 
     let watch = Watch::start();
-    let result = test(folder.path());
+    let result = skip_without_root(test(folder.path()));
     println!("{}", watch.stop());
 
     folder.disable_cleanup(result.is_err());
@@ -58,4 +58,15 @@ pub fn seed() -> u64 {
     let seed = given.unwrap_or_else(|_| corelog_rig::unix_nanos());
     println!("CORELOG_TEST_SEED={seed}");
     seed
+}
+
+/// Turns the error of a test that may not mount disks or create networks on this host into a skip.
+fn skip_without_root(result: Result<()>) -> Result<()> {
+    match result {
+        Err(error) if error.is::<NeedsRoot>() => {
+            corelog_testhost::skip(format!("{error:#}"));
+            Ok(())
+        }
+        result => result,
+    }
 }

@@ -1,4 +1,4 @@
-//! Produce latency and throughput with and without cleaning, compaction, scrub and retention.
+//! Cleaning, compaction, scrub and retention must all advance beside producers. The test prints what they cost those.
 //!
 //! Both brokers get the same writes: the measured load, and 5 MB/s to three more topics of its lane. Only their settings
 //! differ. Each measurement has a new broker, so that background work never disturbs the other side.
@@ -6,28 +6,17 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use corelog::{Producer, Record, TopicChanges, TopicSettings};
-
-use super::Arguments;
-use super::client_of;
-use super::config;
+use corelog_rig::PATIENCE;
 use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
 use corelog_rig::floor::Options;
 use corelog_rig::load::Shape;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::Table;
-use corelog_rig::report::thousands;
-use corelog_rig::rounds::Sample;
-use corelog_rig::rounds::Samples;
-use corelog_rig::rounds::Subject;
-use corelog_rig::rounds::TOPIC;
-use corelog_rig::rounds::sampled;
-use corelog_rig::rounds::time;
+use corelog_rig::report::{Table, thousands};
+use corelog_rig::rounds::{Sample, Samples, Subject, TOPIC, sampled, time};
 
-const TAIL_RATIO_MAX: f64 = 1.25;
-const THROUGHPUT_RATIO_MIN: f64 = 0.9;
+use super::one_lane;
+use crate::support::{corelogd, in_folder, scaled};
 
 /// Interval of the writes to the other topics.
 const TICK: Duration = Duration::from_millis(10);
@@ -46,11 +35,17 @@ enum Background {
     Working,
 }
 
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    let options = Options::seconds(arguments.seconds);
+#[test]
+fn background_work_advances_beside_producers() -> Result<()> {
+    in_folder(compare)
+}
+
+fn compare(folder: &Path) -> Result<()> {
+    let options = Options::seconds(scaled(1.0, 2.0, 10.0));
+    let rounds = scaled(1, 1, 5);
     let mut sides = [Background::Idle, Background::Working]
         .map(|it| (it, Samples::default(), Samples::default()));
-    for _ in 0..arguments.rounds {
+    for _ in 0..rounds {
         for (background, paced, saturated) in &mut sides {
             let folder = tempfile::tempdir_in(folder)?;
             let samples = measure(*background, folder.path(), &options)?;
@@ -59,36 +54,22 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         }
     }
     let mut table = Table::new("background work | p50 | p99 | p99.9 | records/s");
-    let [idle, working] = sides.each_ref().map(|(background, paced, saturated)| {
-        let name = if *background == Background::Idle { "without" } else { "with" };
-        let (tail, rate) =
-            (paced.median(|it| it.outcome.latencies.at(0.999) as f64), saturated.per_second());
+    for (name, (_, paced, saturated)) in ["without", "with"].into_iter().zip(&sides) {
+        let tail = paced.median(|sample| sample.outcome.latencies.at(0.999) as f64);
+        let rate = saturated.per_second();
         table.row([name.into(), time(paced.p50()), time(paced.p99()), time(tail), thousands(rate)]);
-        (tail, rate)
-    });
-    println!("{table}");
-    println!(
-        "Latency: {}. Throughput: {}. Medians of {} rounds.",
-        Shape::OPEN.name,
-        Shape::BATCHES.name,
-        arguments.rounds
-    );
-    let (mut bounds, ratio) = (Bounds::new(), |ratio| format!("{ratio:.2}"));
-    bounds.at_most("p99.9, with / without", working.0 / idle.0, TAIL_RATIO_MAX, ratio);
-    bounds.at_least("throughput, with / without", working.1 / idle.1, THROUGHPUT_RATIO_MIN, ratio);
-    let [_, (_, paced, saturated)] = &sides;
-    for (name, samples) in [("latency", paced), ("throughput", saturated)] {
-        for counter in WORK {
-            let grown = samples.median(|it| it.grown(counter) as f64);
-            bounds.at_least(&format!("{counter} during {name}"), grown, 1.0, thousands);
-        }
     }
-    Ok(bounds.report())
+    println!(
+        "{table}Latency: {}. Throughput: {}. Medians of {rounds} rounds.",
+        Shape::OPEN.name,
+        Shape::BATCHES.name
+    );
+    Ok(())
 }
 
 /// Measures a new broker at a fixed rate, then at its limit.
 fn measure(background: Background, folder: &Path, options: &Options) -> Result<(Sample, Sample)> {
-    let mut config = config(32 << 20);
+    let mut config = one_lane(32 << 20);
     let scrub_bytes_per_second = config.log.scrub_bytes_per_second;
     let [kept, mut expiring, mut keyed] = [TopicSettings::unlimited(1); 3];
     match background {
@@ -99,8 +80,8 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
             keyed.cleanup.lag_ms_max = Some(AGE_MS);
         }
     }
-    let subject = Subject::new(Brokers::running(Program::Linked, folder, 1, &config)?, 4)?;
-    let client = client_of(&subject.brokers).connect()?;
+    let subject = Subject::new(Brokers::running(corelogd(), folder, 1, &config)?, 4)?;
+    let client = subject.brokers.admin_client()?;
     let changes = TopicChanges { retention_ms: expiring.retention_ms, ..TopicChanges::default() };
     client.admin().alter_topic(TOPIC, changes)?;
     for (topic, settings) in [("kept", kept), ("expiring", expiring), ("keyed", keyed)] {
@@ -108,7 +89,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     }
     // The scrub rests for a minute when it has read everything. These old records keep it busy throughout.
     let (producer, old) = (client.producer(), vec![7; 256 << 10]);
-    let scrub_seconds = 2 * (LEAD_TIME + options.span.measured).as_secs();
+    let scrub_seconds = 2 * (LEAD_TIME.as_secs() + 10);
     for _ in 0..scrub_seconds * scrub_bytes_per_second / old.len() as u64 {
         producer.send_and_forget(&Record::to("kept").value(&old))?;
     }
@@ -123,8 +104,28 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     };
     sampled(TICK, neighbors, || {
         std::thread::sleep(LEAD_TIME);
-        Ok((subject.measure(&Shape::OPEN, options)?, subject.measure(&Shape::BATCHES, options)?))
+        let measure = |shape| {
+            let sample = subject.measure(shape, options)?;
+            if background == Background::Working {
+                await_work(&subject, shape, &sample)?;
+            }
+            anyhow::Ok(sample)
+        };
+        Ok((measure(&Shape::OPEN)?, measure(&Shape::BATCHES)?))
     })
+}
+
+/// Continues a load until each kind of work has advanced beside it. On a slow host, one measurement is too short for that.
+fn await_work(subject: &Subject, shape: &Shape, measured: &Sample) -> Result<()> {
+    let begin = Instant::now();
+    let mut awaited = WORK.to_vec();
+    awaited.retain(|counter| measured.grown(counter) == 0);
+    while !awaited.is_empty() {
+        ensure!(begin.elapsed() < PATIENCE, "{awaited:?} stand still beside {}", shape.name);
+        let sample = subject.measure(shape, &Options::seconds(1.0))?;
+        awaited.retain(|counter| sample.grown(counter) == 0);
+    }
+    Ok(())
 }
 
 /// Writes 50 records of 1 kB. The compacted topic has 1,000 different keys.

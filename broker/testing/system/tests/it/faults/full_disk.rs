@@ -5,17 +5,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use corelog::{
     Client, ConsumeError, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings,
 };
-
-use super::Arguments;
-use super::client_of;
-use super::config;
 use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
 use corelog_rig::latency::median;
+
+use super::one_lane;
+use crate::support::{corelogd, in_folder, scaled};
 
 const SEGMENT_BYTES: u64 = 2 << 20;
 /// Free space of each file system at the start. The broker keeps half of it in reserve.
@@ -37,26 +35,33 @@ struct Load {
     errors: BTreeMap<ErrorCode, u64>,
 }
 
-/// # Errors
-/// If a broker exits, an error is not one of a full disk, service stays away, or a kept record is missing.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<()> {
+#[test]
+fn full_disk_of_one_broker_frees_itself() -> Result<()> {
+    in_folder(|folder| fill_and_free(folder, 1))
+}
+
+#[test]
+fn full_disks_of_three_brokers_free_themselves() -> Result<()> {
+    in_folder(|folder| fill_and_free(folder, 3))
+}
+
+/// Fails if a broker exits, an error is not one of a full disk, service stays away, or a kept record is missing.
+fn fill_and_free(folder: &Path, broker_count: u32) -> Result<()> {
+    // Three cycles free the disks once in each way.
+    let cycles = scaled(3, 3, 50);
     let mut brokers =
-        Brokers::new(Program::Linked, folder, arguments.brokers as usize, &config(SEGMENT_BYTES))?;
+        Brokers::new(corelogd(), folder, broker_count as usize, &one_lane(SEGMENT_BYTES))?;
     brokers.separate_disks()?;
     brokers.start_all()?;
-    let client = client_of(&brokers).delivery_timeout(Duration::from_secs(2)).connect()?;
-    let mut load = Load {
-        client,
-        partitions: arguments.brokers,
-        kept: BTreeMap::new(),
-        errors: BTreeMap::new(),
-    };
+    let client = brokers.client_builder().delivery_timeout(Duration::from_secs(2)).connect()?;
+    let mut load =
+        Load { client, partitions: broker_count, kept: BTreeMap::new(), errors: BTreeMap::new() };
     let topic = |cycle: usize| format!("bulk-{cycle}");
     load.create(KEPT)?;
     load.create(&topic(0))?;
     brokers.members().into_iter().try_for_each(|at| brokers.fill_disk(at, Some(DISK_BYTES)))?;
     let mut seconds = Vec::new();
-    for cycle in 0..arguments.cycles {
+    for cycle in 0..cycles {
         load.write_until(&mut brokers, &topic(cycle), "the disk is full", |_, is_full| is_full)?;
         if cycle == 0 {
             // A broker must also start on a full disk.
@@ -76,14 +81,12 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<()> {
     load.check_kept()?;
     let longest = seconds.iter().copied().fold(0.0, f64::max);
     println!(
-        "Filled and freed {} times: service back after {:.1} s in the median, {longest:.1} s at \
+        "Filled and freed {cycles} times: service back after {:.1} s in the median, {longest:.1} s at \
          most. {} old records intact. Errors: {:?}",
-        arguments.cycles,
         median(seconds),
         load.kept.len(),
         load.errors
     );
-    ensure!(longest <= TIME_MAX.as_secs_f64(), "service was away for more than a minute");
     brokers.check()
 }
 

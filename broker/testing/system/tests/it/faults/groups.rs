@@ -4,41 +4,81 @@
 //! within the 200 ms between records.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use corelog::group::GroupState;
-use corelog::{Admin, Client, Record};
+use corelog::group::{Commits, GroupConfig, GroupState, Rebalance};
+use corelog::{Admin, Record};
 use corelog_protocol::random::Random;
-use rustix::process::{Pid, Signal, kill_process};
-
-use super::member::Event;
-use super::member::now;
-use super::Arguments;
-use super::GROUP;
-use super::TOPIC;
-use super::until;
-use corelog_rig::brokers::Brokers;
-use corelog_rig::latency::Latencies;
-use corelog_rig::latency::show;
-use corelog_rig::os;
+use corelog_rig::brokers::{Brokers, base_config};
+use corelog_rig::latency::{Latencies, show};
 use corelog_rig::report::Bounds;
+use corelog_rig::{unix_nanos, until};
+use corelog_testhost::TestProcess;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
 
+use crate::application::{self, Application};
+use crate::support::{corelogd, in_folder, scaled};
+
+const TOPIC: &str = "work";
+const GROUP: &str = "workers";
+const SESSION: Duration = Duration::from_secs(6);
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a rebalance after each one, for comparison.
 const CALM: Duration = Duration::from_secs(1);
+
+/// A line of a member's log, after its time.
+#[derive(Serialize, Deserialize)]
+enum Event {
+    Assigned(Vec<u32>),
+    Revoked(usize),
+    Lost,
+    Processed { partition: u32, offset: u64, sent_at: u64 },
+}
+
+#[test]
+#[ignore = "a process of the test below"]
+fn member() -> Result<()> {
+    let Some(application) = Application::open()?.map(Arc::new) else { return Ok(()) };
+    let commits = Commits::Every(Duration::from_secs(1));
+    let config = GroupConfig { commits, ..GroupConfig::new(GROUP, [TOPIC]) };
+    let listener = Arc::clone(&application);
+    let mut member = application.client.join(config)?.on_rebalance(move |_, change| {
+        let event = match change {
+            Rebalance::Assigned(all) => {
+                Event::Assigned(all.iter().map(|owned| owned.partition).collect())
+            }
+            Rebalance::Revoked(all) => Event::Revoked(all.len()),
+            Rebalance::Lost(_) => Event::Lost,
+        };
+        listener.log((unix_nanos(), event));
+    });
+
+    while !application.must_end() {
+        if let Some(record) = member.recv_blocking(Duration::from_millis(100))? {
+            let sent_at = u64::from_le_bytes(record.value().unwrap_or_default().try_into()?);
+            let event = Event::Processed {
+                partition: record.partition(),
+                offset: record.offset().0,
+                sent_at,
+            };
+            application.log((unix_nanos(), event));
+        }
+    }
+    Ok(member.close().wait()?)
+}
 
 struct Pool<'a> {
     brokers: &'a Brokers,
     admin: Admin,
     /// The processes that run, each with the number of its log.
-    running: Vec<(usize, Child)>,
+    running: Vec<(usize, TestProcess)>,
     started: usize,
     /// Time from each disturbance until the group was stable again, and the disturbed member.
     rebalances: Vec<(Range<u64>, usize)>,
@@ -52,11 +92,9 @@ impl Pool<'_> {
     }
 
     fn start_member(&mut self) -> Result<()> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("group-member").args(self.brokers.addresses().iter().map(ToString::to_string));
-        command.stdin(Stdio::piped()).stdout(File::create(self.log(self.started))?);
-        os::end_with_parent(&mut command);
-        self.running.push((self.started, command.spawn()?));
+        let process =
+            application::start("faults::groups::member", self.brokers, &self.log(self.started))?;
+        self.running.push((self.started, process));
         self.started += 1;
         Ok(())
     }
@@ -68,16 +106,16 @@ impl Pool<'_> {
     }
 
     /// Takes a member out in one of four ways, and brings the group back to its size.
-    fn disturb(&mut self, at: usize, session: Duration) -> Result<()> {
+    fn disturb(&mut self, at: usize) -> Result<()> {
         let (number, mut child) = self.running.swap_remove(at);
-        let (begin, way) = (now(), self.rebalances.len() % 4);
+        let (begin, way) = (unix_nanos(), self.rebalances.len() % 4);
         match way {
             0 => ensure!(child.wait()?.success(), "member {number} failed to leave"),
             1 => _ = (child.kill()?, child.wait()?),
             _ => kill_process(Pid::from_child(&child), Signal::STOP)?,
         }
         if way == 3 {
-            sleep(session / 3);
+            sleep(SESSION / 3);
         } else {
             self.await_stable()?;
             self.joins += 1;
@@ -89,47 +127,53 @@ impl Pool<'_> {
             self.running.push((number, child));
         }
         self.await_stable()?;
-        self.rebalances.push((begin..now(), number));
+        self.rebalances.push((begin..unix_nanos(), number));
         sleep(CALM);
         Ok(())
     }
 }
 
-impl Drop for Pool<'_> {
-    fn drop(&mut self) {
-        self.running.iter_mut().for_each(|(_, child)| _ = (child.kill(), child.wait()));
-    }
+#[test]
+fn group_skips_no_record_while_its_members_come_and_go() -> Result<()> {
+    in_folder(|folder| {
+        let mut config = base_config(1);
+        config.cluster.balance_leaders = false;
+        config.groups.session_timeout_ms = SESSION.as_millis() as u32;
+        churn(&Brokers::running(corelogd(), folder, 3, &config)?)
+    })
 }
 
-pub fn run(
-    arguments: &Arguments,
-    brokers: &Brokers,
-    client: &Client,
-    bounds: &mut Bounds,
-) -> Result<()> {
+fn churn(brokers: &Brokers) -> Result<()> {
+    let members: u32 = scaled(3, 20, 50);
+    let partitions = 4 * members;
+    let client = brokers.admin_client()?;
+    until("the topic", || client.admin().create_topic_if_missing(TOPIC, partitions).is_ok())?;
+    until("the coordinators", || client.admin().list_groups().is_ok())?;
+
     let (running, rebalances) = Default::default();
     let mut pool =
         Pool { brokers, admin: client.admin(), running, started: 0, rebalances, joins: 0 };
-    (0..arguments.members).try_for_each(|_| pool.start_member())?;
+    (0..members).try_for_each(|_| pool.start_member())?;
     pool.await_stable()?;
-    let (producer, partitions) = (client.producer(), arguments.partitions);
+
+    let producer = client.producer();
     let (stop, stopped) = channel::<()>();
     let load = std::thread::spawn(move || {
         let (begin, mut sent) = (Instant::now(), 0);
         let wait = |sent| (RECORD_INTERVAL * sent / partitions).saturating_sub(begin.elapsed());
         while stopped.recv_timeout(wait(sent)) == Err(RecvTimeoutError::Timeout) {
             producer.send_and_forget(
-                &Record::to(TOPIC).partition(sent % partitions).value(&now().to_le_bytes()),
+                &Record::to(TOPIC).partition(sent % partitions).value(&unix_nanos().to_le_bytes()),
             )?;
             sent += 1;
         }
         producer.flush()?;
         anyhow::Ok(sent as usize)
     });
-    let session = Duration::from_millis(arguments.session_ms.into());
-    let (begin, mut random) = (now(), Random::new(1));
-    while Duration::from_nanos(now() - begin).as_secs() < arguments.seconds {
-        pool.disturb(random.below(pool.running.len() as u64) as usize, session)?;
+
+    let (begin, mut random) = (unix_nanos(), Random::new(1));
+    for _ in 0..scaled(1, 4, 100) {
+        pool.disturb(random.below(pool.running.len() as u64) as usize)?;
     }
     drop(stop);
     let sent = load.join().expect("the producer does not panic")?;
@@ -139,21 +183,21 @@ pub fn run(
 
     let Findings { waits, processed, revoked, calm, rebalancing } = Findings::read(&pool, begin)?;
     println!(
-        "{} members, {partitions} partitions, {} disturbances, {sent} records, {} processed again\n\
+        "{members} members, {partitions} partitions, {} disturbances, {sent} records, {} processed again\n\
          send to processing on kept partitions: p99 {} during rebalances, {} between them",
-        arguments.members,
         pool.rebalances.len(),
         processed - waits.len(),
         show(rebalancing.at(0.99)),
         show(calm.at(0.99)),
     );
     let longest = waits.values().copied().max().unwrap_or(0);
-    let allowed = (session + Duration::from_secs(2)).as_nanos() as u64;
-    bounds.at_most("longest wait of a record", longest, allowed, show);
+    println!("longest wait of a record: {}, with a session timeout of {SESSION:?}", show(longest));
+
+    let mut bounds = Bounds::default();
     bounds.at_most("records skipped", sent.abs_diff(waits.len()), 0, |it| it.to_string());
-    let necessary = pool.joins * (partitions / arguments.members) as usize;
+    let necessary = pool.joins * (partitions / members) as usize;
     bounds.at_most("partitions taken from living members", revoked, necessary, |it| it.to_string());
-    Ok(())
+    bounds.require()
 }
 
 #[derive(Default)]
@@ -172,8 +216,8 @@ impl Findings {
         let mut found = Self::default();
         for number in 0..pool.started {
             let mut assigned_at = BTreeMap::new();
-            for line in fs::read_to_string(pool.log(number))?.lines() {
-                match serde_json::from_str::<(u64, Event)>(line)? {
+            for event in application::events::<(u64, Event)>(&pool.log(number))? {
+                match event {
                     (at, Event::Assigned(all)) => {
                         assigned_at.extend(all.iter().map(|it| (*it, at)))
                     }

@@ -1,100 +1,79 @@
-//! `check kill-cycles`: `kill -9` of one broker under load, again and again. It starts with one shard and with two in turn,
-//! on the same data. This proves recovery from any instruction that the process had reached.
+//! `kill -9` of one broker under load. It must recover from any instruction that its process had reached.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use clap::Args;
+use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
-use corelog_protocol::random::Random;
+use corelog_rig::PATIENCE;
+use corelog_rig::brokers::{Brokers, base_config};
+use corelog_rig::faults::{Fault, Injector, prove, wait_for_service};
+use corelog_rig::load::{self, Shape, Span};
+use corelog_rig::report::megabytes;
+use corelog_rig::rounds::Subject;
 
-use corelog_rig::faults::examine;
-use super::fill;
-use corelog_rig::faults::load;
-use corelog_rig::faults::report;
-use corelog_rig::faults::wait_for_service;
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
-use corelog_rig::brokers::base_config;
-use corelog_rig::drivers::corelog::Corelog;
-use corelog_rig::run::Prepared;
-use corelog_rig::run::Progress;
-use corelog_rig::history::History;
-use corelog_rig::report::thousands;
+use crate::support::{corelogd, in_folder, scaled, seed};
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Program of the broker (default: corelogd beside this program)
-    #[arg(long)]
-    pub broker: Option<PathBuf>,
-    #[arg(long, default_value_t = 100)]
-    cycles: u32,
-    /// Determines the times of the kills (default: from the clock)
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Records per second
-    #[arg(long, default_value_t = 5000.0)]
-    per_second: f64,
-    /// Instead: write this much, kill the broker once, and measure its recovery
-    #[arg(long)]
-    fill_gib: Option<f64>,
+#[test]
+fn durable_records_survive_kill_cycles() -> Result<()> {
+    in_folder(|folder| {
+        let mut brokers = Brokers::running(corelogd(), folder, 1, &base_config(1))?;
+        let mut injector = Injector::new(seed());
+        prove(
+            &mut brokers,
+            scaled(500.0, 2_000.0, 5_000.0),
+            Durability::is_durable,
+            |run, brokers, _| {
+                for cycle in 1..=scaled(3, 30, 100) {
+                    wait_for_service(run, brokers, &[((0, 0), Durability::QuorumDurable)])?;
+                    injector.sleep(0..=600);
+                    let in_flight = run.in_flight();
+                    injector.begin(brokers, Fault::Kill, 0)?;
+
+                    // The same data must open with one shard and with two.
+                    brokers.config_mut(0).shards = 1 + cycle % 2;
+                    let begin = Instant::now();
+                    injector.end_all(brokers)?;
+                    println!(
+                        "cycle {cycle:>3}: {in_flight} records in flight; started in {:.0?}",
+                        begin.elapsed()
+                    );
+                }
+                Ok(())
+            },
+        )?;
+        Ok(())
+    })
 }
 
-/// Time from the first acknowledgment of a start to the kill.
-const KILL_MS: std::ops::Range<u64> = 0..600;
+#[test]
+fn broker_with_a_long_log_acknowledges_again_after_a_kill() -> Result<()> {
+    in_folder(|folder| {
+        let brokers = Brokers::running(corelogd(), folder, 1, &base_config(1))?;
+        let Subject { mut brokers, mut target } = Subject::new(brokers, 16)?;
+        target.level = Durability::LeaderDurable;
+        let span = |measured| Span { warm_up: Duration::ZERO, measured };
 
-/// Returns whether nothing was lost or changed.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", corelog_rig::conditions::machine());
-    if let Some(gib) = arguments.fill_gib {
-        return fill::run(arguments, folder, gib);
-    }
-    let seed = arguments.seed.unwrap_or_else(corelog_rig::unix_nanos);
-    println!("seed {seed}, data in {}", folder.display());
-    let config = base_config(1);
-    let program = Program::corelogd(arguments.broker.as_deref());
-    let mut brokers = Brokers::running(program, folder, 1, &config)?;
-    let (scenario, streams) = load(arguments.per_second);
-    let driver =
-        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
-    let history = History::new(seed, &streams).promising(Durability::is_durable);
-    let mut random = Random::new(seed);
-    let mut longest = Duration::ZERO;
-    let ((), finished) =
-        Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
-            for cycle in 1..=arguments.cycles {
-                let delay = KILL_MS.start + random.below(KILL_MS.end - KILL_MS.start);
-                wait_for_service(run, &mut brokers, &[((0, 0), Durability::QuorumDurable)])?;
-                std::thread::sleep(Duration::from_millis(delay));
-                let in_flight = run.in_flight();
-                brokers.kill(0)?;
-                println!(
-                    "cycle {cycle:>4}: killed {delay:>3} ms after the first acknowledgment with \
-                 {in_flight} records in flight; {} acknowledged so far",
-                    thousands(run.results().totals.acknowledged as f64)
-                );
-                let shards = 1 + cycle as usize % 2;
-                brokers.config_mut(0).shards = shards;
-                let start = brokers.start(0)?;
-                longest = longest.max(start);
-                println!("             started with {shards} shard(s) in {} ms", start.as_millis());
-            }
-            let all: Vec<_> = scenario
-                .partitions()
-                .into_iter()
-                .map(|at| (at, Durability::QuorumDurable))
-                .collect();
-            wait_for_service(run, &mut brokers, &all).map(drop)
+        let mut written = 0;
+        while written < scaled(1 << 20, 1 << 30, 10 << 30) {
+            written += load::run(&Shape::BATCHES, &target, span(Duration::from_secs(2)), None)?
+                .value_bytes;
+        }
+        std::thread::scope(|scope| {
+            let load = scope.spawn(|| load::run(&Shape::BATCHES, &target, span(PATIENCE), None));
+            std::thread::sleep(Duration::from_millis(700));
+            ensure!(!load.is_finished(), "the load has failed before the kill");
+            brokers.kill(0)
         })?;
-    let (result, failures) = examine(&driver, &mut brokers, finished, |step| println!("{step}"))?;
-    let is_good = report(&result, &failures);
-    println!("{} cycles; longest start {} ms.", arguments.cycles, longest.as_millis());
-    if is_good {
+
+        let begin = Instant::now();
+        brokers.start(0)?;
+        target.partitions.truncate(1);
+        load::run(&Shape::ONE_AT_A_TIME, &target, span(Duration::from_millis(1)), None)?;
         println!(
-            "Proved: every record acknowledged durable is there, byte for byte, once, in order \
-             and at its offset; what a consumer read has not changed."
+            "with {}, the first durable acknowledgment came {:.0?} after the start",
+            megabytes(written),
+            begin.elapsed()
         );
-    }
-    Ok(is_good)
+        Ok(())
+    })
 }

@@ -1,4 +1,4 @@
-//! `check full-size`: one broker with default settings serves the topics, groups and connections for which Corelog is sized.
+//! One broker with default settings serves the topics, groups and connections for which Corelog is sized.
 //! The broker is then killed, and must serve the same members again.
 //!
 //! Each group has one member with a connection of its own. All members have one account, which is the hardest case for
@@ -7,72 +7,124 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
-use clap::Args;
+use anyhow::{Context, Result, ensure};
+use corelog::Offset;
+use corelog::cluster::Operation;
+use corelog::group::GroupConfig;
 use corelog_kafka::message::*;
-
-use corelog_rig::kafka;
-use corelog_rig::kafka::Connection;
-use corelog_rig::kafka::PATIENCE;
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
-use corelog_rig::brokers::all_cores;
-use corelog_rig::brokers::base_config;
+use corelog_protocol::message::GROUPS_TOPIC;
+use corelog_rig::brokers::{Brokers, all_cores, base_config};
+use corelog_rig::kafka::{Connection, PATIENCE};
 use corelog_rig::load::admin::Admin;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::megabytes;
-use corelog_rig::conditions;
-use corelog_rig::os;
+use corelog_rig::report::{Bounds, megabytes};
+use corelog_rig::{kafka, os, until};
+
+use crate::support::{corelogd, in_folder, scaled};
 
 const THREADS: usize = 16;
+const MEMBERS_PER_CLIENT: usize = 100;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const TOPIC_PATTERN: &str = r"department\..*";
 /// Topics in one Produce request.
 const WRITTEN_TOPICS_MAX: usize = 250;
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Program of the broker (default: the broker within this program)
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// Topics, with one partition each
-    #[arg(long, default_value_t = 10_000)]
+struct Size {
+    /// Topics, with one partition each.
     topics: usize,
-    /// Groups that subscribe to some topics by name
-    #[arg(long, default_value_t = 5_000)]
+    /// Groups that subscribe to some topics by name.
     groups: usize,
-    /// Topics of each such group
-    #[arg(long, default_value_t = 200)]
+    /// Topics of each such group.
     group_topics: usize,
-    /// Groups that subscribe to all topics by a pattern
-    #[arg(long, default_value_t = 50)]
+    /// Groups that subscribe to all topics by a pattern.
     wide_groups: usize,
 }
 
-/// Returns whether every bound is met. A refusal, a closed connection, or a wrong offset is an error.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", conditions::machine());
-    ensure!(arguments.group_topics <= arguments.topics, "--group-topics exceeds --topics");
-    os::demand_open_files((arguments.groups + arguments.wide_groups + 200).try_into()?)?;
+#[test]
+fn groups_have_their_members_and_offsets_after_a_kill() -> Result<()> {
+    let size = Size {
+        topics: scaled(40, 10_000, 10_000),
+        groups: scaled(20, 1_000, 5_000),
+        group_topics: scaled(10, 200, 200),
+        wide_groups: scaled(2, 10, 50),
+    };
+    in_folder(|folder| serve_through_a_kill(&size, folder))
+}
 
-    let program = arguments.broker.clone().map_or(Program::Linked, Program::Binary);
-    let mut brokers = Brokers::new(program, folder, 1, &base_config(all_cores().len().min(2)))?;
+/// In a cluster, other brokers take the groups over. These members use Corelog's client, which follows its coordinator.
+#[test]
+fn groups_keep_their_members_through_a_failover() -> Result<()> {
+    in_folder(|folder| {
+        let mut config = base_config(1);
+        config.cluster.balance_leaders = false;
+        let mut brokers = Brokers::running(corelogd(), folder, 3, &config)?;
+        let admin = brokers.admin_client()?.admin();
+        until("the topic", || admin.create_topic_if_missing("work", 1).is_ok())?;
+        until("the coordinators", || admin.list_groups().is_ok())?;
+
+        // The broker that will be killed coordinates all groups.
+        let to = brokers.id(0);
+        while let Some(place) =
+            admin.describe_topic(GROUPS_TOPIC)?.places.iter().find(|place| place.broker != to)
+        {
+            admin.carry_out(
+                &Operation::Transfer { lane: place.lane, to },
+                corelog_rig::PATIENCE,
+                |_, _| {},
+            )?;
+        }
+
+        let mut members = Vec::new();
+        for first in (0..scaled(100, 10_000, 10_000)).step_by(MEMBERS_PER_CLIENT) {
+            let client = brokers.admin_client()?;
+            for number in first..first + MEMBERS_PER_CLIENT {
+                let config = GroupConfig::new(&format!("group-{number:05}"), ["work"]);
+                members.push(client.join(GroupConfig { processing_max: Duration::MAX, ..config })?);
+                // Spreads the heartbeats over their interval, as those of independent programs are.
+                std::thread::sleep(HEARTBEAT_INTERVAL / 10_000);
+            }
+            // Paused partitions are not fetched, so the broker has only the heartbeats to do.
+            until("assignments", || {
+                members[first..].iter().all(|member| member.pause("work", 0).is_ok())
+            })?;
+        }
+        let commit_all = |text| {
+            let commits =
+                members.iter().map(|member| member.commit_offset("work", 0, Offset(0), text));
+            commits.collect::<Vec<_>>().into_iter().try_for_each(|commit| commit.wait())
+        };
+        let ids = || members.iter().map(|member| member.member_id()).collect::<Vec<_>>();
+        commit_all("before")?;
+        let ids_before = ids();
+
+        let killed_at = Instant::now();
+        brokers.kill(0)?;
+        commit_all("after")?;
+        println!("every group has committed again {:.2?} after the kill", killed_at.elapsed());
+        ensure!(ids() == ids_before, "members had to join again after the failover");
+        Ok(())
+    })
+}
+
+/// A refusal, a closed connection, or a wrong offset is an error.
+fn serve_through_a_kill(size: &Size, folder: &Path) -> Result<()> {
+    os::demand_open_files((size.groups + size.wide_groups + 200).try_into()?)?;
+    let mut brokers = Brokers::new(corelogd(), folder, 1, &base_config(all_cores().len().min(2)))?;
     brokers.open_kafka_ports()?;
     brokers.start_all()?;
     let address = brokers.kafka_addresses()[0];
     let budget = Admin::connect(brokers.addresses()[0])?.counter("memory_budget_bytes")?;
     let bytes_max = brokers.resident_bytes(0) + budget + budget / 4;
 
-    let topics: Vec<String> = (0..arguments.topics).map(super::topic_name).collect();
+    let topics: Vec<String> = (0..size.topics).map(kafka::topic_name).collect();
     let mut setup = Connection::open(address, "setup")?;
     setup.call(&FindCoordinatorRequest { key: "setup".into(), ..Default::default() })?;
     setup.create_topics(&topics, 1, &[])?;
 
-    let mut members = members_of(arguments, &topics);
-    let mut bounds = Bounds::new();
+    let mut members = members_of(size, &topics);
+    let mut bounds = Bounds::default();
     for (round, name) in (0..).zip(["at first", "after a kill"]) {
         if round > 0 {
             brokers.kill(0)?;
@@ -87,17 +139,17 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         println!("{name}: {count} groups have read and committed in {:.1?}", begin.elapsed());
         bounds.at_most(&format!("{name}: memory"), brokers.resident_bytes(0), bytes_max, megabytes);
     }
-    Ok(bounds.report())
+    bounds.require()
 }
 
 /// The members of each thread.
-fn members_of<'a>(arguments: &Arguments, topics: &'a [String]) -> Vec<Vec<Member<'a>>> {
+fn members_of<'a>(size: &Size, topics: &'a [String]) -> Vec<Vec<Member<'a>>> {
     let mut by_thread: Vec<Vec<Member>> = (0..THREADS).map(|_| Vec::new()).collect();
-    for number in 0..arguments.groups + arguments.wide_groups {
+    for number in 0..size.groups + size.wide_groups {
         let mut heartbeat = kafka::join(&format!("team-{number}"));
-        let own_topics = if number < arguments.groups {
-            let first = number * 7 % (topics.len() - arguments.group_topics + 1);
-            let named = &topics[first..first + arguments.group_topics];
+        let own_topics = if number < size.groups {
+            let first = number * 7 % (topics.len() - size.group_topics + 1);
+            let named = &topics[first..first + size.group_topics];
             heartbeat.subscribed_topic_names = Some(named.to_vec());
             named
         } else {
@@ -128,9 +180,7 @@ fn serve_all(address: SocketAddr, members: &mut [Vec<Member>], round: u64) -> Re
             .iter_mut()
             .map(|members| scope.spawn(move || serve(address, members, round)))
             .collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread has panicked"))?)
+        threads.into_iter().try_for_each(os::join)
     })
 }
 

@@ -1,27 +1,23 @@
 //! Workers and leaders are killed while a queue is worked off. The workers' logs then have to explain every redelivery.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use corelog::queue::{Ack, QueueConfig, QueueStatus, Receipt};
 use corelog_protocol::random::Random;
+use corelog_rig::brokers::{Brokers, base_config};
+use corelog_rig::faults::{Fault, Injector};
+use corelog_rig::report::Bounds;
+use corelog_rig::unix_nanos;
+use corelog_testhost::TestProcess;
 use serde::{Deserialize, Serialize};
 
-use super::POLL;
-use super::connect;
-use super::create;
-use super::fill;
-use super::total;
-use corelog_rig::brokers::Brokers;
-use crate::groups::member::now;
-use corelog_rig::os;
-use corelog_rig::report::Bounds;
+use super::{create, fill, total};
+use crate::application::{self, Application};
+use crate::support::{corelogd, in_folder, scaled};
 
 const WORKERS: usize = 20;
 const BATCH: usize = 10;
@@ -62,62 +58,77 @@ fn config() -> QueueConfig {
     config
 }
 
-/// Runs one worker, until its stdin is closed. Now and then it takes longer than its lease.
-pub fn work(brokers: &[SocketAddr]) -> Result<bool> {
-    let input = std::thread::spawn(|| std::io::stdin().lines().count());
-    let log = |event| print!("{}", serde_json::json!(event).to_string() + "\n");
-    let (mut worker, mut random, mut since) =
-        (connect(brokers)?.queue(config())?, Random::new(now()), now());
-    while !input.is_finished() {
-        let jobs = worker.recv_batch_blocking(BATCH, POLL)?;
+/// Now and then a worker takes longer than its lease.
+#[test]
+#[ignore = "a process of the test below"]
+fn worker() -> Result<()> {
+    let Some(application) = Application::open()? else { return Ok(()) };
+    let mut worker = application.client.queue(config())?;
+    let mut random = Random::new(unix_nanos());
+    let mut since = unix_nanos();
+    while !application.must_end() {
+        let jobs = worker.recv_batch_blocking(BATCH, Duration::from_millis(100))?;
         if jobs.is_empty() {
             continue;
         }
-        log(Event::Leased {
+        application.log(Event::Leased {
             jobs: jobs.iter().map(|it| (it.receipt().to_string(), it.deliveries())).collect(),
             since,
         });
         sleep(if random.below(500) == 0 { LEASE + WORK } else { WORK });
         let is_confirmed = worker.answer(jobs, &Ack::Accept).wait().is_ok();
-        since = now();
-        log(Event::Answered { is_confirmed, at: since });
+        since = unix_nanos();
+        application.log(Event::Answered { is_confirmed, at: since });
     }
-    Ok(true)
+    Ok(())
 }
 
-fn start_worker(brokers: &Brokers, logs: &mut Vec<PathBuf>) -> Result<Child> {
+fn start_worker(brokers: &Brokers, logs: &mut Vec<PathBuf>) -> Result<TestProcess> {
     let log = brokers.folder.join(format!("worker-{}.log", logs.len()));
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg("queue-worker").args(brokers.addresses().iter().map(ToString::to_string));
-    command.stdin(Stdio::piped()).stdout(File::create(&log)?);
-    os::end_with_parent(&mut command);
+    let process = application::start("queues::faults::worker", brokers, &log);
     logs.push(log);
-    Ok(command.spawn()?)
+    process
 }
 
-pub(super) fn run(jobs: u64, brokers: &mut Brokers, bounds: &mut Bounds) -> Result<()> {
+#[test]
+fn each_job_is_accepted_once_while_workers_and_leaders_are_killed() -> Result<()> {
+    in_folder(|folder| {
+        let mut brokers = Brokers::running(corelogd(), folder, 3, &base_config(1))?;
+        work_off(scaled(5_000, 100_000, 100_000), &mut brokers)
+    })
+}
+
+fn work_off(jobs: u64, brokers: &mut Brokers) -> Result<()> {
     let (config, mut random, mut logs) = (config(), Random::new(1), Vec::new());
     let client = create(brokers, &config, 6)?;
     fill(&client, &config.topic, jobs, || None)?;
-    let (mut seen_at, mut places) = (now(), client.admin().describe_topic(&config.topic)?.places);
+    let (mut seen_at, mut places) =
+        (unix_nanos(), client.admin().describe_topic(&config.topic)?.places);
     let mut workers =
         (0..WORKERS).map(|_| start_worker(brokers, &mut logs)).collect::<Result<Vec<_>>>()?;
-    let (begin, mut failovers, mut leaders_killed, mut down) =
-        (Instant::now(), Vec::new(), 0, None);
+
+    let begin = Instant::now();
+    let mut injector = Injector::new(1);
+    let mut failovers = Vec::new();
+    let mut leaders_killed = 0;
     while total(&client, &config, QueueStatus::unfinished)? > 0 {
         ensure!(begin.elapsed() < PATIENCE, "the queue is not finished after {PATIENCE:?}");
         let mut victim = workers.swap_remove(random.below(WORKERS as u64) as usize);
         ensure!(victim.try_wait()?.is_none(), "a worker has failed");
-        _ = (victim.kill()?, victim.wait()?);
+        drop(victim);
         workers.push(start_worker(brokers, &mut logs)?);
         if logs.len() % 10 == 3 {
-            down = brokers.index_of(places[random.below(places.len() as u64) as usize].broker);
-            leaders_killed += down.map(|at| brokers.kill(at)).transpose()?.iter().count();
-        } else if let Some(at) = down.take_if(|_| logs.len() % 10 == 6) {
-            brokers.start(at)?;
+            let leader = places[random.below(places.len() as u64) as usize].broker;
+            if let Some(at) = brokers.index_of(leader) {
+                injector.begin(brokers, Fault::Kill, at)?;
+                leaders_killed += 1;
+            }
+        } else if logs.len() % 10 == 6 {
+            injector.end_all(brokers)?;
         }
+
         sleep(ROUND);
-        let after = std::mem::replace(&mut seen_at, now());
+        let after = std::mem::replace(&mut seen_at, unix_nanos());
         let old =
             std::mem::replace(&mut places, client.admin().describe_topic(&config.topic)?.places);
         let changed =
@@ -125,7 +136,7 @@ pub(super) fn run(jobs: u64, brokers: &mut Brokers, bounds: &mut Bounds) -> Resu
         failovers.extend(changed.map(|(partition, _)| Failover {
             partition,
             after,
-            before: now(),
+            before: unix_nanos(),
         }));
     }
     workers.iter_mut().for_each(|it| drop(it.stdin.take()));
@@ -140,21 +151,21 @@ pub(super) fn run(jobs: u64, brokers: &mut Brokers, bounds: &mut Bounds) -> Resu
     let deliveries = read(&logs)?;
     let processed: BTreeSet<_> = deliveries.keys().map(|it| (it.partition, it.offset)).collect();
     let accepted = total(&client, &config, |it| it.accepted)?;
+
+    let mut bounds = Bounds::default();
     bounds.at_most("jobs that no worker got", jobs.abs_diff(processed.len() as u64), 0, |it| {
         it.to_string()
     });
     bounds
         .at_most("jobs not accepted exactly once", jobs.abs_diff(accepted), 0, |it| it.to_string());
-    explain(&deliveries, &failovers, killed, bounds);
-    Ok(())
+    explain(&deliveries, &failovers, killed, &mut bounds);
+    bounds.require()
 }
 
 fn read(logs: &[PathBuf]) -> Result<BTreeMap<Receipt, Delivery>> {
     let mut deliveries = BTreeMap::new();
     for log in logs {
-        let text = fs::read_to_string(log)?;
-        // A kill may cut the last line.
-        let mut events = text.lines().map_while(|line| serde_json::from_str(line).ok());
+        let mut events = application::events(log)?.into_iter();
         while let Some(Event::Leased { jobs, since }) = events.next() {
             let answer = match events.next() {
                 Some(Event::Answered { is_confirmed, at }) => Some((is_confirmed, at)),

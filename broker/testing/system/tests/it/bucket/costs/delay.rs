@@ -7,12 +7,10 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 /// Returns the address of the proxy, which runs until the process ends.
-pub fn start(server: &str, delay: Duration) -> Result<SocketAddr> {
-    let probe = TcpStream::connect(server).with_context(|| format!("cannot reach {server}"))?;
-    let server = probe.peer_addr()?;
+pub fn start(server: SocketAddr, delay: Duration) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
 

@@ -4,44 +4,44 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use corelog::{ConfigChange, TopicChanges};
-
-use super::LARGE_RECORD_BYTES;
-use super::Setup;
-use super::fill;
-use super::ratio;
+use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::bucket;
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::base_config;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::Table;
-use corelog_rig::report::thousands;
+use corelog_rig::report::{Bounds, Table, thousands};
 use corelog_rig::rounds::counter;
+
+use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, with_store};
+use crate::support::scaled;
 
 const GROWTH_MAX: f64 = 1.1;
 const FIGURES: [&str; 3] = ["bytes of memory", "open files", "bytes read at the start"];
 /// The cleaner counts as finished when it has freed nothing for this time.
 const CLEANER_PAUSE: Duration = Duration::from_secs(8);
 
-pub fn run(setup: &Setup<'_>, bounds: &mut Bounds) -> Result<()> {
-    let short = measure(setup, setup.bytes())?;
-    let long = measure(setup, 10 * setup.bytes())?;
+#[test]
+fn start_costs_the_same_with_ten_times_the_history() -> Result<()> {
+    with_store(|setup| {
+        let local_bytes = scaled(100, 100, 400) * 1_000_000;
+        let short = measure(setup, local_bytes, local_bytes)?;
+        let long = measure(setup, local_bytes, 10 * local_bytes)?;
 
-    let mut table = Table::new("after a start | short history | ten times as long");
-    for (name, (short, long)) in FIGURES.into_iter().zip(short.into_iter().zip(long)) {
-        table.row([name.into(), thousands(short), thousands(long)]);
-        bounds.at_most(&format!("growth: {name}"), long / short, GROWTH_MAX, ratio);
-    }
-    print!("{table}");
-    Ok(())
+        let mut bounds = Bounds::default();
+        let mut table = Table::new("after a start | short history | ten times as long");
+        for (name, (short, long)) in FIGURES.into_iter().zip(short.into_iter().zip(long)) {
+            table.row([name.into(), thousands(short), thousands(long)]);
+            bounds.at_most(&format!("growth: {name}"), long / short, GROWTH_MAX, ratio);
+        }
+        print!("{table}");
+        bounds.require()
+    })
 }
 
-/// Returns the [`FIGURES`] of a new broker with this history, and always the same local records.
-fn measure(setup: &Setup<'_>, history_bytes: usize) -> Result<[f64; 3]> {
+/// Returns the [`FIGURES`] of a new broker.
+fn measure(setup: &Setup<'_>, local_bytes: usize, history_bytes: usize) -> Result<[f64; 3]> {
     // Small segments let the history pass through hundreds of files.
     let mut config = base_config(1);
-    config.log.segment_bytes = 16 << 20;
+    config.log.segment_bytes = scaled(4, 4, 16) << 20;
     let mut brokers = setup.start(1, &config)?;
-    setup.store.attach(&brokers, Some(0))?;
+    setup.attach(&brokers, Some(0))?;
 
     // The local records come first. So the cleaner cannot just drop the oldest segments.
     let client = brokers.admin_client()?;
@@ -50,15 +50,15 @@ fn measure(setup: &Setup<'_>, history_bytes: usize) -> Result<[f64; 3]> {
     admin.create_topic("history", 200)?;
     let stays = [ConfigChange::set("remote.storage.enable", "false")];
     admin.alter_topic_with_configs("local", TopicChanges::default(), &stays)?;
-    fill(&client, "local", LARGE_RECORD_BYTES, setup.bytes())?;
+    fill(&client, "local", LARGE_RECORD_BYTES, local_bytes)?;
     fill(&client, "history", LARGE_RECORD_BYTES, history_bytes)?;
     drop((admin, client));
 
-    store::evict(&mut brokers)?;
+    bucket::evict(&mut brokers)?;
     await_cleaner(&brokers)?;
 
-    let client = store::restart(&mut brokers)?;
-    let downloaded = store::activity(&client)?.get_bytes;
+    let client = bucket::restart(&mut brokers)?;
+    let downloaded = bucket::activity(&client)?.get_bytes;
     let read = counter(&brokers.addresses(), "log_recovery_read_bytes")?;
     let process = brokers.process(0).context("the broker has ended")?;
     let files = std::fs::read_dir(format!("/proc/{process}/fd"))?.count();

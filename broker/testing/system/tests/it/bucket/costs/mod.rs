@@ -1,120 +1,68 @@
-//! `check bucket`: the speed and the costs of a bucket, on real brokers.
-//!
-//! `reading` measures readers of evicted records, and `growth` a broker whose history grows. `writing` measures producers
-//! beside uploads and restore points. `store` gives each broker its bucket, and `delay` makes that bucket a distant one.
+//! The costs of a bucket: the tests bound requests, bytes and memory, and print rates and times.
 
 mod delay;
 mod growth;
 mod reading;
-pub mod store;
 mod writing;
 
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
-use clap::{Args, ValueEnum};
+use anyhow::{Context, Result};
 use corelog::{Client, Record};
 use corelog_broker::config::Config;
-use store::Store;
-
 use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
-use corelog_rig::conditions;
-use corelog_rig::conditions::Watch;
-use corelog_rig::report::Bounds;
+use corelog_rig::bucket::{self, MinIo};
+use corelog_rig::{os, unix_nanos};
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Program of the broker (default: the broker within this program)
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// URL of a bucket, in which the check leaves folders of its own (default: a temporary directory)
-    #[arg(long, value_name = "URL")]
-    bucket: Option<String>,
-    /// Time to add to each request. Needs an `AWS_ENDPOINT_URL` that begins with `http://`
-    #[arg(long, requires = "bucket")]
-    delay_ms: Option<u64>,
-    /// The parts, separated by commas (default: all)
-    #[arg(long, value_delimiter = ',')]
-    parts: Vec<Part>,
-    /// Records for the readers, and the shorter history, in MB
-    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..))]
-    megabytes: u32,
-    /// Rounds of each measurement of a time
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Length of each measurement of a producer
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
-    seconds: u32,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, strum::Display)]
-#[strum(serialize_all = "kebab-case")]
-enum Part {
-    /// The rate of a reader of one large partition, and its wait for the first record
-    LargeReader,
-    /// The requests and bytes for one of 200 partitions
-    ThinReader,
-    /// Memory, files and the reads of a start, with ten times the history
-    Growth,
-    /// A producer's latency with and without uploads
-    Uploads,
-    /// 100 attempts of a restore point on three brokers, beside transactions
-    Points,
-}
+use crate::support::{corelogd, in_folder, scaled};
 
 /// Size of a record in a load of 800 GB and ten million records a day.
 const LARGE_RECORD_BYTES: usize = 80_000;
+/// Time that is added to each request to the store.
+const DELAY: Duration = Duration::from_millis(30);
 
-/// Returns whether every bound is met.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", conditions::machine());
-    let watch = Watch::start();
-    let delay = arguments.delay_ms.map(Duration::from_millis);
-    let store = Store::new(arguments.bucket.clone(), delay)?;
-    let chosen = if arguments.parts.is_empty() { Part::value_variants() } else { &arguments.parts };
-
-    let mut bounds = Bounds::new();
-    for part in chosen {
-        println!("\n== {part}");
-        let folder = tempfile::tempdir_in(folder)?;
-        let setup = &Setup { arguments, store: &store, folder: folder.path() };
-        match part {
-            Part::LargeReader => reading::large_partition(setup, &mut bounds)?,
-            Part::ThinReader => reading::thin_partition(setup, &mut bounds)?,
-            Part::Growth => growth::run(setup, &mut bounds)?,
-            Part::Uploads => writing::uploads(setup, &mut bounds)?,
-            Part::Points => writing::points(setup, &mut bounds)?,
-        }
-    }
-
-    println!("\n{}\n", watch.stop());
-    Ok(bounds.report())
+/// The surroundings of one test.
+struct Setup<'a> {
+    folder: &'a Path,
+    store: MinIo,
+    proxy: SocketAddr,
 }
 
-/// The surroundings of one part.
-struct Setup<'a> {
-    arguments: &'a Arguments,
-    store: &'a Store,
-    folder: &'a Path,
+fn with_store(test: impl FnOnce(&Setup<'_>) -> Result<()>) -> Result<()> {
+    in_folder(|folder| {
+        // A real store shares neither the disk nor the cores of the broker. That matters only for the printed figures,
+        // and takes 5 GB of memory and a quiet host.
+        let is_apart = scaled(false, false, true);
+        let objects = tempfile::tempdir_in(if is_apart { Path::new("/dev/shm") } else { folder })?;
+        let store = MinIo::running(objects.path())?;
+        if is_apart {
+            let process = store.process().context("MinIO does not run")?.to_string();
+            os::run(Command::new("chrt").args(["--all-tasks", "--idle", "--pid", "0", &process]))?;
+        }
+
+        let proxy = delay::start(store.address(), DELAY)?;
+        test(&Setup { folder, store, proxy })
+    })
 }
 
 impl Setup<'_> {
     /// Starts new brokers that can reach the store.
     fn start(&self, count: usize, config: &Config) -> Result<Brokers> {
-        let program = self.arguments.broker.clone().map_or(Program::Linked, Program::Binary);
         let folder = tempfile::tempdir_in(self.folder)?.keep();
-        let mut brokers = Brokers::new(program, &folder, count, config)?;
+        let mut brokers = Brokers::new(corelogd(), &folder, count, config)?;
         for at in brokers.members() {
-            brokers.set_variables(at, self.store.variables());
+            brokers.set_variables(at, &MinIo::variables_through(self.proxy));
         }
         brokers.start_all()?;
         Ok(brokers)
     }
 
-    fn bytes(&self) -> usize {
-        self.arguments.megabytes as usize * 1_000_000
+    /// Gives the brokers a new folder in the store.
+    fn attach(&self, brokers: &Brokers, local_retention_ms: Option<u64>) -> Result<()> {
+        bucket::attach(brokers, &self.store.url(&unix_nanos().to_string()), local_retention_ms)
     }
 }
 

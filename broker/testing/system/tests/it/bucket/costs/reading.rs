@@ -4,23 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corelog::Position;
-
-use super::LARGE_RECORD_BYTES;
-use super::Setup;
-use super::fill;
-use super::ratio;
+use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::bucket;
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::base_config;
-use corelog_rig::latency::median;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::megabytes;
-use corelog_rig::report::thousands;
+use corelog_rig::report::{Bounds, megabytes, thousands};
 use corelog_rig::rounds::TOPIC;
-use corelog_rig::rounds::time;
 
-const MEGABYTES_PER_SECOND_MIN: f64 = 100.0;
-const FIRST_RECORD_NANOS_MAX: f64 = 1e9;
+use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, with_store};
+use crate::support::scaled;
+
 /// Downloaded bytes for each byte of the values that a reader gets.
 const AMPLIFICATION_MAX: f64 = 1.3;
 
@@ -30,8 +21,6 @@ const CATALOG_PACKS: u64 = 64;
 
 /// One reading of partition 0.
 struct Reading {
-    first_record: Duration,
-    time: Duration,
     value_bytes: u64,
     gets: u64,
     get_bytes: u64,
@@ -39,55 +28,58 @@ struct Reading {
     history_bytes: u64,
 }
 
-pub fn large_partition(setup: &Setup<'_>, bounds: &mut Bounds) -> Result<()> {
-    let mut brokers = start_evicted(setup, 1, LARGE_RECORD_BYTES)?;
-    let mut rates = Vec::new();
-    let mut waits = Vec::new();
-    for _ in 0..setup.arguments.rounds {
-        let reading = read(&mut brokers)?;
-        rates.push(reading.value_bytes as f64 / reading.time.as_secs_f64() / 1e6);
-        waits.push(reading.first_record.as_nanos() as f64);
-    }
-
-    bounds.at_least("large reader: MB/s", median(rates), MEGABYTES_PER_SECOND_MIN, thousands);
-    bounds.at_most("large reader: first record", median(waits), FIRST_RECORD_NANOS_MAX, time);
-    Ok(())
+#[test]
+fn large_partition_is_read_completely_from_the_bucket() -> Result<()> {
+    with_store(|setup| {
+        let mut brokers = start_evicted(setup, 1, LARGE_RECORD_BYTES, scaled(20, 100, 400))?;
+        (0..scaled(1, 1, 3)).try_for_each(|_| read(&mut brokers).map(drop))
+    })
 }
 
-pub fn thin_partition(setup: &Setup<'_>, bounds: &mut Bounds) -> Result<()> {
-    let reading = read(&mut start_evicted(setup, 200, 1_000)?)?;
+#[test]
+fn reader_of_one_of_200_partitions_downloads_little_else() -> Result<()> {
+    with_store(|setup| {
+        // The size is the same at each scale, since the index would outweigh a smaller partition.
+        let reading = read(&mut start_evicted(setup, 200, 1_000, 400)?)?;
 
-    let amplification = reading.get_bytes as f64 / reading.value_bytes as f64;
-    bounds.at_most("thin reader: downloaded / read", amplification, AMPLIFICATION_MAX, ratio);
+        let mut bounds = Bounds::default();
+        let amplification = reading.get_bytes as f64 / reading.value_bytes as f64;
+        bounds.at_most("thin reader: downloaded / read", amplification, AMPLIFICATION_MAX, ratio);
 
-    // The index takes a request for the root, and for each catalog one for its table and one for the partition's page.
-    let packs = reading.history_bytes.div_ceil(PACK_BYTES);
-    let gets_max = packs + 1 + 2 * packs.div_ceil(CATALOG_PACKS);
-    let name = format!("thin reader: GETs for {packs} packs");
-    bounds.at_most(&name, reading.gets as f64, gets_max as f64, thousands);
-    Ok(())
+        // The index takes a request for the root, and for each catalog one for its table and one for the partition's page.
+        let packs = reading.history_bytes.div_ceil(PACK_BYTES);
+        let gets_max = packs + 1 + 2 * packs.div_ceil(CATALOG_PACKS);
+        let name = format!("thin reader: GETs for {packs} packs");
+        bounds.at_most(&name, reading.gets as f64, gets_max as f64, thousands);
+        bounds.require()
+    })
 }
 
 /// Starts a broker whose only lane has all records of one topic in the bucket, in full packs.
-fn start_evicted(setup: &Setup<'_>, partitions: u32, record_bytes: usize) -> Result<Brokers> {
+fn start_evicted(
+    setup: &Setup<'_>,
+    partitions: u32,
+    record_bytes: usize,
+    megabytes: usize,
+) -> Result<Brokers> {
     let mut config = base_config(1);
     config.log.lanes_per_shard = 1;
     let mut brokers = setup.start(1, &config)?;
 
     let client = brokers.admin_client()?;
     client.admin().create_topic(TOPIC, partitions)?;
-    fill(&client, TOPIC, record_bytes, setup.bytes())?;
+    fill(&client, TOPIC, record_bytes, megabytes * 1_000_000)?;
     drop(client);
 
-    setup.store.attach(&brokers, Some(0))?;
-    store::evict(&mut brokers)?;
+    setup.attach(&brokers, Some(0))?;
+    bucket::evict(&mut brokers)?;
     Ok(brokers)
 }
 
 fn read(brokers: &mut Brokers) -> Result<Reading> {
-    let client = store::restart(brokers)?;
+    let client = bucket::restart(brokers)?;
     let end = client.admin().offsets(TOPIC, 0, Position::End)?.stable_end;
-    let before = store::activity(&client)?;
+    let before = bucket::activity(&client)?;
 
     let begin = Instant::now();
     let mut consumer = client.consumer();
@@ -104,7 +96,7 @@ fn read(brokers: &mut Brokers) -> Result<Reading> {
     let time = begin.elapsed();
     let first_record = first_record.context("the partition is empty")?;
 
-    let after = store::activity(&client)?;
+    let after = bucket::activity(&client)?;
     let gets = after.gets - before.gets;
     let get_bytes = after.get_bytes - before.get_bytes;
     println!(
@@ -115,5 +107,5 @@ fn read(brokers: &mut Brokers) -> Result<Reading> {
     ensure!(get_bytes >= value_bytes, "some records have come from the disk");
 
     let history_bytes = after.history_bytes;
-    Ok(Reading { first_record, time, value_bytes, gets, get_bytes, history_bytes })
+    Ok(Reading { value_bytes, gets, get_bytes, history_bytes })
 }

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use corelog_protocol::Durability;
 use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_rig::load::wire;
 use socket2::{Domain, Socket, Type};
 
-use corelog_rig::load::wire;
-
-/// The broker closes a connection whose frame takes more than 30 s. It checks once a second.
-pub const SLOW_SECONDS_MAX: u64 = 40;
+/// The broker closes a connection whose frame takes more than 30 s. The rest is for a slow host.
+pub const SLOW_SECONDS_MAX: u64 = 90;
 
 /// Connections of one address, below the limit of the broker.
 const PER_ADDRESS: usize = 200;

@@ -8,7 +8,6 @@ use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Encoder, Fetch, FetchPartition, TopicDescribe};
 use corelog_protocol::random::Random;
-
 use corelog_rig::load::wire;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

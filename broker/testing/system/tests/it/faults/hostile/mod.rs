@@ -1,6 +1,5 @@
-//! `check hostile`: a healthy client beside a million malformed frames, then beside ten thousand idle connections and a
-//! thousand that send a byte per second. The broker must keep its memory bounds, and the client its latency and
-//! throughput.
+//! A healthy client works beside malformed frames, then beside idle connections and such that send a byte per second.
+//! The broker must serve it, keep its bounds on memory, and close the right connections.
 //!
 //! [`frames`] makes the malformed frames and [`senders`] send them. [`connections`] holds the idle and slow
 //! connections.
@@ -9,58 +8,25 @@ mod connections;
 mod frames;
 mod senders;
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Args;
 use connections::{QuietConnections, SLOW_SECONDS_MAX};
-
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
-use corelog_rig::brokers::base_config;
-use corelog_rig::conditions;
-use corelog_rig::conditions::Watch;
+use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::floor::Options;
 use corelog_rig::latency::Latencies;
 use corelog_rig::load::Shape;
 use corelog_rig::load::admin::Admin;
 use corelog_rig::os;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::Table;
-use corelog_rig::report::megabytes;
-use corelog_rig::report::thousands;
-use corelog_rig::rounds::Sample;
-use corelog_rig::rounds::Subject;
-use corelog_rig::rounds::counters;
-use corelog_rig::rounds::sampled;
+use corelog_rig::report::{Bounds, Table, megabytes, thousands};
+use corelog_rig::rounds::{Sample, Subject, counters, sampled};
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Malformed frames to send
-    #[arg(long, default_value_t = 1_000_000)]
-    frames: u64,
-    /// Highest rate of these frames
-    #[arg(long, default_value_t = 20_000.0)]
-    frames_per_second: f64,
-    /// Determines the frames
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Connections that are idle after their hello
-    #[arg(long, default_value_t = 10_000)]
-    idle: usize,
-    /// Connections that send a byte per second
-    #[arg(long, default_value_t = 1_000)]
-    slow: usize,
-    /// Length of each measurement of the healthy client
-    #[arg(long, default_value_t = 10.0)]
-    seconds: f64,
-}
+use crate::support::{corelogd, in_folder, scaled};
 
-/// The healthy client's p99 beside malformed frames, as a multiple of its p99 without them.
-const P99_RATIO_MAX: f64 = 2.0;
-/// The healthy client's throughput beside the idle and slow connections, as a share of that without them.
-const THROUGHPUT_RATIO_MIN: f64 = 0.8;
+/// Connections that are idle after their hello.
+const IDLE: usize = 10_000;
+/// Connections that send a byte per second.
+const SLOW: usize = 1_000;
 /// Memory of the broker per idle or slow connection.
 const CONNECTION_BYTES_MAX: f64 = 65_536.0;
 
@@ -85,28 +51,31 @@ struct HostileTest {
     bounds: Bounds,
 }
 
-/// Returns whether every bound is met.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", conditions::machine());
-    println!("seed {}, data in {}", arguments.seed, folder.display());
-    let connections = arguments.idle + arguments.slow;
-    // One for each connection. The broker inherits the limit, and needs as many.
-    os::demand_open_files(connections as u64 + 5_000)?;
-    let watch = Watch::start();
-    let mut config = base_config(1);
-    config.network.connections_max = config.network.connections_max.max(2 * connections as u32);
-    // The budget is a bound of this test, which must not grow with the host.
-    config.memory.shard_bytes = 256 << 20;
-    let brokers = Brokers::running(Program::Linked, folder, 1, &config)?;
-    let mut test = HostileTest {
-        subject: Subject::new(brokers, 16)?,
-        options: Options::seconds(arguments.seconds),
-        bounds: Bounds::new(),
-    };
-    test.malformed_frames(arguments)?;
-    test.connections(arguments)?;
-    println!("\n{}\n", watch.stop());
-    Ok(test.bounds.report())
+#[test]
+fn hostile_clients_take_bounded_memory() -> Result<()> {
+    in_folder(|folder| {
+        // The broker needs half a minute to give up on a slow connection, which is too long for the short scale.
+        let connections = scaled(0, IDLE + SLOW, IDLE + SLOW);
+        // One for each connection. The broker inherits the limit, and needs as many.
+        os::demand_open_files(connections as u64 + 5_000)?;
+
+        let mut config = base_config(1);
+        config.network.connections_max = config.network.connections_max.max(2 * connections as u32);
+        // The budget is a bound of this test, which must not grow with the host.
+        config.memory.shard_bytes = 256 << 20;
+        let brokers = Brokers::running(corelogd(), folder, 1, &config)?;
+        let mut test = HostileTest {
+            subject: Subject::new(brokers, 16)?,
+            options: Options::seconds(scaled(0.5, 2.0, 10.0)),
+            bounds: Bounds::default(),
+        };
+
+        test.malformed_frames(scaled(10_000, 200_000, 1_000_000))?;
+        if connections > 0 {
+            test.connections()?;
+        }
+        test.bounds.require()
+    })
 }
 
 impl HostileTest {
@@ -114,7 +83,7 @@ impl HostileTest {
         self.subject.measure(shape, &self.options)
     }
 
-    fn malformed_frames(&mut self, arguments: &Arguments) -> Result<()> {
+    fn malformed_frames(&mut self, frames: u64) -> Result<()> {
         let address = self.subject.target.address;
         let mut without = self.measure(&STEADY)?.outcome.latencies;
         let before = counters(&[address])?;
@@ -129,7 +98,7 @@ impl HostileTest {
             Ok(())
         };
         let sent = std::thread::scope(|scope| {
-            let sending = scope.spawn(|| senders::run(address, arguments));
+            let sending = scope.spawn(|| senders::run(address, frames));
             sampled(Duration::from_millis(100), look, || {
                 loop {
                     let latencies = self.measure(&STEADY)?.outcome.latencies;
@@ -168,18 +137,16 @@ impl HostileTest {
         print!("{table}");
 
         let bounds = &mut self.bounds;
-        bounds.at_least("frames sent", sent.frames as f64, arguments.frames as f64, thousands);
+        bounds.at_least("frames sent", sent.frames as f64, frames as f64, thousands);
         bounds.at_most("connections left open", sent.left_open as f64, 0.0, thousands);
         let budget = after["memory_budget_bytes"];
         bounds.at_most("shard memory, max", used_max, budget, megabytes);
         let grown = resident_max.saturating_sub(resident);
         bounds.at_most("process memory, growth", grown, budget, megabytes);
-        let ratio = beside.at(0.99) as f64 / without.at(0.99).max(1) as f64;
-        bounds.at_most("healthy p99, ratio", ratio, P99_RATIO_MAX, |it| format!("{it:.2}"));
         Ok(())
     }
 
-    fn connections(&mut self, arguments: &Arguments) -> Result<()> {
+    fn connections(&mut self) -> Result<()> {
         let throughput = || anyhow::Ok(self.measure(&Shape::SINGLES)?.outcome.records_per_second());
         let first = throughput()?;
         let mut quiet = QuietConnections::new(self.subject.target.address);
@@ -189,9 +156,9 @@ impl HostileTest {
             anyhow::Ok([resident, self.subject.counter("memory_used_bytes")?])
         };
         let before = memory()?;
-        quiet.add_idle(arguments.idle)?;
+        quiet.add_idle(IDLE)?;
         let with_idle = memory()?;
-        quiet.add_slow(arguments.slow)?;
+        quiet.add_slow(SLOW)?;
         let with_slow = memory()?;
         println!();
         let each = |kind: &str, after: [u64; 2], before: [u64; 2], count: usize| {
@@ -201,8 +168,8 @@ impl HostileTest {
             println!("{count} {kind} connections: {all} B each, {pool} B of them in the budget");
             grown(0)
         };
-        let idle = each("idle", with_idle, before, arguments.idle);
-        let slow = each("slow", with_slow, with_idle, arguments.slow);
+        let idle = each("idle", with_idle, before, IDLE);
+        let slow = each("slow", with_slow, with_idle, SLOW);
         let beside = throughput()?;
         let idle_lost = quiet.lost_idle();
         let slow_left = quiet.wait_for_slow()?;
@@ -221,8 +188,6 @@ impl HostileTest {
         bounds.at_most("idle connections lost", idle_lost as f64, 0.0, thousands);
         let left = format!("slow ones left after {SLOW_SECONDS_MAX} s");
         bounds.at_most(&left, slow_left as f64, 0.0, thousands);
-        let (ratio, show) = (beside * 2.0 / (first + last), |it| format!("{it:.2}"));
-        bounds.at_least("healthy throughput, ratio", ratio, THROUGHPUT_RATIO_MIN, show);
         Ok(())
     }
 }

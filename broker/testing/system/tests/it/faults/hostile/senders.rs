@@ -7,16 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
-
-use super::Arguments;
-use super::connections::connect;
-use super::connections::source;
-use super::frames::Defect;
-use super::frames::Generator;
 use corelog_rig::load::wire;
 use corelog_rig::os;
 
+use super::connections::{connect, source};
+use super::frames::{Defect, Generator};
+
 const THREADS: u64 = 4;
+const FRAMES_PER_SECOND_MAX: f64 = 20_000.0;
 /// Frames of one connection.
 const FRAMES_MAX: u64 = 24;
 /// The broker closes a connection at the tenth defect that counts against it, and ignores the frames behind.
@@ -51,11 +49,11 @@ impl Sent {
 }
 
 /// Sends all frames. The threads have the lowest priority, since real senders would not use the broker's processors.
-pub fn run(address: SocketAddr, arguments: &Arguments) -> Result<Sent> {
+pub fn run(address: SocketAddr, frames: u64) -> Result<Sent> {
     let start = Instant::now();
     let mut all = Sent::default();
     std::thread::scope(|scope| {
-        let spawn = |number| scope.spawn(move || send(address, arguments, number, start));
+        let spawn = |number| scope.spawn(move || send(address, frames, number, start));
         let threads: Vec<_> = (0..THREADS).map(spawn).collect();
         threads.into_iter().try_for_each(|thread| os::join(thread).map(|sent| all.add(&sent)))
     })?;
@@ -63,11 +61,11 @@ pub fn run(address: SocketAddr, arguments: &Arguments) -> Result<Sent> {
     Ok(all)
 }
 
-fn send(address: SocketAddr, arguments: &Arguments, number: u64, start: Instant) -> Result<Sent> {
+fn send(address: SocketAddr, frames: u64, number: u64, start: Instant) -> Result<Sent> {
     os::lowest_priority()?;
-    let mut generator = Generator::new(arguments.seed.wrapping_add(number));
-    let frames = arguments.frames.div_ceil(THREADS);
-    let rate = arguments.frames_per_second / THREADS as f64;
+    let mut generator = Generator::new(1 + number);
+    let frames = frames.div_ceil(THREADS);
+    let rate = FRAMES_PER_SECOND_MAX / THREADS as f64;
     let mut sent = Sent::default();
     while sent.frames < frames {
         let due = start + Duration::from_secs_f64(sent.frames as f64 / rate);

@@ -1,88 +1,55 @@
-//! `check storm`: a producer on three secured brokers, beside a storm of TLS handshakes and wrong passwords from
-//! [`strangers`]. Its latency must hold, no leader may change, and a broker that restarts in the storm must link up.
-//! Afterwards the check measures the memory of an idle connection, with and without TLS.
+//! A producer on three secured brokers, beside a storm of TLS handshakes and wrong passwords from [`strangers`].
+//! No send may fail, no leader may change, and a broker that restarts in the storm must catch up.
 
 mod strangers;
 
-use std::fs;
 use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use clap::Args;
 use corelog::cluster::ClusterStatusReply;
 use corelog::{Client, Durability, ExposeSecret, Login, Record};
 use corelog_protocol::message::Hello;
+use corelog_rig::brokers::{Brokers, base_config};
+use corelog_rig::latency::Latencies;
+use corelog_rig::report::{Table, thousands};
+use corelog_rig::{PATIENCE, os, until};
 use strangers::{Connector, Storm, connect_from, greet};
 
-use corelog_rig::brokers::Brokers;
-use corelog_rig::brokers::Program;
-use corelog_rig::brokers::base_config;
-use corelog_rig::conditions;
-use corelog_rig::conditions::Watch;
-use corelog_rig::latency::Latencies;
-use corelog_rig::latency::median;
-use corelog_rig::os;
-use corelog_rig::report::Bounds;
-use corelog_rig::report::Table;
-use corelog_rig::report::thousands;
+use crate::support::{corelogd, in_folder, scaled};
 
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Length of each measurement of the producer
-    #[arg(long, default_value_t = 5.0)]
-    seconds: f64,
-    /// Pairs of measurements, without and with the storm
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
-    /// Strangers that connect to each broker at a time
-    #[arg(long, default_value_t = 32)]
-    strangers: usize,
-    /// Idle connections whose memory is measured
-    #[arg(long, default_value_t = 4_000)]
-    idle: u32,
-}
-
+/// Strangers that connect to each broker at a time.
+const STRANGERS: usize = 32;
 const BROKERS: usize = 3;
 const TOPIC: &str = "load";
 const RECORDS_PER_SECOND: f64 = 1_000.0;
 
-/// The producer's p99 in the storm, as a multiple of its p99 without it.
-const P99_RATIO_MAX: f64 = 2.0;
 /// Memory that TLS and a login add to an idle connection.
 const TLS_BYTES_MAX: f64 = 10_000.0;
-/// Time in which a cluster must have all its replicas, also after a restart in the storm.
-const LINKING_TIME_MAX: Duration = Duration::from_secs(30);
 /// A broker may work faster for strangers at first. The measurement begins after that burst.
 const STORM_LEAD: Duration = Duration::from_millis(500);
 
-/// Returns whether every bound is met.
-pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
-    println!("{}", conditions::machine());
-    os::demand_open_files(2 * u64::from(arguments.idle) + 5_000)?;
-    let (watch, mut bounds) = (Watch::start(), Bounds::new());
-    produce_in_storm(arguments, &folder.join("cluster"), &mut bounds)?;
-    let plain = idle_connection_bytes(arguments.idle, &folder.join("plain"), false)?;
-    let secured = idle_connection_bytes(arguments.idle, &folder.join("secured"), true)?;
-    println!(
-        "an idle connection takes {} B without TLS, and {} B with TLS and a login",
-        thousands(plain),
-        thousands(secured)
-    );
-    bounds.at_most(
-        "bytes that TLS adds to an idle connection",
-        secured - plain,
-        TLS_BYTES_MAX,
-        thousands,
-    );
-    println!("\n{}\n", watch.stop());
-    Ok(bounds.report())
+#[test]
+fn storm_of_logins_changes_no_leader() -> Result<()> {
+    in_folder(produce_in_storm)
+}
+
+#[test]
+fn tls_adds_little_memory_to_an_idle_connection() -> Result<()> {
+    in_folder(|folder| {
+        let count = scaled(1_000, 4_000, 4_000);
+        os::demand_open_files(2 * u64::from(count) + 5_000)?;
+        let plain = idle_connection_bytes(count, &folder.join("plain"), false)?;
+        let secured = idle_connection_bytes(count, &folder.join("secured"), true)?;
+        println!("an idle connection takes {plain:.0} B, and {secured:.0} B with TLS and a login");
+        ensure!(secured - plain <= TLS_BYTES_MAX, "TLS adds more than {TLS_BYTES_MAX} B");
+        Ok(())
+    })
 }
 
 fn start(folder: &Path, count: usize, is_secure: bool) -> Result<Brokers> {
-    fs::create_dir_all(folder)?;
-    let mut brokers = Brokers::new(Program::Linked, folder, count, &base_config(1))?;
+    let mut brokers = Brokers::new(corelogd(), folder, count, &base_config(1))?;
     if is_secure {
         brokers.secure()?;
     }
@@ -90,7 +57,8 @@ fn start(folder: &Path, count: usize, is_secure: bool) -> Result<Brokers> {
     Ok(brokers)
 }
 
-fn produce_in_storm(arguments: &Arguments, folder: &Path, bounds: &mut Bounds) -> Result<()> {
+fn produce_in_storm(folder: &Path) -> Result<()> {
+    let seconds = scaled(1.0, 3.0, 5.0);
     let mut brokers = start(folder, BROKERS, true)?;
     let (profile, addresses) = (brokers.add_load_user()?, brokers.addresses());
     let storm = Storm::new(profile.tls.as_ref().context("the profile has no TLS")?)?;
@@ -99,20 +67,20 @@ fn produce_in_storm(arguments: &Arguments, folder: &Path, bounds: &mut Bounds) -
     wait_for_replicas(&client)?;
     client.admin().create_topic(TOPIC, 6)?;
     // Opens the producer's connections, and lets the leaders settle.
-    produce(&client, arguments.seconds)?;
+    produce(&client, seconds)?;
 
     let before = wait_for_replicas(&client)?;
     let mut table = Table::new("| records | p50 | p99 | p99.9 | max");
-    let (mut ratios, mut storm_time) = (Vec::new(), Duration::ZERO);
-    for _ in 0..arguments.rounds {
-        let calm = produce(&client, arguments.seconds)?;
+    let mut storm_time = Duration::ZERO;
+    for _ in 0..scaled(1, 1, 3) {
+        let calm = produce(&client, seconds)?;
         let begin = Instant::now();
-        let stormy = storm.during(&addresses, arguments.strangers, || {
+        let stormy = storm.during(&addresses, STRANGERS, || {
+            until("the storm to reach the brokers", || !storm.counts().contains(&0))?;
             std::thread::sleep(STORM_LEAD);
-            produce(&client, arguments.seconds)
+            produce(&client, seconds)
         })?;
         storm_time += begin.elapsed();
-        ratios.push(stormy.at(0.99) as f64 / calm.at(0.99).max(1) as f64);
         for (name, latencies) in [("without", calm), ("in the storm", stormy)] {
             let [p50, p99, p999, max] = latencies.summary().cells();
             table.row([name.into(), thousands(latencies.count() as f64), p50, p99, p999, max]);
@@ -126,17 +94,10 @@ fn produce_in_storm(arguments: &Arguments, folder: &Path, bounds: &mut Bounds) -
         thousands(RECORDS_PER_SECOND)
     );
 
-    let linking =
-        storm.during(&addresses, arguments.strangers, || restart_last(&mut brokers, &client))?;
-    bounds.at_least("handshakes per second", handshakes, 1.0, thousands);
-    bounds.at_least("wrong passwords per second", passwords, 1.0, thousands);
-    bounds.at_most("p99, median of the ratios", median(ratios), P99_RATIO_MAX, |ratio| {
-        format!("{ratio:.2}")
-    });
-    bounds.at_most("leader changes", changes as f64, 0.0, thousands);
-    bounds.at_most("restart until caught up", linking, LINKING_TIME_MAX, |time| {
-        format!("{time:.1?}")
-    });
+    let linking = storm.during(&addresses, STRANGERS, || restart_last(&mut brokers, &client))?;
+    println!("{handshakes:.0} handshakes and {passwords:.0} wrong passwords per second");
+    println!("a broker that started in the storm has caught up after {linking:.1?}");
+    ensure!(changes == 0, "the storm has changed {changes} leaders");
     brokers.check()
 }
 
@@ -200,14 +161,13 @@ fn wait_for_status(
     goal: &str,
     is_reached: impl Fn(&ClusterStatusReply) -> bool,
 ) -> Result<ClusterStatusReply> {
-    let deadline = Instant::now() + LINKING_TIME_MAX;
+    let deadline = Instant::now() + PATIENCE;
     loop {
         match client.admin().cluster() {
             Ok(status) if is_reached(&status) => return Ok(status),
-            last => ensure!(
-                Instant::now() < deadline,
-                "waited {LINKING_TIME_MAX:?} until {goal}: {last:?}"
-            ),
+            last => {
+                ensure!(Instant::now() < deadline, "waited {PATIENCE:?} until {goal}: {last:?}")
+            }
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -14,12 +14,11 @@ use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::{ErrorReply, Hello};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::sasl::{Mechanism, Plain};
+use corelog_rig::os;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use socket2::{Domain, Socket, Type};
-
-use corelog_rig::os;
 
 /// Longer than a broker keeps an unfinished handshake or login.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);

@@ -1,0 +1,3 @@
+//! Brokers with a bucket on a real MinIO.
+
+mod costs;
