@@ -1,7 +1,7 @@
 //! Brokers that a measurement starts for itself: each is a process with a data directory of its own, alone or in a
 //! cluster on this machine. They end with the thread that started them, however it ends.
 //!
-//! [`network`] can cut the connections between brokers. [`volume`] is a file system for a single broker.
+//! [`network`] can cut the connections between brokers. `volume` is a file system for a single broker.
 
 pub mod io;
 pub mod network;

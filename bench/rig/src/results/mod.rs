@@ -47,7 +47,7 @@ pub struct Totals {
     /// Bytes of all acknowledged values.
     pub bytes: u64,
     pub failed: u64,
-    /// Failures by text; texts beyond [`FAILURES_MAX`] are only in `failed`.
+    /// Failures by text; texts beyond `FAILURES_MAX` are only in `failed`.
     pub failures: Vec<(Box<str>, u64)>,
     /// Due, and not sent before the run ended.
     pub unsent: u64,

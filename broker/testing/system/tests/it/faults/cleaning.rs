@@ -1,4 +1,4 @@
-//! Cleaning, compaction, scrub and retention must all advance beside producers. The test prints what they cost those.
+//! Cleaning, compaction, scrub and retention must all advance beside producers. The test prints their cost.
 //!
 //! Both brokers get the same writes: the measured load, and 5 MB/s to three more topics of its lane. Only their settings
 //! differ. Each measurement has a new broker, so that background work never disturbs the other side.

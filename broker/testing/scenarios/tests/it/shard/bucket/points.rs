@@ -83,7 +83,7 @@ fn point_has_the_records_that_are_deleted_between_its_cut_and_its_upload() {
     assert_eq!(scene.drill().values(partition), ["trimmed"]);
 }
 
-/// Without this wait, a busy producer would void one attempt after the other.
+/// Without this wait, a busy producer would make every attempt fail.
 #[test]
 fn commit_waits_while_the_lanes_take_their_cuts() {
     let mut scene = Scene::with_bucket();
