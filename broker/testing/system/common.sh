@@ -13,9 +13,6 @@ wait_for() {
     done
 }
 
-# Prints the hundred records of one round of a load. Argument: the number of the round.
-numbers() { seq "$(($1 * 100))" "$(($1 * 100 + 99))"; }
-
 # Prints a block of code. Arguments: a document, a heading of the second level, and the number of the block below it.
 code_block() {
     awk -v heading="## $2" -v wanted="$3" '
@@ -39,18 +36,4 @@ add_host() {
     ip link add "port$1" master bridge0 up type veth peer name eth0 netns "host$1"
     ip -n "host$1" address add "10.0.0.$1/24" dev eth0
     for link in lo eth0; do ip -n "host$1" link set "$link" up; done
-}
-
-# Argument: a process id. The first thread may be a zombie while others still hold the process's locks and ports.
-is_alive() { [[ $(ps -L -o state= -p "$1") == *[A-Yt]* ]]; }
-
-# Signals a running broker, and waits for its end. Arguments: the N of the file brokerN.pid, and a signal (default TERM).
-stop_broker() {
-    local pid
-    pid=$(cat "broker$1.pid")
-    is_alive "$pid" || fail "broker $1 has ended by itself"
-
-    kill "-${2:-TERM}" "$pid"
-    while is_alive "$pid"; do sleep 0.05; done
-    rm "broker$1.pid"
 }

@@ -1,8 +1,7 @@
-//! Real brokers with a directory as their bucket. `testing/system/bucket` does the like with S3.
+//! Real brokers with a directory as their bucket. The system tests do the like with S3.
 
 mod kafka;
 mod restore;
-mod scale;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,12 +46,8 @@ fn await_status(
 
 /// Records may leave the disks at once, and only [`checkpoint`] makes further points.
 fn attach(client: &Client, url: &str) {
-    attach_with(client, url, Some(1));
-}
-
-fn attach_with(client: &Client, url: &str, local_retention_ms: Option<u64>) {
     let request = BucketOperate {
-        local_retention_ms,
+        local_retention_ms: Some(1),
         point_interval_ms: Some(3_600_000),
         ..BucketOperate::attach(url)
     };

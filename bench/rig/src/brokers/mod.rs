@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen, NodeL
 use corelog_protocol::ids::BrokerId;
 use network::Network;
 use rustix::process::{Pid, Signal, kill_process};
-use volume::Volume;
+pub use volume::Volume;
 
 use crate::os;
 
@@ -33,10 +33,6 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// How long a broker may take to shut down gracefully.
 const STOP_MAX: Duration = Duration::from_secs(40);
-
-/// Starts of the variables that brokers do not inherit, besides `CORELOG_LOG`. A broker would take those of the tests for
-/// misspelled settings, and the user's own settings for S3 must not apply to the bucket of a test.
-const WITHHELD_VARIABLES: [&str; 3] = ["CORELOG_PROGRAMS", "CORELOG_TEST_", "AWS_"];
 
 /// Which program the brokers are.
 #[derive(Clone, Debug)]
@@ -77,8 +73,8 @@ pub struct Brokers {
     pub folder: PathBuf,
     /// Highest id that a broker has had: ids are not used again.
     last_id: u32,
-    /// Each broker gets a file system of its own when it first starts.
-    has_volumes: bool,
+    /// Size of the file system that each broker gets when it first starts. `None`: the brokers share a disk.
+    volume_bytes: Option<u64>,
     /// None: the brokers have no cluster key.
     admin_profile: Option<corelog::Profile>,
 }
@@ -91,6 +87,8 @@ struct Node {
     child: Option<Child>,
     /// Environment variables of the broker's next process.
     variables: Vec<(String, String)>,
+    /// Starts the broker in place of `config`.
+    command_line: Option<String>,
     volume: Option<Volume>,
 }
 
@@ -152,7 +150,7 @@ impl Brokers {
                 config.cluster.brokers = (0..count).map(named).collect();
             }
             let (is_member, variables) = (at < count, Vec::new());
-            Node { config, is_member, child: None, variables, volume: None }
+            Node { config, is_member, child: None, variables, command_line: None, volume: None }
         };
         Ok(Self {
             nodes: (0..network.len()).map(node).collect(),
@@ -162,16 +160,16 @@ impl Brokers {
             program_path,
             folder: folder.to_owned(),
             last_id: count as u32,
-            has_volumes: false,
+            volume_bytes: None,
             admin_profile: None,
         })
     }
 
     /// Gives each broker a file system of its own, for [`fill_disk`](Self::fill_disk). Call it before the first start,
     /// on the thread that starts the brokers and reads their data.
-    pub fn separate_disks(&mut self) -> Result<()> {
+    pub fn separate_disks(&mut self, bytes: u64) -> Result<()> {
         os::keep_mounts().context(NeedsRoot("disks that can be filled up"))?;
-        self.has_volumes = true;
+        self.volume_bytes = Some(bytes);
         Ok(())
     }
 
@@ -236,8 +234,21 @@ impl Brokers {
         self.nodes[at].variables = variables.to_vec();
     }
 
+    /// Chooses the program for all further starts, as in an upgrade.
+    pub fn set_program(&mut self, program: Program) -> Result<()> {
+        self.program_path = program.path()?;
+        self.program = program;
+        Ok(())
+    }
+
+    /// From now on, starts a broker as an operator would: with a line such as `corelogd --data data`, in its folder.
+    /// The rig then writes no configuration, so the line must make the broker listen at its address in the network.
+    pub fn set_command_line(&mut self, at: usize, line: &str) {
+        self.nodes[at].command_line = Some(line.to_owned());
+    }
+
     /// Where a broker has its configuration and its log.
-    fn folder(&self, at: usize) -> PathBuf {
+    pub fn folder(&self, at: usize) -> PathBuf {
         self.folder.join(self.id(at).to_string())
     }
 
@@ -283,26 +294,19 @@ impl Brokers {
         fs::create_dir_all(&folder)?;
         let node = &mut self.nodes[at];
         assert!(node.child.is_none(), "the broker runs already");
-        if self.has_volumes && node.volume.is_none() {
-            let volume = Volume::mount(&folder)?;
+        if let Some(bytes) = self.volume_bytes
+            && node.volume.is_none()
+        {
+            let volume = Volume::mount(&folder.join("disk"), bytes)?;
             node.config.data = vec![volume.data()];
             node.volume = Some(volume);
         }
-        let file = folder.join("corelogd.toml");
-        fs::write(&file, settings(&node.config)?)?;
+
         let log = File::options().append(true).create(true).open(folder.join("corelogd.log"))?;
-        let mut command = self.network.command(at, &self.program_path);
-        if matches!(self.program, Program::Linked) {
-            command.arg(COMMAND);
-        }
-        command.arg("--config").arg(&file).stdin(Stdio::null());
-        command.stdout(log.try_clone()?).stderr(log);
-        for (name, _) in std::env::vars_os() {
-            if WITHHELD_VARIABLES.iter().any(|start| name.to_string_lossy().starts_with(start)) {
-                command.env_remove(name);
-            }
-        }
-        command.env_remove("CORELOG_LOG").envs(node.variables.iter().cloned());
+        let mut command = self.command(at)?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        withhold_variables(&mut command);
+        command.envs(self.nodes[at].variables.iter().cloned());
         os::end_with_parent(&mut command);
         // A process inherits the cores of the thread that starts it.
         let own = corelog_tuning::allowed_cores();
@@ -310,8 +314,29 @@ impl Brokers {
         let child = command.process_group(0).spawn();
         os::pin_to_any(&own)?;
         let cannot_start = || format!("cannot start {}", command.get_program().display());
-        node.child = Some(child.with_context(cannot_start)?);
+        self.nodes[at].child = Some(child.with_context(cannot_start)?);
         Ok(())
+    }
+
+    /// Returns the command that starts a broker, after writing its configuration.
+    fn command(&self, at: usize) -> Result<Command> {
+        let folder = self.folder(at);
+        if let Some(line) = &self.nodes[at].command_line {
+            // The shell gets the program's path as `$0`. With `exec`, signals reach the broker itself.
+            let mut shell = self.network.command(at, Path::new("sh"));
+            shell.arg("-c").arg(format!("PATH=${{0%/*}}:$PATH; exec {line}"));
+            shell.arg(&self.program_path).current_dir(folder);
+            return Ok(shell);
+        }
+
+        let file = folder.join("corelogd.toml");
+        fs::write(&file, settings(&self.nodes[at].config)?)?;
+        let mut command = self.network.command(at, &self.program_path);
+        if matches!(self.program, Program::Linked) {
+            command.arg(COMMAND);
+        }
+        command.arg("--config").arg(file);
+        Ok(command)
     }
 
     /// Waits for a broker after [`Self::launch`].
@@ -420,6 +445,20 @@ impl Drop for Brokers {
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             let _ = child.kill();
             let _ = child.wait();
+        }
+    }
+}
+
+/// Keeps the variables of the bench and the tests from a program, since a broker would take them for misspelled settings.
+/// Also withholds the user's own cluster and keys for S3, which no test may reach.
+pub fn withhold_variables(command: &mut Command) {
+    for name in ["CORELOG_LOG", "CORELOG_PROGRAMS", "CORELOG_BROKER", "CORELOG_PROFILE"] {
+        command.env_remove(name);
+    }
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CORELOG_TEST_") || text.starts_with("AWS_") {
+            command.env_remove(name);
         }
     }
 }

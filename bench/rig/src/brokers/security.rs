@@ -35,6 +35,11 @@ impl Brokers {
         Ok(())
     }
 
+    /// Names the admin of brokers that `corelogd init` has secured. The rig keeps its own list of their addresses.
+    pub fn set_admin_profile(&mut self, profile: Profile) {
+        self.admin_profile = Some(Profile { addresses: Vec::new(), ..profile });
+    }
+
     /// Returns the profile for the load, which is empty if the brokers have no key. Otherwise this creates a user with
     /// ordinary rules, since the checks of an admin cost less.
     pub fn add_load_user(&self) -> Result<Profile> {

@@ -10,9 +10,6 @@ use anyhow::{Context, Result};
 use super::NeedsRoot;
 use crate::os::run;
 
-/// More than a run writes. The file is sparse.
-const BYTES: u64 = 16 << 30;
-
 /// Attempts to take the free space, each a MiB less.
 const ATTEMPTS: u64 = 16;
 
@@ -22,14 +19,15 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Mounts `folder`/disk from the file `folder`/disk.img.
+    /// Mounts a file system of this size at `root`, from the sparse file `root`.img.
     ///
     /// # Errors
     /// If mounting is not permitted here.
-    pub fn mount(folder: &Path) -> Result<Self> {
-        let (image, root) = (folder.join("disk.img"), folder.join("disk"));
-        File::create(&image)?.set_len(BYTES)?;
+    pub fn mount(root: &Path, bytes: u64) -> Result<Self> {
+        let root = root.to_owned();
+        let image = root.with_extension("img");
         fs::create_dir_all(&root)?;
+        File::create(&image)?.set_len(bytes)?;
         let formatted = run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image));
         let mounted = formatted
             .and_then(|()| run(Command::new("mount").args(["-o", "loop"]).args([&image, &root])));

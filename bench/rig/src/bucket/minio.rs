@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::brokers::network::Network;
 use crate::{os, until};
@@ -87,6 +88,14 @@ impl MinIo {
     /// The process id, while the server runs.
     pub fn process(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
+    }
+
+    /// Freezes the server for a time.
+    pub fn pause(&self, length: Duration) -> Result<()> {
+        let process = Pid::from_child(self.child.as_ref().context("MinIO does not run")?);
+        kill_process(process, Signal::STOP)?;
+        std::thread::sleep(length);
+        Ok(kill_process(process, Signal::CONT)?)
     }
 
     /// Sends SIGKILL, and waits until the process is gone.

@@ -1,4 +1,4 @@
-//! The orders on real stores.
+//! The orders on a directory. The system tests try them on S3.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -6,12 +6,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketErrorKind, BucketOrder, BucketResult};
 use corelog_bucket::Worker;
 use corelog_testkit::bucket::check_orders;
-
-/// The URL of an empty folder in a store of S3's kin. `broker/testing/system/bucket` sets it.
-const S3_URL: &str = "CORELOG_TEST_BUCKET";
 
 fn executor(url: String, data: &[&Path]) -> impl Fn(BucketOrder) -> BucketResult + use<> {
     let worker = Worker::new(data.iter().map(Into::into).collect(), || {});
@@ -33,29 +30,6 @@ fn directory_obeys_all_orders() {
     check_orders(executor(url_of(&root).replace('%', "%25"), &[]));
 
     assert_eq!(fs::metadata(root.join("lanes")).unwrap().permissions().mode() & 0o777, 0o700);
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn s3_obeys_all_orders() {
-    let url = std::env::var(S3_URL).expect(S3_URL);
-    let execute = executor(url.clone(), &[]);
-    check_orders(&execute);
-
-    // S3 lists and deletes 1,000 objects in one request.
-    let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
-    let list = || execute(BucketOrder::List { folder: "many".into() });
-    Worker::new(Vec::new(), || {})
-        .execute_all(names.iter().map(|name| (url.as_str().into(), put(name))));
-    assert!(matches!(list(), Ok(BucketDone::Listed(objects)) if objects.len() == names.len()));
-    execute(BucketOrder::Delete { names }).unwrap();
-    assert_eq!(list(), Ok(BucketDone::Listed(Vec::new())));
-
-    let execute = executor("s3://corelog-has-no-such-bucket".into(), &[]);
-    let get = BucketOrder::Get { name: "claims/1".into(), range: None };
-    for order in [put("claims/1"), get, BucketOrder::List { folder: "claims".into() }] {
-        assert_eq!(execute(order).unwrap_err().kind, BucketErrorKind::Unavailable);
-    }
 }
 
 #[test]

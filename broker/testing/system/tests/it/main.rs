@@ -3,8 +3,13 @@
 //! The tests judge safety, and only print rates and times. `../../README.md` says how to run them.
 
 mod application;
+mod backends;
 mod bucket;
 mod faults;
+mod growth;
 mod neighbours;
+mod ports;
 mod queues;
+mod soak;
 mod support;
+mod upgrade;

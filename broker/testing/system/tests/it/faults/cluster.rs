@@ -44,7 +44,7 @@ fn records_of_a_quorum_survive_one_fault_after_another() -> Result<()> {
         config.log.segment_bytes = 4 << 20;
         let mut brokers = Brokers::in_network(corelogd(), folder, BROKERS, &config, network)?;
         if faults.contains(&Fault::Fill) {
-            brokers.separate_disks()?;
+            brokers.separate_disks(16 << 30)?;
         }
         brokers.start_all()?;
 

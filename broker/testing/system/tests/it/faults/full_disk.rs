@@ -51,7 +51,7 @@ fn fill_and_free(folder: &Path, broker_count: u32) -> Result<()> {
     let cycles = scaled(3, 3, 50);
     let mut brokers =
         Brokers::new(corelogd(), folder, broker_count as usize, &one_lane(SEGMENT_BYTES))?;
-    brokers.separate_disks()?;
+    brokers.separate_disks(16 << 30)?;
     brokers.start_all()?;
     let client = brokers.client_builder().delivery_timeout(Duration::from_secs(2)).connect()?;
     let mut load =

@@ -1,5 +1,6 @@
 //! Kills, pauses, cut networks, full disks and hostile clients.
 
+mod bank;
 mod cleaning;
 mod cluster;
 mod full_disk;

@@ -1,5 +1,6 @@
 //! Work queues on real brokers.
 
+mod command_line;
 mod delays;
 mod faults;
 

@@ -1,5 +1,10 @@
 //! The programs, the folder, the size and the seed of a test.
 
+pub mod bank;
+pub mod hosts;
+pub mod mixed_load;
+pub mod shell;
+
 use std::env;
 use std::path::{Path, PathBuf};
 
@@ -14,13 +19,17 @@ pub fn program(name: &str) -> PathBuf {
     let folder = env::var_os("CORELOG_PROGRAMS").map_or_else(own_build, PathBuf::from);
 
     // Cargo runs a test in the folder of its package, but a relative path is meant from the repository's root.
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(folder).join(name);
+    let path = repository().join(folder).join(name);
     path.canonicalize().unwrap_or_else(|error| {
         panic!(
             "{}: {error}. Run `cargo build --bins --example bank`, or set CORELOG_PROGRAMS",
             path.display()
         )
     })
+}
+
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 pub fn corelogd() -> Program {

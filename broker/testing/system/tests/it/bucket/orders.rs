@@ -1,0 +1,55 @@
+//! The broker's orders to a store of S3's kin.
+
+use std::env;
+use std::process::Command;
+
+use anyhow::Result;
+use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder};
+use corelog_bucket::Worker;
+use corelog_rig::brokers::withhold_variables;
+use corelog_rig::bucket::MinIo;
+use corelog_rig::os;
+use corelog_testkit::bucket::check_orders;
+
+use crate::support::in_folder;
+
+/// The URL of an empty folder in a store. Without it, the test starts MinIO.
+const URL: &str = "CORELOG_TEST_BUCKET";
+
+#[test]
+fn s3_obeys_all_orders() -> Result<()> {
+    if let Ok(url) = env::var(URL) {
+        check_store(&url);
+        return Ok(());
+    }
+
+    // The worker takes its keys from the environment, so the test runs itself again in a process that has them.
+    in_folder(|folder| {
+        let store = MinIo::running(folder)?;
+        let mut test = Command::new(env::current_exe()?);
+        test.args(std::thread::current().name()).args(["--exact", "--nocapture"]);
+        withhold_variables(&mut test);
+        os::run(test.envs(store.variables()).env(URL, store.url("orders")))
+    })
+}
+
+fn check_store(url: &str) {
+    let worker = Worker::new(Vec::new(), || {});
+    let execute = |url: &str, order| worker.execute_all([(url.into(), order)]).remove(0);
+    check_orders(|order| execute(url, order));
+
+    // S3 lists and deletes 1,000 objects in one request.
+    let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
+    let put = |name: &str| BucketOrder::Put { name: name.into(), parts: vec!["records".into()] };
+    let list = || execute(url, BucketOrder::List { folder: "many".into() });
+    worker.execute_all(names.iter().map(|name| (url.into(), put(name))));
+    assert!(matches!(list(), Ok(BucketDone::Listed(objects)) if objects.len() == names.len()));
+    execute(url, BucketOrder::Delete { names }).unwrap();
+    assert_eq!(list(), Ok(BucketDone::Listed(Vec::new())));
+
+    let get = BucketOrder::Get { name: "claims/1".into(), range: None };
+    for order in [put("claims/1"), get, BucketOrder::List { folder: "claims".into() }] {
+        let error = execute("s3://corelog-has-no-such-bucket", order).unwrap_err();
+        assert_eq!(error.kind, BucketErrorKind::Unavailable);
+    }
+}
