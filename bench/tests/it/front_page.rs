@@ -1,5 +1,5 @@
 //! The project's README: its figures are those of stored results, and its links reach every document.
-//! `broker/testing/system/readme` runs its commands.
+//! `broker/testing/install/readme` runs its commands.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -196,12 +196,12 @@ fn facts() -> Vec<String> {
         format!("Linux 5.{}", found("bench/Cargo.toml", r#""linux_5_(\d+)""#)),
         found(".ci/targets", "(x86-64 Linux)"),
         found(".ci/targets", "(64-bit ARM Linux)"),
-        found("broker/testing/system/container", r"kcat -b (\S+)"),
+        found("broker/testing/install/container", r"kcat -b (\S+)"),
         found("broker/crates/bucket/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
         found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
-        // `broker/testing/system/readme` connects to Kafka's port, and finds the console's address in the broker's log.
+        // `broker/testing/install/readme` connects to Kafka's port, and finds the console's address in the broker's log.
         format!("ports {} and 9092", defaults.listen.port()),
         "<http://127.0.0.1:9420/>".to_owned(),
         found("broker/docs/operating/monitoring.md", r"(ssh -L \S+)"),
