@@ -53,6 +53,9 @@ struct Options {
     /// Instead of seeds: crashes small runs of a log after each step, with every choice of sectors that the disk keeps.
     #[arg(long)]
     sweep: bool,
+    /// With --sweep: shorter runs, and fewer choices of sectors.
+    #[arg(long, requires = "sweep")]
+    shallow: bool,
     /// Instead of seeds: flips every bit of a data directory, one at a time.
     #[arg(long)]
     flips: bool,
@@ -227,7 +230,8 @@ fn main() -> ExitCode {
 fn exhaust(options: &Options) -> ExitCode {
     let began = Instant::now();
     let say = |line: &str| println!("{:>7.1} s  {line}", began.elapsed().as_secs_f64());
-    let defaults = long::Options::default();
+    let defaults =
+        if options.shallow { long::Options::shallow() } else { long::Options::default() };
     let long = long::Options {
         seed: options.seed,
         seeds: options.seeds.unwrap_or(defaults.seeds),

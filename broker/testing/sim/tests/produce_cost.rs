@@ -1,5 +1,5 @@
 //! Measures the cost of a batch in `Shard::step`, without sockets and disks. In steady state a batch needs no
-//! heap allocation, which is asserted. The time is only printed. For meaningful times: `cargo test --profile sim
+//! heap allocation, which is asserted. The time is only printed. To see it: `cargo test
 //! -p corelog-sim --test produce_cost -- --nocapture`
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -29,6 +29,14 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    /// For a run of minutes. The default takes an hour of processor time.
+    pub fn shallow() -> Self {
+        let effort = Effort { exhaustive_max: 5, samples: 16, nest_every: 64, nest_depth: 1 };
+        Self { length: 1, effort, ..Self::default() }
+    }
+}
+
 /// Crashes every workload everywhere. A line for each through `say`; the first violation ends it.
 pub fn crashes(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<Count> {
     let jobs: Vec<(u64, &str, Workload)> = (options.seed..options.seed + options.seeds)
