@@ -1,7 +1,7 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
-//! its free list, until the idle buffers of a class exceed `IDLE_BYTES_MAX`, or until it has long been unused.
+//! its free list, until the idle buffers together exceed `IDLE_BYTES_MAX`, or until it has long been unused.
 //!
 //! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
@@ -10,10 +10,8 @@ use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
-/// Idle bytes that one size class keeps. Above that a freed buffer is returned to its allocator.
-const IDLE_BYTES_MAX: usize = 32 << 20;
-/// Idle bytes of all classes beside which the pool allocates. So its size stays within this much of its highest use.
-const ALL_IDLE_BYTES_MAX: usize = 48 << 20;
+/// Idle bytes of all size classes together. The budget does not count them, so they must stay small beside it.
+const IDLE_BYTES_MAX: usize = 24 << 20;
 /// Bytes of each class that one call of [`DmaMemory::free_unused`] frees, or one larger block. This keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
 
@@ -59,7 +57,11 @@ pub struct DmaMemory {
 
 /// Blocks that no slot uses, by size class.
 #[derive(Default)]
-struct IdleBlocks(Vec<FreeList>);
+struct IdleBlocks {
+    classes: Vec<FreeList>,
+    /// Sum over all classes.
+    bytes: usize,
+}
 
 /// The idle blocks of one size, as a stack.
 #[derive(Default)]
@@ -92,37 +94,33 @@ impl IdleBlocks {
     /// Returns an idle block of this size, or a new one.
     fn take(&mut self, bytes: usize) -> Buffer {
         let class = class_of(bytes);
-        if self.0.len() <= class {
-            self.0.resize_with(class + 1, FreeList::default);
+        if self.classes.len() <= class {
+            self.classes.resize_with(class + 1, FreeList::default);
         }
-        self.0[class].pop().unwrap_or_else(|| {
-            self.trim();
-            Buffer::new(bytes)
-        })
+
+        let Some(block) = self.classes[class].pop() else { return Buffer::new(bytes) };
+        self.bytes -= block.len();
+        block
     }
 
-    /// Frees the largest idle blocks while there are too many. An earlier load may have left them in other classes.
-    #[cold]
-    fn trim(&mut self) {
-        let mut idle_bytes: usize = self.0.iter().map(FreeList::bytes).sum();
-
-        for blocks in self.0.iter_mut().rev() {
-            while idle_bytes > ALL_IDLE_BYTES_MAX
-                && let Some(block) = blocks.pop()
-            {
-                idle_bytes -= block.len();
-            }
-        }
-    }
-
-    /// Keeps the buffer if it is a block, and its class has room.
+    /// Keeps the buffer if it is a block.
     fn put(&mut self, contents: Contents) {
-        if let Contents::Block(block) = contents {
-            let class = &mut self.0[class_of(block.len())];
-            if class.bytes() < IDLE_BYTES_MAX {
-                class.blocks.push(block);
-            }
+        let Contents::Block(block) = contents else { return };
+        self.bytes += block.len();
+        self.classes[class_of(block.len())].blocks.push(block);
+
+        // The fullest class gives way. So the blocks of an earlier load cannot keep out those of the present one.
+        while self.bytes > IDLE_BYTES_MAX
+            && let Some(fullest) = self.classes.iter_mut().max_by_key(|class| class.bytes())
+            && let Some(block) = fullest.pop()
+        {
+            self.bytes -= block.len();
         }
+    }
+
+    fn free_unused(&mut self) {
+        self.classes.iter_mut().for_each(FreeList::free_unused);
+        self.bytes = self.classes.iter().map(FreeList::bytes).sum();
     }
 }
 
@@ -161,7 +159,7 @@ impl DmaMemory {
     /// Frees some of the blocks that were idle ever since the last call. Otherwise each class would keep the blocks of
     /// its largest burst, and disk reads would find no registered memory.
     pub fn free_unused(&mut self) {
-        self.idle.0.iter_mut().for_each(FreeList::free_unused);
+        self.idle.free_unused();
     }
 
     /// Gives `contents` a free slot, with one reference.
@@ -398,9 +396,24 @@ mod tests {
                 let slots: Vec<Slot> = (0..count).map(|_| memory.allocate(bytes)).collect();
                 slots.into_iter().for_each(|slot| memory.release(slot));
                 memory.free_unused();
-                memory.idle.0[class_of(bytes)].blocks.len()
+                memory.idle.classes[class_of(bytes)].blocks.len()
             });
             assert_eq!(idle_counts, [12, 8, 4, 2, 2, 0]);
+        });
+    }
+
+    #[test]
+    fn burst_in_several_sizes_leaves_one_limit_of_idle_blocks() {
+        on_both_executors(async || {
+            let sizes = [256 << 10, 512 << 10, 1 << 20];
+            let mut memory = DmaMemory::new();
+            let burst = sizes.iter().flat_map(|&bytes| vec![bytes; IDLE_BYTES_MAX / bytes]);
+            let slots: Vec<Slot> = burst.map(|bytes| memory.allocate(bytes)).collect();
+            slots.into_iter().for_each(|slot| memory.release(slot));
+
+            let kept = sizes.map(|bytes| memory.idle.classes[class_of(bytes)].bytes());
+            assert!(kept.iter().sum::<usize>() <= IDLE_BYTES_MAX, "{kept:?}");
+            assert!(kept.iter().all(|&bytes| bytes >= IDLE_BYTES_MAX / 4), "{kept:?}");
         });
     }
 
