@@ -2,6 +2,10 @@
 //!
 //! `CORELOG_RELEASE=write cargo test -p corelog-broker releases` adds the archive of the present version. An archive is never
 //! changed or removed. It has no key: the test makes a new one, as after the loss of a key.
+//!
+//! Two archives have data of release 0.2.0 on which 0.4.0 has run: one before `cluster upgrade`, and
+//! one after it. The second still has old segments, checkpoints, journals and commands. It was
+//! killed while broker 1 had a sealed metadata segment, with a footer of version 3.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,9 +17,11 @@ use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
 use corelog::{Client, Login, Offset, Position, Profile, Record, TopicSettings};
 use corelog_broker::LocalCluster;
+use corelog_driver::{StartError, Survivors};
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
 
+const TOO_OLD: &str = "0.4.0-before-cluster-upgrade.zst";
 const USER: &str = "keeper";
 const PASSWORD: &str = "the password of a test";
 /// The year 2100, in ms since the Unix epoch.
@@ -117,7 +123,9 @@ fn pack(root: &Path, folder: &Path, archive: &mut Vec<u8>) {
     }
 }
 
-fn unpack(mut archive: &[u8], root: &Path) {
+fn unpack(file: &Path, root: &Path) {
+    let unpacked = zstd::decode_all(fs::File::open(file).unwrap()).unwrap();
+    let mut archive = &unpacked[..];
     while let Some(end) = archive.iter().position(|byte| *byte == b'\n') {
         let (size, path) = str::from_utf8(&archive[..end]).unwrap().split_once(' ').unwrap();
         let (bytes, rest) = archive[end + 1..].split_at(size.parse().unwrap());
@@ -147,14 +155,35 @@ fn directories_of_every_release_open_with_all_their_state() {
         assert!(!file.exists(), "a release's archive is never replaced");
         write_archive(real_directory().unwrap().path(), &file);
     }
-    assert!(archives().join("0.2.0.zst").exists());
-    for archive in fs::read_dir(archives()).unwrap() {
+    assert!(archives().join("0.4.0.zst").exists());
+    let files = fs::read_dir(archives()).unwrap().map(|entry| entry.unwrap().path());
+    for file in files.filter(|file| !file.ends_with(TOO_OLD)) {
         let Some(folder) = real_directory() else { return };
-        unpack(
-            &zstd::decode_all(fs::File::open(archive.unwrap().path()).unwrap()).unwrap(),
-            folder.path(),
-        );
+        unpack(&file, folder.path());
         let cluster = start(folder.path());
         check_state(&connect(&cluster, Some(Login::password(USER, PASSWORD))));
     }
+}
+
+#[test]
+fn directory_with_an_old_cluster_version_is_refused_with_the_way_out_and_left_untouched() {
+    let Some(folder) = real_directory() else { return };
+    unpack(&archives().join(TOO_OLD), folder.path());
+    let directory = folder.path().join("1");
+    let contents = || {
+        let mut archive = Vec::new();
+        pack(folder.path(), &directory, &mut archive);
+        archive
+    };
+    let before = contents();
+
+    let started = LocalCluster::start_secure(folder.path(), 3, &small_config(folder.path()));
+    let recovered = Survivors::read(std::slice::from_ref(&directory), false);
+    for error in [started.err(), recovered.err()] {
+        let error = error.expect("a refusal");
+        assert!(matches!(error, StartError::ClusterVersionTooOld { found: 1, .. }), "{error}");
+        assert!(error.to_string().contains("release 0.4.0, run `corelog cluster upgrade`"));
+        assert_eq!(error.exit_code(), 71);
+    }
+    assert!(contents() == before);
 }

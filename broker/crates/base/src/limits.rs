@@ -93,6 +93,8 @@ pub use corelog_protocol::message::BROKERS_MAX;
 /// The highest cluster version that this program supports. It grows with each release that writes a new format on disk
 /// or between brokers. Such a format is used only once the metadata has reached its version.
 pub const CLUSTER_VERSION: u16 = 3;
+/// The lowest cluster version that this program serves: that of release 0.4.0.
+pub const CLUSTER_VERSION_MIN: u16 = 3;
 /// The first cluster version with transactions.
 pub const TRANSACTIONS_VERSION: u16 = 2;
 /// The first cluster version with quotas of client ids and of topics.

@@ -8,6 +8,8 @@ use corelog_base::limits::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSettings {
     /// Decides which formats the brokers write. Never decreases.
+    ///
+    /// A new cluster has version 1 until `Boot`. The outcomes of stored commands depend on that.
     pub version: u16,
     /// Replicas that each lane should have. `None`: as the configuration of the brokers says.
     pub replicas: Option<u8>,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::limits::TRANSACTIONS_VERSION;
+use corelog_base::limits::{CLUSTER_VERSION_MIN, TRANSACTIONS_VERSION};
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::{FailedPrecondition, TRANSACTIONS_TOPIC};
 
@@ -132,6 +132,16 @@ impl State {
             _ => {}
         }
         Outcome::Applied
+    }
+
+    /// Whether the cluster has reached [`CLUSTER_VERSION_MIN`]. A new cluster does so with `Boot`.
+    pub fn has_minimum_version(&self) -> bool {
+        self.settings.version >= CLUSTER_VERSION_MIN
+    }
+
+    /// Whether a release before 0.4.0 has founded the cluster, and its upgrade is not finished.
+    pub fn is_too_old(&self) -> bool {
+        !self.lanes.is_empty() && !self.has_minimum_version()
     }
 
     /// Checks that all registered brokers support this cluster version.
@@ -302,6 +312,28 @@ pub(super) mod tests {
         state.apply(&state.topic_create(TRANSACTIONS_TOPIC, settings).expect("a new name"));
         let refused = Outcome::PreconditionFailed(FailedPrecondition::ReservedTopicExists);
         assert_eq!(state.apply(&Command::Upgrade { version: 2 }), refused);
+    }
+
+    #[test]
+    fn first_commands_of_a_cluster_replay_under_version_1_until_boot() {
+        // The log of an upgraded cluster may still begin with the registrations of older brokers.
+        for cluster_version in 1..=CLUSTER_VERSION_MIN {
+            let mut state = State::default();
+            let founder = BrokerRecord { cluster_version, ..broker(1) };
+            assert_eq!(register(&mut state, founder.clone()), Outcome::Applied);
+            let admit = Command::BrokerAdmit { id: founder.id, incarnation: Incarnation(7) };
+            assert_eq!(state.apply(&admit), Outcome::Invalid);
+            assert_eq!(state.settings().version, 1);
+            assert!(!state.is_too_old());
+
+            state.apply(&crate::boot::boot_command(&[&founder], 1, 1));
+            assert_eq!(state.settings().version, cluster_version);
+            assert_eq!(state.is_too_old(), cluster_version < CLUSTER_VERSION_MIN);
+
+            register(&mut state, BrokerRecord { cluster_version: CLUSTER_VERSION_MIN, ..founder });
+            state.apply(&Command::Upgrade { version: CLUSTER_VERSION_MIN });
+            assert!(state.has_minimum_version());
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Inode and birth time are those of this file itself, so they expose a copy that was made file by file. A snapshot of
-//! the whole disk keeps both, and is exposed by its other address. Release 0.3.0 writes zeros there, which match anything.
+//! the whole disk keeps both, and is exposed by its other address.
 //!
 //! The *age* detects disks that were restored from an old copy. It grows soon after each start and regularly while the
 //! broker runs. It is written to all directories before the cluster learns it, and it grows only when the cluster has
@@ -37,7 +37,7 @@ use corelog_protocol::message::DISKS_MAX;
 use super::directories::Directories;
 use crate::process::start_error::StartError;
 
-/// The format of data directories, as of release 0.2.0. Earlier ones were never released, and are refused.
+/// The format of data directories. Any other one is refused.
 pub const FORMAT: u32 = 6;
 
 pub const FILE: &str = "corelog.meta";
@@ -93,11 +93,10 @@ pub struct Identity {
 pub enum Origin {
     Original,
     Copy,
-    Unknown,
 }
 
 /// The facts about a file that no program can copy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Stamp {
     inode: u64,
     /// Nanoseconds since the Unix epoch. 0 if the file system does not tell.
@@ -113,10 +112,6 @@ impl Stamp {
 
     /// Compares the stored stamp with the `actual` one of its file.
     fn origin(self, actual: Self) -> Origin {
-        if self == Self::default() {
-            return Origin::Unknown;
-        }
-
         // Some file systems number their inodes anew at each mount, and a fresh one may give a copy the same number.
         let is_same = match (self.born_ns, actual.born_ns) {
             (0, _) | (_, 0) => self.inode == actual.inode,
@@ -368,7 +363,6 @@ mod tests {
         let origin = |inode, born_ns| STAMP.origin(Stamp { inode, born_ns });
         assert_eq!((origin(99, 13), origin(12, 99)), (Origin::Original, Origin::Copy));
         assert_eq!((origin(12, 0), origin(99, 0)), (Origin::Original, Origin::Copy));
-        assert_eq!(Stamp::default().origin(STAMP), Origin::Unknown);
     }
 
     #[test]

@@ -31,7 +31,7 @@ use crate::disk::directories::{
 use crate::disk::identity::{
     Identity, {self},
 };
-use crate::disk::{file_watch, recover};
+use crate::disk::{file_watch, inspect, recover};
 use crate::executor::io_backend::ChosenIo;
 use crate::net::further_ports::FurtherPorts;
 use crate::net::kafka_ports::KafkaPorts;
@@ -110,6 +110,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     }
     let keyring = security::open_keyring(config)?;
     let (resources, warnings) = acquire(config)?;
+    inspect::check_cluster_version(&resources.directories)?;
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,

@@ -117,6 +117,13 @@ pub enum StartError {
     )]
     UnsupportedFormat { path: PathBuf, found: u32, known: u32 },
     #[error(
+        "Data directory {path} has cluster version {found}, which is too old for this corelogd, \
+         and was left unchanged: start all brokers with release 0.4.0, run `corelog cluster \
+         upgrade`, and then install this release again. If the cluster is upgraded already, let \
+         only this broker catch up under 0.4.0."
+    )]
+    ClusterVersionTooOld { path: PathBuf, found: u16 },
+    #[error(
         "Both copies of the identity in {path}/corelog.meta are damaged: restore that file from \
          a backup, or set `data` to an empty directory."
     )]
@@ -157,7 +164,9 @@ impl StartError {
             | Self::MetadataDiskMissing { .. }
             | Self::CopyOfMember { .. }
             | Self::OutdatedCopy { .. } => FatalReason::ForeignDirectory,
-            Self::UnsupportedFormat { .. } => FatalReason::UnsupportedFormat,
+            Self::UnsupportedFormat { .. } | Self::ClusterVersionTooOld { .. } => {
+                FatalReason::UnsupportedFormat
+            }
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
             Self::Directory { .. }
             | Self::DataGone { .. }

@@ -2,6 +2,7 @@
 
 mod export;
 mod lane;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Positi
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
+pub(crate) use version::check_cluster_version;
 
 use super::{identity, recover};
 use crate::StartError;

@@ -15,7 +15,7 @@ use crate::disk::directories;
 use crate::disk::identity::{
     DirectorySet, Identity, STANDALONE, {self},
 };
-use crate::disk::inspect::Inspection;
+use crate::disk::inspect::{Inspection, check_cluster_version};
 use crate::process::start_error::StartError;
 
 /// Stopped brokers on this host. Holds the locks of their directories. `Display` lists their topics.
@@ -117,6 +117,7 @@ impl Survivors {
 impl Survivor {
     fn read(paths: Vec<PathBuf>, accepts_lost_files: bool) -> Result<Self, StartError> {
         let inspection = Inspection::read(&paths)?;
+        check_cluster_version(&paths)?;
         let listed = directories::read_all(&paths)?;
         let no_metadata = || {
             let named: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();

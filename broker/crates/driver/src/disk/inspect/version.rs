@@ -1,0 +1,65 @@
+//! Refuses data whose cluster version is too old, before a start or a recovery has written to it.
+//!
+//! Only the metadata has that version: the identity is the same before and after `cluster upgrade`.
+
+use std::path::PathBuf;
+
+use corelog_controller::raft::{LogReplay, Payload};
+use corelog_controller::{Command, State};
+use corelog_protocol::ids::LaneId;
+
+use super::lane::{Lane, LaneFiles};
+use super::read_manifest;
+use crate::StartError;
+use crate::disk::directories::{self, Listed};
+use crate::disk::recover;
+
+/// Checks the locked directories of one broker. Missing or unreadable metadata passes, since the
+/// later steps report or repair it.
+pub(crate) fn check_cluster_version(paths: &[PathBuf]) -> Result<(), StartError> {
+    let listed = directories::read_all(paths)?;
+    let Some(newest) = directories::newest(&listed) else { return Ok(()) };
+
+    for Listed { path, identity } in listed {
+        if let Some(identity) = identity
+            && identity.directory_index == newest.metadata_directory.0
+            && let Some(state) =
+                read_metadata(&LaneFiles { directory: path, lane: LaneId::METADATA, identity })
+            && state.is_too_old()
+        {
+            let found = state.settings().version;
+            return Err(StartError::ClusterVersionTooOld { path: path.to_owned(), found });
+        }
+    }
+    Ok(())
+}
+
+/// Includes the commands that are not known to be committed: the upgrade may be the last of them.
+fn read_metadata(files: &LaneFiles<'_>) -> Option<State> {
+    if let Some(recovered) = recover::read_any_metadata(files.directory).ok()? {
+        return Some(recovered);
+    }
+
+    let manifest = read_manifest(files).unwrap_or_default();
+    let lane = Lane::read(files, &manifest, &State::default()).ok()?;
+    // A lost command may have set the version. Without it, an upgraded cluster would look old.
+    if lane.segments.iter().any(|segment| segment.is_damaged()) {
+        return None;
+    }
+
+    let mut replay = LogReplay::default();
+    lane.consensus.values().for_each(|record| replay.on_record(record));
+
+    let (snapshot, entries) = replay.salvage();
+    let snapshot = snapshot?;
+    let mut state = State::from_image(&snapshot.image).ok()?;
+    for (index, entry) in (snapshot.index + 1..).zip(entries) {
+        if entry.index != index {
+            return None;
+        }
+        if let Payload::Command(command) = &entry.payload {
+            state.apply(&Command::decode(command).ok()?);
+        }
+    }
+    Some(state)
+}
