@@ -435,7 +435,7 @@ impl Log {
     fn activate(&mut self, io: &mut Io<'_>, prepared: Prepared) {
         self.refused.on_activated(prepared.is_reserved);
         self.writer.zero_fill.on_activated(prepared.written_bytes);
-        self.segments.activate(&self.common.config, prepared, self.tail.next_lsn);
+        self.segments.activate(prepared, self.tail.next_lsn);
         self.manifest.on_segments_changed();
         // There is one segment more, so the oldest may have expired by size, once the new checkpoint is durable.
         self.upkeep.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);

@@ -58,8 +58,6 @@ pub struct LogConfig {
     pub accepts_lost_files: bool,
     /// The log has run here before. Without a manifest and without segments it has lost both, and is not new.
     pub must_exist: bool,
-    /// False while the cluster version allows only footers of the old format. Both formats are always read.
-    pub writes_paged_footers: bool,
     /// `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
     /// Owner in the numbers of this log's disk orders ([`super::OpIds`]). Unique among the logs of a shard.
@@ -151,7 +149,6 @@ impl LogConfig {
             replicated: false,
             accepts_lost_files: false,
             must_exist: false,
-            writes_paged_footers: true,
             bucket: None,
             owner,
             segment_bytes: settings.segment_bytes,

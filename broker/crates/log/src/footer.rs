@@ -26,7 +26,7 @@ pub struct FooterJob {
     trailer: Trailer,
     /// The latest write is complete, and its flush is in flight.
     is_written: bool,
-    /// The second write of a footer with pages, until it is ordered.
+    /// The second write of the footer, until it is ordered.
     last_block: Option<LastBlock>,
 }
 
@@ -62,14 +62,13 @@ impl Segments {
         let due = lacking
             .find(|sealed| sealed.end_lsn <= durable_end && !pipeline.is_in_flight(sealed.file));
         let Some(sealed) = due else { return };
-        let Some((trailer, slot, len)) =
-            footer_blocks(io.memory, sealed, common.config.writes_paged_footers)
-        else {
+        let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
             return;
         };
 
-        let last_block = trailer.is_paged().then(|| {
+        // The metadata lane has no batches. Its only page is empty, so one write is enough.
+        let last_block = common.config.has_topics().then(|| {
             let block = &mut io.memory.bytes_mut(slot)[len as usize - BLOCK_BYTES..len as usize];
             let bytes = block.to_vec();
             block[BLOCK_BYTES - TRAILER_BYTES..].fill(0);
@@ -129,9 +128,8 @@ impl Segments {
 pub fn footer_blocks(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,
-    is_paged: bool,
 ) -> Option<(Trailer, Slot, u32)> {
-    let (image, pages) = footer::lay_out(sealed.index.as_ref()?, sealed.nonce, is_paged);
+    let (image, pages) = footer::lay_out(sealed.index.as_ref()?, sealed.nonce);
     let index_bytes = image.len() + pages.len();
     let disk_bytes = footer::disk_bytes(index_bytes as u64);
     let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;

@@ -27,8 +27,6 @@ pub const POINTS_TARGET: u64 = 100_000;
 const POINTS_FULL: usize = 125_000;
 /// A segment that cannot end gets coarse points from this number on, so that its footer stays below 16 MiB.
 const EXACT_POINTS_MAX: usize = 250_000;
-/// The same number for a footer of the old format, which readers load whole.
-const UNPAGED_POINTS_MAX: usize = 32_768;
 
 const _: () =
     assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
@@ -61,8 +59,6 @@ pub struct ActiveSegment {
     pub replay_end: u64,
     /// See [`super::prepare::Prepared`].
     pub is_reserved: bool,
-    /// False if the index is for a footer of the old format. That has no lengths, so exact points would only enlarge it.
-    is_exact: bool,
     points: Vec<ChainedPoint>,
     /// Indexes of the partitions that have batches in this segment.
     touched: Vec<u32>,
@@ -97,14 +93,7 @@ impl Indexed {
 }
 
 impl ActiveSegment {
-    pub fn new(
-        sequence: u64,
-        file: FileId,
-        file_bytes: u64,
-        nonce: u64,
-        first_lsn: Lsn,
-        is_exact: bool,
-    ) -> Self {
+    pub fn new(sequence: u64, file: FileId, file_bytes: u64, nonce: u64, first_lsn: Lsn) -> Self {
         Self {
             sequence,
             file,
@@ -118,7 +107,6 @@ impl ActiveSegment {
             epoch_last: 0,
             replay_end: 0,
             is_reserved: false,
-            is_exact,
             points: Vec::new(),
             touched: Vec::new(),
         }
@@ -192,11 +180,8 @@ impl ActiveSegment {
                 state.bytes_since_point >= POINT_EVERY_BYTES
             }
             Some(ChainedPoint { point, .. }) => {
-                let distance = match self.is_exact || self.points.len() < UNPAGED_POINTS_MAX {
-                    true => entry.position - u64::from(point.position),
-                    false => state.bytes_since_point,
-                };
-                self.is_exact && entry.position >= point.end() + BLOCK_BYTES as u64
+                let distance = entry.position - u64::from(point.position);
+                entry.position >= point.end() + BLOCK_BYTES as u64
                     || distance >= POINT_EVERY_BYTES
                     || entry.time.abs_diff(state.point_time) >= POINT_EVERY_MS
             }

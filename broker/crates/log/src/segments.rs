@@ -203,16 +203,9 @@ impl Segments {
     }
 
     /// Makes a prepared segment the active one.
-    pub fn activate(&mut self, config: &LogConfig, prepared: Prepared, first_lsn: Lsn) {
+    pub fn activate(&mut self, prepared: Prepared, first_lsn: Lsn) {
         let Prepared { sequence, file, file_bytes, nonce, is_reserved, .. } = prepared;
-        let mut active = ActiveSegment::new(
-            sequence,
-            file,
-            file_bytes,
-            nonce,
-            first_lsn,
-            config.writes_paged_footers,
-        );
+        let mut active = ActiveSegment::new(sequence, file, file_bytes, nonce, first_lsn);
         active.is_reserved = is_reserved;
         if !is_reserved {
             self.reserved_bytes = 0;

@@ -103,11 +103,6 @@ impl Log {
         self.reads.is_overdue(partition)
     }
 
-    /// Sets whether the cluster version allows footers with pages.
-    pub fn set_paged_footers(&mut self, is_allowed: bool) {
-        self.common.config.writes_paged_footers = is_allowed;
-    }
-
     /// Finds the first offset from `start` on whose append time is not earlier than `time`, in ms since the Unix epoch.
     pub fn offset_at_time(
         &mut self,

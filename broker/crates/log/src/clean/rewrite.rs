@@ -61,8 +61,6 @@ pub struct Run {
     nonce: u64,
     /// Count of rewrites in the header of the new file.
     rewrites: u32,
-    /// Format of the new footer. Both passes must agree on it, even if the cluster is upgraded between them.
-    is_paged: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,14 +90,8 @@ enum Wait {
 impl Run {
     fn output(&self, cx: &mut CleanContext<'_, '_>) -> Output {
         let Self { file, file_bytes, nonce, .. } = *self;
-        let segment = ActiveSegment::new(
-            *self.sequences.start(),
-            file,
-            file_bytes,
-            nonce,
-            self.lsns.start,
-            self.is_paged,
-        );
+        let segment =
+            ActiveSegment::new(*self.sequences.start(), file, file_bytes, nonce, self.lsns.start);
         Output::new(
             cx.io.memory,
             cx.common.config.lane,
@@ -142,8 +134,7 @@ impl Rewrite {
             (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
         let old = cx.segments.sealed.range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
-        let is_paged = cx.common.config.writes_paged_footers;
-        let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites, is_paged };
+        let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
         let cleanable_end = cx.cleanable_end;
         let with_survivors =
             cx.segments.sealed.range(indexes).filter(|sealed| {
@@ -241,7 +232,7 @@ impl Rewrite {
             return self.read(cx, from);
         }
         let index = self.finish_output(cx);
-        let (image, pages) = footer::lay_out(&index, self.run.nonce, self.run.is_paged);
+        let (image, pages) = footer::lay_out(&index, self.run.nonce);
         self.run.file_bytes =
             index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
         self.output.release(cx.io.memory);
@@ -296,8 +287,7 @@ impl Rewrite {
             index,
             IndexLocation::Memory,
         );
-        let Some((trailer, slot, len)) = footer_blocks(cx.io.memory, &sealed, self.run.is_paged)
-        else {
+        let Some((trailer, slot, len)) = footer_blocks(cx.io.memory, &sealed) else {
             return self.discard();
         };
         self.output.ready.push_back(Blocks { position: trailer.image_position, slot, len });

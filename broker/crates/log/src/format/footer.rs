@@ -4,7 +4,8 @@
 //! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the trailer's
 //! CRC, the nonce and the image's CRC were verified. Then bytecheck validates it.
 //!
-//! The points lie in the [`pages`]. A footer of the old format has no pages: its points are in the image, without lengths.
+//! The points lie in the [`pages`]. A footer of another version counts as missing, so recovery walks
+//! its segment. Release 0.4.0 still writes version 3 in the metadata lane.
 
 use corelog_protocol::checksum::crc32c;
 use rkyv::util::AlignedVec;
@@ -14,8 +15,7 @@ use super::checkpoint::{self, CHECKPOINT_EPOCH_BYTES, EpochImage, PartitionImage
 use super::{COMMITS_START, POSITION_MAX, blocks, pages, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGFOOT");
-const VERSION_UNPAGED: u32 = 3;
-const VERSION_PAGED: u32 = 4;
+const VERSION: u32 = 4;
 pub const TRAILER_BYTES: usize = 64;
 const CRC_COVERED_BYTES: usize = 60;
 
@@ -46,7 +46,7 @@ pub struct IndexPoint {
     pub lsn: u64,
     /// File position of the first batch's entry header.
     pub position: u32,
-    /// Bytes from there to the end of the last batch. 0: unknown, in the old format, whose position took these bytes too.
+    /// Bytes from there to the end of the last batch.
     pub length: u32,
     /// Latest append time of the partition's batches from here up to its next point, in ms since the Unix epoch.
     pub time: i64,
@@ -82,7 +82,7 @@ pub struct SegmentIndex {
     pub replay_end: u64,
     /// Sorted by partition.
     pub partitions: Vec<IndexPartition>,
-    /// Grouped by partition, in the order of offsets.
+    /// Grouped by partition, in the order of offsets. Empty in a stored image.
     pub points: Vec<IndexPoint>,
     /// All partitions of the lane when the segment was sealed.
     pub states: Vec<PartitionImage>,
@@ -147,19 +147,11 @@ pub struct Trailer {
     pub image_position: u64,
     pub image_bytes: u64,
     pub image_crc: u32,
-    /// Bytes of the pages, which follow the image. 0 in the old format.
+    /// Bytes of the pages, which follow the image.
     pub pages_bytes: u32,
 }
 
 impl Trailer {
-    pub fn is_paged(&self) -> bool {
-        self.pages_bytes > 0
-    }
-
-    fn version(&self) -> u32 {
-        if self.is_paged() { VERSION_PAGED } else { VERSION_UNPAGED }
-    }
-
     /// Bytes of the image and the pages.
     pub fn index_bytes(&self) -> u64 {
         self.image_bytes.saturating_add(self.pages_bytes.into())
@@ -168,7 +160,7 @@ impl Trailer {
     pub fn encode(&self) -> [u8; TRAILER_BYTES] {
         let mut bytes = [0; TRAILER_BYTES];
         put(&mut bytes, 0, &MAGIC.to_le_bytes());
-        put(&mut bytes, 8, &self.version().to_le_bytes());
+        put(&mut bytes, 8, &VERSION.to_le_bytes());
         put(&mut bytes, 12, &self.image_crc.to_le_bytes());
         put(&mut bytes, 16, &self.nonce.to_le_bytes());
         put(&mut bytes, 24, &self.sequence.to_le_bytes());
@@ -193,7 +185,7 @@ impl Trailer {
             image_bytes: u64_at(bytes, 40),
             pages_bytes: u32_at(bytes, 48),
         };
-        let sane = u32_at(bytes, 8) == trailer.version()
+        let sane = u32_at(bytes, 8) == VERSION
             && trailer.image_bytes > 0
             && trailer.index_bytes() <= FOOTER_BYTES_MAX
             && trailer.image_position.is_multiple_of(corelog_base::limits::BLOCK_BYTES as u64)
@@ -210,20 +202,15 @@ pub const fn disk_bytes(index_bytes: u64) -> u64 {
 }
 
 /// Returns the image and the pages of a footer.
-pub fn lay_out(index: &SegmentIndex, nonce: u64, is_paged: bool) -> (AlignedVec, Vec<u8>) {
-    let mut table = SegmentIndex {
+pub fn lay_out(index: &SegmentIndex, nonce: u64) -> (AlignedVec, Vec<u8>) {
+    let table = SegmentIndex {
         partitions: index.partitions.clone(),
         points: Vec::new(),
         states: index.states.clone(),
         epochs: index.epochs.clone(),
         ..*index
     };
-    if is_paged {
-        return (encode(&table), pages::encode(index, nonce));
-    }
-
-    table.points.extend(index.points.iter().map(|point| IndexPoint { length: 0, ..*point }));
-    (encode(&table), Vec::new())
+    (encode(&table), pages::encode(index, nonce))
 }
 
 pub fn encode(index: &SegmentIndex) -> AlignedVec {
@@ -240,11 +227,8 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
 
-    let mut point_count = index.points.len();
-    if trailer.is_paged() {
-        let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
-        point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
-    }
+    let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
+    let point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
     index.is_sane(file_bytes, point_count).then_some(index)
 }
 
@@ -252,9 +236,6 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
 pub fn decode_whole(trailer: &Trailer, bytes: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
     let (image, mut rest) = bytes.split_at_checked(trailer.image_bytes as usize)?;
     let mut index = decode(trailer, image, file_bytes)?;
-    if !trailer.is_paged() {
-        return Some(index);
-    }
 
     index.points.clear();
     for (number, partition) in index.partitions.iter().enumerate() {
@@ -331,7 +312,7 @@ mod tests {
             image_position: file_bytes - disk_bytes(image.len() as u64),
             image_bytes: image.len() as u64,
             image_crc: crc32c(&image),
-            pages_bytes: 0,
+            pages_bytes: pages::encode(&index(), 5).len() as u32,
         };
         let mut block = vec![0; 4096];
         block[4096 - TRAILER_BYTES..].copy_from_slice(&trailer.encode());
@@ -353,7 +334,7 @@ mod tests {
 
     #[test]
     fn pages_reject_any_flipped_bit_and_the_nonce_of_another_segment() {
-        let (image, pages) = lay_out(&index(), 5, true);
+        let (image, pages) = lay_out(&index(), 5);
         let trailer = Trailer {
             nonce: 5,
             sequence: 17,
@@ -373,14 +354,6 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode_whole(&trailer, &damaged, 65_536), None, "bit {bit}");
         }
-    }
-
-    #[test]
-    fn old_format_stores_a_point_as_five_numbers_of_64_bits() {
-        let (image, pages) = lay_out(&index(), 5, false);
-        let point = [110_u64, 20, 16_448, 75, 50].map(u64::to_le_bytes).concat();
-        assert!(image.windows(point.len()).any(|window| window == point));
-        assert!(pages.is_empty());
     }
 
     #[test]

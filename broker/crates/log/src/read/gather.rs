@@ -22,7 +22,7 @@ use super::{PIECE_BYTES, ReadContext, Reads, Target, first_piece, hand_out};
 use crate::common::Purpose;
 use crate::event::{LogEvent, Read, ReadId};
 use crate::format::pages::Points;
-use crate::segment::{IndexLocation, SealedSegment};
+use crate::segment::SealedSegment;
 
 /// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
 const ORDERS_MAX: usize = 16;
@@ -276,7 +276,7 @@ impl Reads {
         };
 
         let sealed = cx.segments.find_sealed(segment.sequence);
-        if sealed.is_some_and(|sealed| is_footer_useful(sealed, &gather.wants)) {
+        if sealed.is_some_and(|sealed| sealed.trailer().is_some()) {
             gather.take_pages(cx, &mut self.pages, 0..count);
             if let Some(sealed) = cx.segments.find_sealed(segment.sequence) {
                 gather.list_page_reads(sealed);
@@ -377,12 +377,4 @@ impl Reads {
         };
         cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
     }
-}
-
-/// With a footer of the old format, a plan covers all bytes between the points. That pays only for a reader that wants a
-/// good share of the segment. For any other, the cursor skips more.
-fn is_footer_useful(sealed: &SealedSegment, wants: &[Want]) -> bool {
-    let IndexLocation::Footer(trailer) = &sealed.index_location else { return false };
-    let wanted_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
-    trailer.is_paged() || 4 * wanted_bytes >= sealed.batch_bytes
 }

@@ -1,5 +1,5 @@
 //! The index pages that reads have loaded from footers. They lie in slots of the pool, so they count against the shard's
-//! budget. A footer of the old format is loaded whole, and turned into pages here.
+//! budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,7 +8,7 @@ use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::{ReadContext, block_start};
-use crate::format::{blocks, footer, pages};
+use crate::format::{blocks, pages};
 use crate::segment::SealedSegment;
 
 /// Pages that no read has used for this long give their memory back.
@@ -139,9 +139,6 @@ pub fn blocks_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<
 fn bytes_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<u64>> {
     let trailer = sealed.trailer()?;
     let image_end = trailer.image_position + trailer.image_bytes;
-    if !trailer.is_paged() {
-        return Some(trailer.image_position..image_end);
-    }
 
     let start = sealed.page_start(numbers.start)?;
     let end = sealed.page_start(numbers.end).unwrap_or(trailer.pages_bytes as usize);
@@ -155,20 +152,9 @@ fn verify(
     numbers: Range<usize>,
     slot: Slot,
 ) -> Option<Verified> {
-    let trailer = sealed.trailer()?;
     let bytes = bytes_of(sealed, numbers.clone())?;
     let start = bytes.start - block_start(bytes.start);
     let piece = Piece::new(slot, start as usize, (bytes.end - bytes.start) as usize);
-
-    if !trailer.is_paged() {
-        let index = footer::decode(trailer, memory.piece(piece), sealed.file_bytes)?;
-        let all = memory.copy_in(&pages::encode(&index, sealed.nonce));
-        return Some(Verified {
-            numbers: 0..sealed.lane_page() + 1,
-            damaged: Vec::new(),
-            piece: all,
-        });
-    }
 
     let is_damaged = |&number: &usize| {
         let page = memory.piece(page_in(piece, sealed, numbers.start, number));

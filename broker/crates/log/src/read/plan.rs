@@ -97,19 +97,15 @@ impl Plan {
                 want.offsets.end.min(Offset(following.offset))
             });
 
-            // A point of the old format has no length. Its batches end somewhere before the following point.
             let start = u64::from(point.position);
-            let end = match point.length {
-                0 => following.map_or(file_end, |following| following.position.into()),
-                _ => point.end(),
-            };
-            let last = (point.length > 0 && end <= file_end).then_some(want.partition);
+            let end = point.end();
+            let last = (end <= file_end).then_some(want.partition);
 
             let offsets = want.offsets.start.max(Offset(point.offset))..end_offset;
             let bytes = if point.offset < offsets.start.0 && offsets.start < want.compacted_end {
                 // Compaction may have removed the rest of this point, so the next one is needed too.
                 0
-            } else if point.length > 0 && end_offset.0.saturating_sub(point.offset) == 1 {
+            } else if end_offset.0.saturating_sub(point.offset) == 1 {
                 point.length.into()
             } else {
                 want.bytes_of(&offsets).min(end.saturating_sub(start))
@@ -129,10 +125,8 @@ impl Plan {
             *planned_bytes += bytes;
             plan.wanted_bytes += bytes;
             plan.ends[next.want] = Some(end_offset);
-            let further_bytes =
+            file_bytes +=
                 plan.add(Run { bytes: start..end.min(file_end), first_lsn: Lsn(point.lsn), last });
-            // A point of the old format does not count: its run is mostly too long, and the read ends early.
-            file_bytes += if point.length > 0 { further_bytes } else { 0 };
 
             if let Some(following) = following
                 && end_offset < want.offsets.end

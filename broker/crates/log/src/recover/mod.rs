@@ -103,15 +103,8 @@ impl FoundSegment {
     }
 
     /// The segment without entries, to collect the index of those that survive.
-    fn empty(&self, config: &LogConfig) -> ActiveSegment {
-        ActiveSegment::new(
-            self.sequence,
-            self.file,
-            self.file_bytes,
-            self.nonce(),
-            Lsn(0),
-            config.writes_paged_footers,
-        )
+    fn empty(&self) -> ActiveSegment {
+        ActiveSegment::new(self.sequence, self.file, self.file_bytes, self.nonce(), Lsn(0))
     }
 
     fn seal(&self, index: SegmentIndex, location: IndexLocation) -> SealedSegment {
@@ -513,7 +506,7 @@ impl Recovery {
     fn replay_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             let segment = &self.segments[at];
-            self.replay.begin(&self.decision, at, segment.empty(&cx.common.config));
+            self.replay.begin(&self.decision, at, segment.empty());
             let needs_walk = match &segment.index {
                 Some(index) => {
                     self.replay.on_index(cx.partitions, index);

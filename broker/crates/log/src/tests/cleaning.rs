@@ -4,6 +4,7 @@ use corelog_base::account::Account;
 use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
+use super::old_footers;
 use super::producers::batch;
 use super::replica::{follow, follower_of, leader, replica, resume, started_at};
 use super::rig::{Disk, P, Q, Rig, body, config};
@@ -62,6 +63,24 @@ fn live_batch_in_every_segment_holds_no_space_of_its_neighbors() {
     settle(&mut rig, 200);
     assert_eq!(rig.log.counters().bytes_rewritten, rewritten, "the cleaner comes to rest");
     assert_survivors(&mut Rig::started(config(), rig.shut_down()));
+}
+
+#[test]
+fn rewritten_segments_with_old_footers_keep_their_survivors() {
+    let mut rig = Rig::fresh();
+    fill(&mut rig);
+    trim(&mut rig, 81);
+    let mut disk = rig.shut_down();
+    old_footers::make_footers_old(&mut disk);
+
+    // The second start reads the footers that the first one has written.
+    for _ in 0..2 {
+        let mut rig = Rig::started(config(), disk);
+        old_footers::assert_no_damage(&rig);
+        assert_eq!(rig.log.partition(P).unwrap().log_start, Offset(81));
+        assert_survivors(&mut rig);
+        disk = rig.shut_down();
+    }
 }
 
 #[test]

@@ -271,23 +271,6 @@ fn damaged_page_does_not_slow_down_its_neighbor() {
 }
 
 #[test]
-fn old_footers_are_written_until_the_upgrade_and_serve_all_readers() {
-    let mut rig = quiet_beside_loud(LogConfig { writes_paged_footers: false, ..uncached() });
-    let mut rig = Rig::started(uncached(), rig.shut_down());
-    let trailers = rig.disk.segments().into_iter().filter_map(|name| trailer_of(&rig, name));
-    assert_eq!(
-        trailers.map(|trailer| trailer.is_paged()).collect::<Vec<_>>(),
-        [false, false, true]
-    );
-
-    assert_quiet_is_whole(&mut rig);
-    let mut both = Consumer::new(1..3, REPLY_BYTES);
-    let read = both.catch_up(&mut rig);
-    assert!(read < 2 * both.bytes, "{read} for {}", both.bytes);
-    rig.stop();
-}
-
-#[test]
 fn partitions_in_more_segments_than_one_fetch_reads_all_make_progress() {
     let mut rig = Rig::started(LogConfig { segment_bytes: 1 << 20, ..uncached() }, Disk::new());
     for partition in (1..=12).map(PartitionId) {

@@ -10,6 +10,7 @@ mod crash;
 mod damage;
 mod durability;
 mod lane_reads;
+mod old_footers;
 mod producers;
 mod reading;
 mod recycling;

@@ -277,14 +277,14 @@ impl LaneRestore {
         states: Vec<PartitionImage>,
     ) -> RestoredFile {
         let (lane, sequence, nonce) = (self.folder.lane, self.sequence, self.random.next_u64());
-        let segment = ActiveSegment::new(sequence, FileId(0), 0, nonce, self.first_lsn, true);
+        let segment = ActiveSegment::new(sequence, FileId(0), 0, nonce, self.first_lsn);
         let mut output = Output::new(memory, lane, segment, self.epochs.below(end));
         for (header, body) in std::mem::take(&mut self.pending) {
             output.push(memory, &header, Body::Bytes(&body));
         }
         let index = footer::SegmentIndex { states, ..output.finish(memory, end) };
 
-        let (image, pages) = footer::lay_out(&index, nonce, true);
+        let (image, pages) = footer::lay_out(&index, nonce);
         let file_bytes = index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
         let sealed = SealedSegment::new(
             sequence,
@@ -296,7 +296,7 @@ impl LaneRestore {
         );
 
         // A footer that is too large is left out. The broker then scans the segment when it starts.
-        let footer = footer_blocks(memory, &sealed, true)
+        let footer = footer_blocks(memory, &sealed)
             .map(|(trailer, slot, len)| (trailer.image_position, slot, len));
         let commits: VecDeque<_> = std::mem::take(&mut output.ready);
         let mut content = vec![0; file_bytes as usize];

@@ -18,7 +18,6 @@ use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::Parts;
 use super::bucket::bucket_access;
-use super::placement::allows_paged_footers;
 use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
@@ -92,12 +91,9 @@ impl Parts {
         {
             cx.counters.age_registered = u64::from(own.age);
         }
-        let bucket = bucket_access(cx);
-        for lane in self.lanes.data_lanes() {
-            let log = self.lanes[lane].log_mut();
-            log.set_paged_footers(allows_paged_footers(cx));
-            if let Some(access) = &bucket {
-                log.set_bucket(access.clone());
+        if let Some(access) = bucket_access(cx) {
+            for lane in self.lanes.data_lanes() {
+                self.lanes[lane].log_mut().set_bucket(access.clone());
             }
         }
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {

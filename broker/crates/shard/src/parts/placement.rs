@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use corelog_base::io::disk::{DirectoryId, DiskDone};
 use corelog_base::io::random::Random;
-use corelog_base::limits::{CLUSTER_VERSION, PAGED_FOOTERS_VERSION, REPLICA_TICK_MS};
+use corelog_base::limits::{CLUSTER_VERSION, REPLICA_TICK_MS};
 use corelog_controller::{LaneRecord, Placement};
 use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
@@ -54,10 +54,6 @@ fn may_open_lanes(cx: &Cx<'_>) -> bool {
     is_current
         && !cx.view.state().lanes().is_empty()
         && cx.view.state().settings().version <= CLUSTER_VERSION
-}
-
-pub(super) fn allows_paged_footers(cx: &Cx<'_>) -> bool {
-    cx.view.state().settings().version >= PAGED_FOOTERS_VERSION
 }
 
 /// Whether the replicas of this lane are being copied or erased.
@@ -209,7 +205,6 @@ impl Parts {
         let counts = LaneCounts::of(cx.config, cx.view);
         let mut config = log_config(cx.config, id, directory, index.0, counts);
         config.replicated = is_replicated;
-        config.writes_paged_footers = allows_paged_footers(cx);
         config.bucket = bucket_access(cx).filter(|_| id != LaneId::METADATA);
         // A single broker takes its first topic only when its first lanes have started.
         let has_served_alone = !cx.config.is_clustered()

@@ -12,6 +12,8 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_testkit::sealed;
 
+const PAGES_BYTES: u32 = 1 << 19;
+
 /// The image of a footer, under a trailer that fits it.
 ///
 /// # Panics
@@ -26,22 +28,28 @@ pub fn footer(image: &[u8]) -> bool {
             image_position: 8192,
             image_bytes,
             image_crc,
-            pages_bytes: 0,
+            pages_bytes: PAGES_BYTES,
         }
     };
     let file_bytes = 1 << 20;
     pages::is_intact(image, 1, 0, file_bytes);
     let Some(index) = footer::decode(&trailer(image), image, file_bytes) else { return false };
     for partition in &index.partitions {
-        assert!(index.points_of(partition).len() == partition.point_count as usize);
+        let point_end = partition.point_first + partition.point_count;
+        assert!(pages::start_of(index.partitions.len(), point_end) < PAGES_BYTES as usize);
         let found = index.find(partition.partition).expect("the list is sorted");
         assert!(found == partition);
     }
 
-    let (table, pages) = footer::lay_out(&index, 1, true);
-    let paged = Trailer { pages_bytes: pages.len() as u32, ..trailer(&table) };
-    let whole = footer::decode_whole(&paged, &[&table[..], &pages].concat(), file_bytes);
-    assert!(whole.is_some_and(|whole| index.points.starts_with(&whole.points)));
+    // A stored image has no points. Those of this one serve as the input for the pages.
+    let has_points =
+        |part: &IndexPartition| index.points_of(part).len() == part.point_count as usize;
+    if index.partitions.iter().all(has_points) {
+        let (table, pages) = footer::lay_out(&index, 1);
+        let paged = Trailer { pages_bytes: pages.len() as u32, ..trailer(&table) };
+        let whole = footer::decode_whole(&paged, &[&table[..], &pages].concat(), file_bytes);
+        assert!(whole.is_some_and(|whole| index.points.starts_with(&whole.points)));
+    }
 
     let again = footer::encode(&index);
     assert!(footer::decode(&trailer(&again), &again, file_bytes) == Some(index));

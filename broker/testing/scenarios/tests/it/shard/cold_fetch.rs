@@ -1,11 +1,7 @@
 //! Fetches with partitions whose records are only on the disk.
 
-use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
-use corelog_controller::{Command, LaneReplica, State};
-use corelog_log::format::footer::Trailer;
-use corelog_protocol::ids::{BrokerId, PartitionId};
-use corelog_protocol::message::{Operate, Operation};
+use corelog_protocol::ids::PartitionId;
 
 use super::data::{fetch_of, records, world_with_topic};
 use super::world::{Client, Frame, World, batch};
@@ -77,29 +73,4 @@ fn slow_consumer_with_a_live_partition_still_gets_its_cold_one() {
     assert_eq!(counts(&world.call(client, 1, &fetch)), [0, 1]);
     world.pass(Nanos::from_secs(3));
     assert_eq!(counts(&world.call(client, 2, &fetch)), [3, 1]);
-}
-
-/// For each footer on the disk, whether it has pages.
-fn paged_footers(world: &World) -> Vec<bool> {
-    let trailers =
-        world.files.values().filter_map(|bytes| Trailer::decode(bytes, bytes.len() as u64));
-    trailers.map(|trailer| trailer.is_paged()).collect()
-}
-
-#[test]
-fn footers_get_pages_only_after_the_upgrade_to_cluster_version_3() {
-    let mut state = State::default();
-    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
-    state.apply(&Command::Boot { lanes: vec![[replica].into()] });
-    let mut world = World::with(1, move |config| config.recovered_metadata = Some(state.clone()));
-    let (client, partitions) = world.orders(1);
-
-    for version in [2, 3] {
-        let operation = Operation::Upgrade { version };
-        world.call(client, 1, &Operate { operation, check_only: false, timeout_ms: 0 });
-        for _ in 0..6 {
-            world.commit(client, partitions[0], &batch(&"a".repeat(200_000), 1));
-        }
-    }
-    assert_eq!(paged_footers(&world), [false, true]);
 }
